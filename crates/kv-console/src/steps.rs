@@ -244,10 +244,14 @@ fn label(payload: &Payload) -> String {
 
 fn cluster_label(command: &ClusterCommand) -> &'static str {
     match command {
-        ClusterCommand::Tick { .. } => "clock",
+        ClusterCommand::Tick { .. } | ClusterCommand::FreezeLeases | ClusterCommand::ThawLeases => {
+            "clock"
+        }
         ClusterCommand::RaiseFeatureLevel(_) => "feature level",
         ClusterCommand::BeginTimeline { .. } | ClusterCommand::NameTimeline { .. } => "cluster id",
-        ClusterCommand::Members(_) | ClusterCommand::Describe(..) => "member details",
+        ClusterCommand::Members(_)
+        | ClusterCommand::Describe(..)
+        | ClusterCommand::LimitMemory { .. } => "member details",
         ClusterCommand::Settings(_) => "settings",
         ClusterCommand::Auth(_) => "users",
         _ => "other",

@@ -264,6 +264,10 @@ impl Page<'_> {
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
         let help = "The memory for the index of old versions, which keep-memory limits";
         self.gauge(&["kv_store_history_memory_bytes"], help, store.history_memory_bytes)?;
+        let help = "The memory for keys, leases and history";
+        self.gauge(&["kv_store_memory_bytes"], help, store.memory_bytes)?;
+        let help = "The same memory above which writes that add data are rejected";
+        self.gauge(&["kv_store_memory_limit_bytes"], help, store.memory_limit_bytes)?;
         let help = "How far back the history reaches, at most to the start of this node";
         self.gauge(&["kv_store_history_seconds"], help, store.history_seconds)?;
         let help = "Overwritten and deleted versions retained";

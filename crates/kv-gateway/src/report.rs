@@ -122,6 +122,9 @@ pub struct StoreReport {
     pub history_bytes: u64,
     /// The memory for finding them, which `keep-memory` limits.
     pub history_memory_bytes: u64,
+    /// The counted memory of keys, leases and history, and the limit of the smallest voter.
+    pub memory_bytes: u64,
+    pub memory_limit_bytes: u64,
     /// The oldest state that can be read is at least this old.
     pub history_seconds: u64,
     pub revision: u64,

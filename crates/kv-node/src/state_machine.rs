@@ -2,8 +2,8 @@
 
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
-    AdminCall, Difference, DigestsReply, Header, Limits, LogCommand, Principal, Query, Revision,
-    RpcError, Write,
+    AdminCall, Difference, DigestsReply, Header, LeaseCommand, Limits, LogCommand, Principal,
+    Query, Revision, RpcError, Write,
 };
 use kv_store::{AHEAD, Need, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
@@ -128,6 +128,10 @@ impl StateMachine {
             Q::Range(Query { range, .. }) => Need::Read(&range.key, &range.range_end),
             Q::Transaction(bytes) => {
                 write = Write::decode(bytes)?;
+                Need::Write(&write)
+            }
+            Q::Renewal(ids) => {
+                write = Write::Lease(LeaseCommand::Renew { ids: ids.clone() });
                 Need::Write(&write)
             }
             Q::Denied(Denied::Command(bytes)) => {

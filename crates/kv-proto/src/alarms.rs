@@ -1,8 +1,8 @@
 //! The alarms of a cluster. Since feature level 5.
 //!
 //! While one is raised, the store rejects every write that [may grow](crate::Write::may_grow) it.
-//! The leader raises `NOSPACE` when the store exceeds its [quota](crate::Setting::Quota), and
-//! clients of etcd's API may raise either kind.
+//! The leader raises `NOSPACE` when the store exceeds its [quota](crate::Setting::Quota) or
+//! the memory limit of a voter, and clients of etcd's API may raise either kind.
 
 use std::collections::BTreeMap;
 

@@ -339,7 +339,8 @@ const MALFORMED: &str = "malformed message: check that client and server are bot
 const UNKNOWN: &str = "the write may or may not have been applied: read before you retry";
 const IMPORTING: &str = "import in progress: writes and watches are rejected until it completes";
 const OVER_QUOTA: &str = "the NOSPACE alarm rejects writes that add data: delete keys and compact, \
-                          or raise the quota; if the alarm stays, run 'etcdctl alarm disarm'";
+                          or raise the quota or the nodes' memory; if the alarm stays, run \
+                          'etcdctl alarm disarm'";
 const CORRUPT: &str = "a client has raised the CORRUPT alarm: run 'etcdctl alarm disarm'";
 const LEVEL_MISSING: &str = "are not available yet: a member is down or runs an older release";
 

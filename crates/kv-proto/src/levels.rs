@@ -7,7 +7,7 @@
 /// The newest feature level that this release supports.
 ///
 /// `docs/format.md` lists what each level introduces.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 // Level 1
 
@@ -55,3 +55,10 @@ pub const COUNTED_DELETIONS_LEVEL: u32 = 5;
 /// A compaction also removes the versions that the compacted revision has superseded. Earlier
 /// releases reject a snapshot with a deletion whose key it does not have.
 pub const RELEASE_LEVEL: u32 = 5;
+
+// Level 6
+
+/// Leases are frozen while disks are full.
+pub const FREEZE_LEVEL: u32 = 6;
+/// Members announce their memory limits.
+pub const MEMORY_LEVEL: u32 = 6;

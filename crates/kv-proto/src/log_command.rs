@@ -30,7 +30,10 @@ use crate::caller::{Origin, Principal, Source};
 use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
-use crate::levels::{AUTH_LEVEL, ENVELOPE_LEVEL, LEASE_LEVEL, SETTINGS_LEVEL, WRITE_ID_LEVEL};
+use crate::levels::{
+    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, SETTINGS_LEVEL,
+    WRITE_ID_LEVEL,
+};
 pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
 use crate::profile::MemberProfile;
@@ -103,6 +106,17 @@ pub enum ClusterCommand {
     Describe(u64, Box<MemberProfile>),
     /// Raises or disarms an alarm.
     Alarm(AlarmCommand),
+    /// Keeps all leases from expiring, so that a renewal needs no entry in the log.
+    FreezeLeases,
+    /// Ends a freeze, and restarts the TTL of every lease.
+    ThawLeases,
+    /// Records how much memory a member has for keys, leases and history.
+    LimitMemory {
+        /// The ID of the member.
+        member: u64,
+        /// The limit in bytes.
+        bytes: u64,
+    },
 }
 
 /// The kind of command in an envelope. The order of the variants and fields is the wire format.
@@ -134,6 +148,12 @@ enum Kind {
     Principal,
     Describe(u64, Box<MemberProfile>),
     Alarm(AlarmCommand),
+    FreezeLeases,
+    ThawLeases,
+    LimitMemory {
+        member: u64,
+        bytes: u64,
+    },
 }
 
 /// The reason why a log command cannot be applied.
@@ -217,6 +237,11 @@ impl<'a> LogCommand<'a> {
                 ClusterCommand::Describe(id, profile)
             }
             (Kind::Alarm(command), []) if level >= AUTH_LEVEL => ClusterCommand::Alarm(command),
+            (Kind::FreezeLeases, []) if level >= FREEZE_LEVEL => ClusterCommand::FreezeLeases,
+            (Kind::ThawLeases, []) if level >= FREEZE_LEVEL => ClusterCommand::ThawLeases,
+            (Kind::LimitMemory { member, bytes }, []) if level >= MEMORY_LEVEL => {
+                ClusterCommand::LimitMemory { member, bytes }
+            }
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
@@ -330,6 +355,8 @@ impl ClusterCommand {
             Self::Settings(_) => SETTINGS_LEVEL,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
             Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
+            Self::FreezeLeases | Self::ThawLeases => FREEZE_LEVEL,
+            Self::LimitMemory { .. } => MEMORY_LEVEL,
         }
     }
 
@@ -349,6 +376,9 @@ impl ClusterCommand {
             Self::Auth(command) => Kind::Auth(command),
             Self::Describe(id, profile) => Kind::Describe(id, profile),
             Self::Alarm(command) => Kind::Alarm(command),
+            Self::FreezeLeases => Kind::FreezeLeases,
+            Self::ThawLeases => Kind::ThawLeases,
+            Self::LimitMemory { member, bytes } => Kind::LimitMemory { member, bytes },
         };
         put_envelope(self.feature_level(), &kind, out)
     }

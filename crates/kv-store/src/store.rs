@@ -50,6 +50,9 @@ use crate::value_log::{
 /// end.
 pub const AHEAD: usize = 32;
 
+/// The deleted keys to visit for each deletion that is removed. At least every fifth can go.
+const PURGED_PER_DELETION: usize = 8;
+
 /// The state machine. See the [crate's documentation](crate) for its parts and invariants.
 #[derive(Debug)]
 pub struct Store {
@@ -92,7 +95,8 @@ pub struct Store {
     pub(crate) member_records: Arc<MemberRecords>,
     /// How often the members, their records or the settings have changed since the store was
     /// opened.
-    member_changes: u64,
+    pub(crate) member_changes: u64,
+    pub(crate) memory_limit_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +121,9 @@ pub struct Options {
     /// The most disk space that is held for the way out of a full disk. A small state holds a
     /// quarter of its size. The default is 16 MiB.
     pub reserve_bytes: u64,
+    /// How long files that the state no longer needs stay for a copy of the directory, if there is
+    /// ample space. While more of them follow, they stay twelve times as long. The default is zero.
+    pub retired_for: Duration,
     /// How fast the files are read in the background, to find damage. The default is 4 MiB. With 0,
     /// it is not even checked that they are still in their directory.
     pub scrub_bytes_per_second: u64,
@@ -138,6 +145,7 @@ impl Default for Options {
             read_cache_bytes: 8 << 20,
             segment_bytes: MIN_SEGMENT_BYTES,
             reserve_bytes: 16 << 20,
+            retired_for: Duration::ZERO,
             scrub_bytes_per_second: 4 << 20,
             max_unwritten_bytes: 16 << 20,
             log_start: 0,
@@ -211,6 +219,7 @@ impl Store {
             alarms: Alarms::default(),
             member_records: Arc::default(),
             member_changes: 0,
+            memory_limit_bytes: u64::MAX,
         }
     }
 
@@ -505,8 +514,8 @@ impl Store {
         self.load_auth();
         self.values.set_tables(self.tables.clone());
         if self.timed.is_awaiting() {
-            self.journal.push(&TableChange::ClusterBegan);
-            self.timed.apply(TableChange::ClusterBegan);
+            self.journal.push(&TableChange::AllRenewed);
+            self.timed.apply(TableChange::AllRenewed);
         }
         self.end_entry()?;
         self.flush().map(|_| ())
@@ -666,7 +675,7 @@ impl Store {
     /// Returns the revision to compact to, if there is more history than
     /// [`Options::retention_by_log`] allows, or if it takes [too much memory](Self::keep_memory).
     /// A history with a limited size also takes at most half of the space that the current values
-    /// leave: on the disk, and below `quota_bytes`.
+    /// leave: on the disk, below `quota_bytes`, and in memory.
     ///
     /// From feature level 3 on, only commands of the log compact history. So the leader has to
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.
@@ -685,7 +694,7 @@ impl Store {
             let of_quota = (below_quota / 2).max(quota_bytes / 16);
             retention.history_bytes = retention.history_bytes.min(of_disk).min(of_quota);
         }
-        self.links.excess(retention, self.revision)
+        self.links.excess(retention, self.history_memory_limit(), self.revision)
     }
 
     /// The applied index, and a digest of everything that was applied up to it. Two replicas at the
@@ -764,6 +773,7 @@ impl Store {
         self.limit_removal();
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
+        let mut deletions = 0;
         for _ in 0..steps {
             let old = match self.links.pop(retention, self.revision) {
                 None if self.releases_versions() => self.links.release(),
@@ -773,13 +783,16 @@ impl Store {
             if let Some(seq) = old.seq {
                 self.values.discard(seq);
             }
-            if let Some(deletion) = &old.deletion {
-                self.values.discard(deletion.seq);
-                self.index.forget(deletion);
+            if let Some(seq) = old.deletion {
+                self.values.discard(seq);
+                deletions += 1;
                 if self.links.removes_oldest {
                     self.note_incomplete(self.links.intact());
                 }
             }
+        }
+        if deletions > 0 {
+            self.index.purge(&self.links, PURGED_PER_DELETION * deletions);
         }
     }
 

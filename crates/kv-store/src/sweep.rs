@@ -3,8 +3,8 @@
 //! The entry of such a deletion does all that replicas must agree on: it raises the revision,
 //! hides the keys (`mvcc::sweeps`), reserves the numbers of their records, and updates the digest.
 //! Later entries and reads go on as if nothing were left to do. [`Store::sweep`] then makes the
-//! records, a slice at a time. Until it has made the last one, the state file and the watches stay
-//! before the deletion (`value_log::held`).
+//! records, a slice at a time, and they are written out. But until it has made the last one, the
+//! last commit and the watches stay before the deletion (`value_log::held`).
 //!
 //! Invariant: results, digests and records are those of a store that deletes every key immediately.
 //! So each replica may choose what it defers, and sweep at its own pace.
@@ -43,21 +43,29 @@ impl Store {
     /// Leaves the compacted versions that entries have not removed to [`sweep`](Self::sweep). Call
     /// this now and then, so that an idle store frees their space too.
     pub fn sweep_compacted(&mut self) {
-        // The deletions of many small keys may not fit into the reserve of a full disk, and no
-        // later revision may be possible to compact to.
+        // The deletions of many small keys may not fit into the reserve of a full disk, and deleted
+        // keys keep their memory. In both cases no later revision may be possible to compact to.
         let is_short = self.disk().is_some_and(|disk| disk.sources.listeners.is_short());
-        self.links.removes_oldest = is_short && self.releases_versions();
+        // The rest of them serves no watch.
+        let has_begun = self.tables.incomplete_revision() >= self.links.compacted();
+        self.links.removes_oldest =
+            (is_short || self.lacks_memory() || has_begun) && self.releases_versions();
         self.limit_removal();
-        self.owes_removal = self.links.has_removable(self.releases_versions());
+        self.owes_removal = self.links.has_removable(self.releases_versions())
+            || self.index.needs_purge(&self.links);
     }
 
     /// Works off up to `keys` keys of large deletions, or as many old versions that could not be
     /// removed meanwhile. No result depends on when this is called.
     pub fn sweep(&mut self, keys: usize) -> Result<(), StoreError> {
         if self.index.is_sweeping() {
-            self.sweep_keys(keys);
+            // Records that are made faster than they are written would only take memory.
+            if self.disk().is_none_or(|disk| disk.sources.queue.keeps_up()) {
+                self.sweep_keys(keys);
+            }
         } else if self.owes_removal {
             self.forget(keys as u64);
+            self.index.purge(&self.links, keys);
             self.sweep_compacted();
         } else {
             return Ok(());

@@ -249,7 +249,13 @@ fn rule_25_only_ticks_advance_the_clock_and_an_idle_store_needs_none() {
     fed.skip();
     assert_eq!(
         fed.store.clock(),
-        Clock { now: 0, next_end: Some(TTL + 1), shortest_ttl: Some(TTL), is_awaited: true }
+        Clock {
+            now: 0,
+            next_end: Some(TTL + 1),
+            shortest_ttl: Some(TTL),
+            is_awaited: true,
+            is_frozen: false
+        }
     );
     fed.tick(TTL + 1);
     assert_eq!(fed.store.clock(), Clock { now: TTL + 1, ..Clock::default() });

@@ -75,3 +75,31 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
         assert_eq!(error, is_rejected.then_some(RpcError::Alarm(NO_SPACE)), "{write:?}");
     }
 }
+
+#[test]
+fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be_put() {
+    let mut fed = Fed::new();
+    fed.raise_feature_level(FEATURE_LEVEL);
+    fed.store.keep_memory(u64::MAX - 1);
+    fed.store.limit_memory(100_000);
+    let mut keys = 0;
+    while fed.store.due_alarm(u64::MAX, 1, false).is_none() {
+        fed.put(&format!("key/{keys:0100}"), "");
+        keys += 1;
+    }
+    assert!((350..450).contains(&keys), "{keys}");
+    let raise = fed.store.due_alarm(u64::MAX, 1, false).unwrap();
+    change(&mut fed, raise);
+    fed.delete("key/", "key0");
+    assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), None, "the history has the keys");
+    while let Some(oldest) = fed.store.excess(u64::MAX) {
+        fed.apply(Command::Compact(Compact::Revision(oldest)));
+    }
+    fed.store.sweep_compacted();
+    while fed.store.has_sweeping() {
+        fed.store.sweep(10).unwrap();
+    }
+    assert_eq!(fed.store.memory_bytes(), 0);
+    let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
+    assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), Some(disarm));
+}

@@ -159,3 +159,28 @@ fn a_defragmentation_leaves_no_compacted_value_in_any_file() {
     assert!(!has_secret());
     assert_same(&Store::open_on(disk_with(disk.content()), &options()).unwrap(), &node.store);
 }
+
+#[test]
+fn retired_segments_stay_for_a_copy_unless_space_is_short_or_they_are_to_be_erased() {
+    let retired_for = std::time::Duration::from_hours(1);
+    let options = Options { segment_bytes: 16_000, retired_for, ..unscrubbed() };
+    for ends_by_space in [false, true] {
+        let disk = SimDisk::reporting(1);
+        let mut node = Stepped::open(&disk, &options).unwrap();
+        node.apply(&raise(FEATURE_LEVEL));
+        (0..100).for_each(|_| node.put(1, 1000));
+        node.step().unwrap();
+        let first = disk.files("").into_iter().find(|(name, _)| name.contains(".seg")).unwrap().0;
+        let is_there = || disk.files("").iter().any(|(name, _)| *name == first);
+        node.apply(&encode(&Command::Compact(Compact::Keep(0))));
+        node.step().unwrap();
+        assert!(node.store.size_on_disk() < 30_000 && is_there());
+        if ends_by_space {
+            disk.set_room(Some(1 << 20));
+        } else {
+            node.store.defragment().unwrap();
+        }
+        node.step().unwrap();
+        assert!(!is_there());
+    }
+}

@@ -3,6 +3,7 @@
 //! `SWEEP_CASES` sets the number of generated logs.
 
 use kv_proto::auth::AuthCommand;
+use kv_proto::levels::COUNTED_DELETIONS_LEVEL;
 use kv_proto::{
     ClusterCommand, Command, Compact, Compare, Delete, Direction, Event, FEATURE_LEVEL,
     LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LimitKind, Operation, Put, Range, Revision,
@@ -13,7 +14,7 @@ use kv_store::{Applied, ChangeSearch, Options, Previous, Store};
 
 use crate::rights::encoded;
 use crate::support::sim_disk::{Dice, SimDisk, disk_with, new_disk};
-use crate::support::workload::{lease_command, tick};
+use crate::support::workload::{Stepped, lease_command, numbered, raise, tick, unscrubbed};
 use crate::support::{at, enclose, encode, entry};
 
 /// Two stores that apply the same log.
@@ -274,7 +275,7 @@ fn the_entry_of_a_large_deletion_leaves_all_keys_to_the_sweep() {
         (FEATURE_LEVEL, MANY, encode(&Command::Delete(delete_all()))),
         (FEATURE_LEVEL, 1_100, lease_command(LeaseCommand::Revoke { id: LeaseId::new(1) })),
         (FEATURE_LEVEL, 1_100, transaction(Transaction::new([], in_transaction))),
-        (FEATURE_LEVEL - 1, 1_100, tick(2000)),
+        (COUNTED_DELETIONS_LEVEL - 1, 1_100, tick(2000)),
     ];
     for (level, keys, deletion) in deletions {
         let mut twins = Twins::new(level, &uncached());
@@ -341,7 +342,7 @@ fn writes_that_outrun_a_sweep_share_its_work_and_end_it_within_the_memory_limit(
 fn a_deletion_with_too_many_previous_pairs_is_rejected_by_their_number() {
     let mut options = uncached();
     (options.limits.max_reply_pairs, options.limits.max_reply_bytes) = (5, 10);
-    for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
+    for level in [COUNTED_DELETIONS_LEVEL - 1, FEATURE_LEVEL] {
         let mut fed = crate::support::Fed::with_limits(options.limits);
         fed.raise_feature_level(level);
         (0..6).for_each(|number| _ = fed.put(&format!("key/{number}"), "value"));
@@ -371,4 +372,53 @@ fn a_backup_does_not_wait_for_a_deletion_that_a_closed_store_has_not_swept() {
     let snapshots = twins.deferring.snapshots().unwrap();
     drop(twins);
     assert!(snapshots.take_within(std::time::Duration::MAX).unwrap().is_none());
+}
+
+fn disk_bytes(disk: &SimDisk) -> usize {
+    disk.files("").iter().map(|(_, file)| disk.look(*file, <[u8]>::len)).sum()
+}
+
+/// Returns a store that has 3000 keys, and has swept a third of their deletion.
+fn partly_swept(disk: &SimDisk, options: &Options) -> Stepped {
+    let mut node = Stepped::open(disk, options).unwrap();
+    node.store.defer_deletions(0);
+    node.apply(&raise(FEATURE_LEVEL));
+    (0..3000).for_each(|key| node.put(key, 1));
+    node.step().unwrap();
+    let before = disk_bytes(disk);
+    node.apply(&encode(&Command::Delete(delete_all())));
+    node.store.sweep(1000).unwrap();
+    node.step().unwrap();
+    assert!(disk_bytes(disk) > before + 1000 * numbered(0).len(), "they are only in memory");
+    assert_eq!(node.store.durable().index, 3001);
+    node
+}
+
+#[test]
+fn the_records_of_a_sweep_are_written_before_its_end_and_count_only_after_it() {
+    let options = Options { cache_bytes: 0, segment_bytes: 16_000, ..unscrubbed() };
+    let disk = SimDisk::reporting(1);
+    drop(partly_swept(&disk, &options));
+    assert_eq!(open(&disk, &options).stats().live_keys, 3000);
+
+    for room in [None, Some(0), Some(5000)] {
+        let disk = SimDisk::reporting(1);
+        let mut node = partly_swept(&disk, &options);
+        let (feed, before) = (node.store.feed().unwrap(), Revision::new(3001));
+        assert!(feed.read(feed.after(before).unwrap(), 1).unwrap().is_empty());
+        disk.set_room(room);
+        node.put(7, 1);
+        while node.store.has_sweeping() {
+            node.store.sweep(500).unwrap();
+            node.step().unwrap();
+        }
+        assert_eq!(events(&node.store, before).len(), 3001, "{room:?}");
+        disk.set_room(None);
+        node.step().unwrap();
+        let (digest, stats) = (node.store.digest(), node.store.stats());
+        drop((feed, node));
+        let store = open(&disk, &options);
+        assert_eq!((store.digest(), store.stats()), (digest, stats));
+        assert_eq!(events(&store, before).len(), 3001);
+    }
 }

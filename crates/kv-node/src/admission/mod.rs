@@ -221,14 +221,19 @@ fn access(operation: &Operation<'_>) -> Access {
 /// Decodes a change of the members, settings, users or alarms. Only a leader may propose the other
 /// cluster commands: from a caller, they fail to decode as a [`Write`].
 fn operator_command(bytes: &[u8]) -> Option<ClusterCommand> {
-    use ClusterCommand::{Alarm, Auth, Describe, Members, Settings};
+    use ClusterCommand::{Alarm, Auth, Describe, LimitMemory, Members, Settings};
     // Ordinary writes have no envelope, and need not be decoded twice.
     if LogCommand::feature_level(bytes) == 0 {
         return None;
     }
     match LogCommand::decode(bytes).ok()? {
         LogCommand::Cluster(
-            command @ (Members(_) | Settings(_) | Auth(_) | Describe(..) | Alarm(_)),
+            command @ (Members(_)
+            | Settings(_)
+            | Auth(_)
+            | Describe(..)
+            | Alarm(_)
+            | LimitMemory { .. }),
         ) => Some(command),
         _ => None,
     }

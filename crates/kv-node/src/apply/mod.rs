@@ -32,7 +32,7 @@ pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
 use self::notices::Notices;
 use self::removals::Removals;
 use self::revision_times::RevisionTimes;
-use crate::maintenance::{Policy, Upkeep};
+use crate::maintenance::{MemoryLimit, Policy, Upkeep};
 use crate::peers::Peers;
 use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
 use crate::replica::{Event, Notice, RequestId};
@@ -108,6 +108,7 @@ pub struct Applier<H> {
     reads: Reads,
     removals: Removals,
     upkeep: Upkeep,
+    memory_limit: MemoryLimit,
     change_log: ChangeLog,
     revision_times: RevisionTimes,
     /// How long it took to make batches durable in the store's file.
@@ -131,6 +132,7 @@ impl<H: Host> Applier<H> {
             reads: Reads::new(&shared, Arc::clone(&replies), parts.readers, thresholds.reads),
             removals: Removals::new(replies, Arc::clone(&shared.clock)),
             upkeep: Upkeep::new(parts.policy, shared.settings.clone(), shared.clock.now()),
+            memory_limit: MemoryLimit::new(parts.identity.node_id, parts.policy.memory_bytes),
             change_log: ChangeLog::default(),
             revision_times: RevisionTimes::default(),
             commits: Arc::default(),
@@ -297,6 +299,8 @@ impl<H: Host> Applier<H> {
             // First, because the request may have come through the node that is now disconnected.
             self.removals.release(&membership);
             self.peers.follow(&membership);
+            let limit_bytes = self.memory_limit.of_cluster(self.store(), &membership.voters);
+            self.state.store_mut().limit_memory(limit_bytes);
         }
     }
 

@@ -65,6 +65,10 @@ impl<H: Host> Applier<H> {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
             }
             Query::Lease(query, time) => RpcReply::Lease(store.find_lease(&query, time)),
+            // After a thaw, it is a write again. Every client retries this error immediately.
+            Query::Renewal(ids) => {
+                RpcReply::Lease(store.renew_frozen(&ids).ok_or(RpcError::Overwritten)?)
+            }
             Query::Time => {
                 let is_supported = store.cluster().feature_level >= WRITE_ID_LEVEL;
                 RpcReply::Time(is_supported.then(|| store.clock().now))
@@ -84,8 +88,14 @@ impl<H: Host> Applier<H> {
             Query::Inspect(inspector, replica) => {
                 if let Some(replica) = &replica {
                     let history = self.upkeep.history_reach(self.shared.clock.now(), store);
-                    let (is_complete, commits) = (self.completeness.is_complete(), &*self.commits);
-                    inspector.0(Inspection { replica, store, is_complete, commits, history });
+                    inspector.0(Inspection {
+                        replica,
+                        store,
+                        is_complete: self.completeness.is_complete(),
+                        commits: &self.commits,
+                        history,
+                        unannounced_memory_bytes: self.memory_limit.unannounced(store),
+                    });
                 }
                 return Ok(None);
             }

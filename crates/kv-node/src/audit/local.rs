@@ -111,7 +111,7 @@ impl AuditLog {
             Query::Denied(Denied::Command(command)) => entries::operation(command),
             Query::Denied(Denied::Read(key, _)) => ("watch", Some(&**key)),
             Query::Denied(Denied::AnyUser) | Query::Time => ("write", None),
-            Query::Lease(..) => ("lease", None),
+            Query::Lease(..) | Query::Renewal(_) => ("lease", None),
             Query::Backup(_) => ("backup", None),
             Query::Auth(_) => ("auth", None),
             Query::Status(_) | Query::Health(_) => ("status", None),

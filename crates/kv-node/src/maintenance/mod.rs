@@ -4,6 +4,7 @@
 mod compare;
 mod digest_history;
 mod history_reach;
+mod memory_limit;
 mod revision_ages;
 
 use std::time::Duration;
@@ -11,24 +12,29 @@ use std::time::Duration;
 use kv_proto::auth::AUTH_LEVEL;
 use kv_proto::{AlarmCommand, Revision, Setting};
 use kv_store::Store;
+use log::warn;
 use raft_core::Time;
 
 pub use self::compare::{Comparison, compare};
 pub(crate) use self::digest_history::DigestHistory;
 use self::history_reach::HistoryReach;
+pub(crate) use self::memory_limit::MemoryLimit;
+pub use self::memory_limit::state_memory_bytes;
 use self::revision_ages::RevisionAges;
 use crate::replica::Notice;
 use crate::settings::SettingsInForce;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where a node follows etcd's behaviour instead of its own.
+/// What a node decides by itself, whatever the settings of its cluster are.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
     /// An alarm stays until an operator disarms it.
     pub keeps_alarms: bool,
     /// The minimum time between two compactions by the number or size of revisions.
     pub compaction_interval: Duration,
+    /// The [memory for its state](state_memory_bytes), if that is limited.
+    pub memory_bytes: Option<u64>,
 }
 
 /// Finds the commands that the state calls for. Every node does, so that a new leader can continue
@@ -82,7 +88,7 @@ impl Upkeep {
         excess.max(expired.filter(|oldest| *oldest > compacted.max(Revision::FRESH)))
     }
 
-    /// Returns a notice if the store has crossed its quota, in either direction. With `repeats`, it
+    /// Returns a notice if the store has crossed a limit, in either direction. With `repeats`, it
     /// does so again, because a leader change may have lost the command.
     pub(crate) fn due_alarm(&mut self, store: &Store, own: u64, repeats: bool) -> Option<Notice> {
         if store.cluster().feature_level < AUTH_LEVEL {
@@ -91,6 +97,14 @@ impl Upkeep {
         let quota_bytes = self.settings.get(Setting::Quota);
         let due = store.due_alarm(quota_bytes, own, !self.policy.keeps_alarms);
         let has_changed = std::mem::replace(&mut self.due_alarm, due) != due;
+        let (bytes, limit_bytes) = (store.memory_bytes(), store.memory_limit_bytes());
+        if has_changed && matches!(due, Some(AlarmCommand::Raise { .. })) && bytes > limit_bytes {
+            warn!(
+                "keys and history take all {} MiB of memory that the smallest voter has for them, \
+                 so writes that add data are rejected: delete keys, or give it more memory",
+                limit_bytes >> 20
+            );
+        }
         (has_changed || repeats && due.is_some()).then_some(Notice::Alarm(due))
     }
 

@@ -9,6 +9,7 @@ pub(super) fn classify(command: &[u8]) -> CommandClass {
         Ok(LogCommand::Write(write) | LogCommand::Identified(_, write)) => match write {
             Write::Command(Command::Compact(_)) => CommandClass::Maintenance,
             // Renewals add no data, but they never end, and would use up the space for deletions.
+            // They need no entry once the leases are frozen.
             Write::Lease(LeaseCommand::Renew { .. }) => CommandClass::Ordinary,
             _ if write.may_grow() => CommandClass::Ordinary,
             _ => CommandClass::Deletion,

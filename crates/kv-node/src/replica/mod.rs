@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
+use kv_proto::levels::FREEZE_LEVEL;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
@@ -253,6 +254,13 @@ impl KvApplication {
                 members = Some(change);
                 Feature::MemberChanges
             }
+            Ok(LogCommand::Write(Write::Lease(LeaseCommand::Renew { ids })))
+                if self.ticks.is_frozen() =>
+            {
+                // A follower with a full disk may never learn of the thaw.
+                self.require_leadership(&status())?;
+                return Ok(Some(Call::Read(Query::Renewal(ids))));
+            }
             Ok(LogCommand::Write(Write::Lease(change))) => {
                 lease = Some(change);
                 Feature::Leases
@@ -277,9 +285,11 @@ impl KvApplication {
                 Feature::Settings
             }
             Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
-            Ok(LogCommand::Cluster(ClusterCommand::Describe(..) | ClusterCommand::Alarm(_))) => {
-                Feature::Other
-            }
+            Ok(LogCommand::Cluster(
+                ClusterCommand::Describe(..)
+                | ClusterCommand::Alarm(_)
+                | ClusterCommand::LimitMemory { .. },
+            )) => Feature::Other,
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
@@ -396,6 +406,7 @@ impl Application for KvApplication {
         match query {
             Query::Range(_)
             | Query::Transaction(_)
+            | Query::Renewal(_)
             | Query::Time
             | Query::Backup(_)
             | Query::Admin(_)
@@ -489,13 +500,17 @@ impl Application for KvApplication {
     fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
         self.commands.as_ref()?;
         let tick = self.ticks.due(now);
+        // On an outdated state, a later freeze could pass for thawed.
+        let tick = tick.or_else(|| self.changes.is_current().then(|| self.ticks.thaw(now))?);
         self.own_command(now, members, tick)
     }
 
     fn due_command_when_full(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
-        // Renewals are rejected, so no time may pass for the leases.
+        // Until the freeze, renewals are rejected, so no time may pass for the leases.
         self.ticks.pause();
-        self.own_command(now, members, None)
+        let may_freeze = self.feature_level >= FREEZE_LEVEL;
+        let freeze = may_freeze.then(|| self.ticks.freeze(now)).flatten();
+        self.own_command(now, members, freeze)
     }
 
     fn classify(&self, command: &[u8]) -> CommandClass {

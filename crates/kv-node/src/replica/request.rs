@@ -7,8 +7,8 @@ use kv_proto::admin::Health;
 use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
 use kv_proto::{
-    AdminCall, BackupRequest, Consistency, Difference, LeaseQuery, MemberRecords, Principal,
-    Source, StatusReply,
+    AdminCall, BackupRequest, Consistency, Difference, LeaseId, LeaseQuery, MemberRecords,
+    Principal, Source, StatusReply,
 };
 use kv_store::Store;
 use raft_core::Index;
@@ -47,6 +47,8 @@ pub enum Query {
     Transaction(kv_proto::Bytes),
     /// Answer a question about leases. The event loop adds the time of the leader.
     Lease(LeaseQuery, u64),
+    /// Renew leases that are frozen, which changes nothing.
+    Renewal(Vec<LeaseId>),
     /// Return the time of the store's clock.
     Time,
     /// Return the status of this node. The event loop adds what it knows.
@@ -117,6 +119,7 @@ impl Query {
                 AuthCall::Audit(AuditQuery { filter: AuditFilter::Records { .. }, .. })
             ),
             Self::Lease(..)
+            | Self::Renewal(_)
             | Self::Transaction(_)
             | Self::Trace(..)
             | Self::CaughtUp
@@ -141,6 +144,8 @@ pub struct Inspection<'a> {
     pub commits: &'a Histogram,
     /// How far back the history reaches, at least.
     pub history: std::time::Duration,
+    /// The memory limit of this node, if it must announce that to the cluster.
+    pub unannounced_memory_bytes: Option<u64>,
 }
 
 impl Inspection<'_> {

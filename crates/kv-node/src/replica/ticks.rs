@@ -16,6 +16,10 @@
 //! full disk stops the count for the same reason. So the clock never runs ahead of real time,
 //! under any leaders, and no lease ends early. A tick that a change of leader loses only makes
 //! leases live longer.
+//!
+//! On full disks the leader freezes the leases, and it thaws them when space has lasted for a
+//! moment. A read that still sees the freeze renews a lease, so time counts again only from when
+//! the thaw is applied.
 
 use std::time::Duration;
 
@@ -35,6 +39,10 @@ const TICKS_PER_TTL: u64 = 10;
 /// How long to wait for the effect of a tick before the next one, if no lease needs it.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// How long there must be space before the leases thaw. Each thaw restarts their TTLs, so with a
+/// disk that is full again and again, none would ever expire.
+const THAW_DELAY: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Debug)]
 pub(super) struct Ticks {
     /// The most time that counts between two iterations of the event loop.
@@ -49,6 +57,9 @@ pub(super) struct Ticks {
     has_write: bool,
     /// This iteration grants or renews a lease.
     starts_lease: bool,
+    /// No freeze is repeated before this time, and no thaw is proposed.
+    next_freeze_at: Time,
+    next_thaw_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,12 +78,42 @@ impl Ticks {
             in_flight: None,
             has_write: false,
             starts_lease: false,
+            next_freeze_at: Time::ZERO,
+            next_thaw_at: Time::ZERO,
         }
     }
 
     /// Notes the clock of the store after the last applied entry.
     pub(super) fn learn(&mut self, clock: Clock) {
+        if clock.is_frozen || self.clock.is_frozen {
+            (self.last_iteration, self.counted) = (None, Duration::ZERO);
+            self.next_freeze_at = Time::ZERO;
+        }
         (self.clock, self.in_flight) = (clock, None);
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.clock.is_frozen
+    }
+
+    /// Returns the freeze that is due on full disks. A leader change can lose it, so it is repeated.
+    pub(super) fn freeze(&mut self, now: Time) -> Option<ClusterCommand> {
+        self.next_thaw_at = now + THAW_DELAY;
+        if self.clock.is_frozen || self.clock.shortest_ttl.is_none() || now < self.next_freeze_at {
+            return None;
+        }
+        self.next_freeze_at = now + PAUSE;
+        Some(ClusterCommand::FreezeLeases)
+    }
+
+    /// Returns the thaw that is due while there is space.
+    #[inline]
+    pub(super) fn thaw(&mut self, now: Time) -> Option<ClusterCommand> {
+        if !self.clock.is_frozen || now < self.next_thaw_at {
+            return None;
+        }
+        self.next_thaw_at = now + PAUSE;
+        Some(ClusterCommand::ThawLeases)
     }
 
     /// Notes that this node has become the leader, and counts from now on.
@@ -102,7 +143,7 @@ impl Ticks {
         let has_write = std::mem::take(&mut self.has_write);
         let gap = self.last_iteration.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         // This runs in every iteration, in most clusters with nothing that waits for time.
-        if !self.clock.is_awaited {
+        if !self.clock.is_awaited || self.clock.is_frozen {
             self.counted = Duration::ZERO;
             return None;
         }
@@ -164,7 +205,7 @@ mod tests {
     /// Returns the ticks of a leader whose store has a lease until this time.
     fn awaited_until(end: u64) -> Ticks {
         let mut ticks = Ticks::new(HEARTBEAT);
-        ticks.learn(Clock { now: 0, next_end: Some(end), shortest_ttl: None, is_awaited: true });
+        ticks.learn(Clock { next_end: Some(end), is_awaited: true, ..Clock::default() });
         assert_eq!(ticks.due(at(0)), None);
         ticks
     }
@@ -223,6 +264,17 @@ mod tests {
         assert_eq!(run(&mut ticks, 50, 1450), [(500, tick(500))], "only one is in flight");
         assert_eq!(ticks.flush(at(1450)), Some(tick(950)));
         assert_eq!(ticks.flush(at(1450)), None, "no time counts twice");
+    }
+
+    #[test]
+    fn no_time_counts_until_the_thaw_is_applied() {
+        let mut ticks = awaited_until(1000);
+        ticks.learn(Clock { is_frozen: true, ..ticks.clock });
+        assert_eq!(ticks.thaw(at(50)), Some(ClusterCommand::ThawLeases));
+        ticks.note_lease();
+        assert_eq!(run(&mut ticks, 50, 5000), []);
+        ticks.learn(Clock { is_frozen: false, ..ticks.clock });
+        assert_eq!(run(&mut ticks, 5050, 6500), [(6050, tick(1000))]);
     }
 
     #[test]

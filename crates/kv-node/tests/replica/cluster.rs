@@ -516,6 +516,9 @@ impl Node {
                 let bytes = Arc::from([]);
                 Ok(RpcReply::Backup(BackupPiece { bytes, is_last: true, done: 0, total: 0 }))
             }
+            Query::Renewal(ids) => {
+                self.store.renew_frozen(&ids).map(RpcReply::Lease).ok_or(RpcError::Overwritten)
+            }
             Query::Redirect(error) => Err(error),
             Query::Trace(..) => return,
             Query::Transaction(_)

@@ -58,7 +58,6 @@ fn full_disks_accept_the_commands_that_free_space_and_no_others() {
             false,
         ),
         (enclose(&Write::Lease(grant.clone())), false),
-        (enclose(&Write::Lease(LeaseCommand::Renew { ids: vec![LEASE] })), false),
         (delete("a"), true),
         (enclose(&Write::Transaction(Transaction::new([], [remove]))), true),
         (enclose(&Write::Lease(LeaseCommand::Revoke { id: LEASE })), true),
@@ -75,6 +74,7 @@ fn full_disks_accept_the_commands_that_free_space_and_no_others() {
         for node in [2, 3, 1] {
             fill(&mut cluster, node);
         }
+        cluster.pass(MOMENT);
         for (request, (command, is_accepted)) in (10..).zip(&commands) {
             let before = cluster.store(3).applied_index();
             cluster.write(1, request, command.clone());

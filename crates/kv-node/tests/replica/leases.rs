@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use kv_node::replica::Event;
 use kv_proto::admin::Alarm;
-use kv_proto::{AlarmCommand, ClusterCommand, LeaseCommand, LeaseId, RpcError};
+use kv_proto::{
+    AlarmCommand, ClusterCommand, LeaseCommand, LeaseId, LeaseReply, RpcError, RpcReply,
+};
 use raft_storage::Room;
 
 use crate::cluster::{Cluster, enclose_own};
@@ -45,29 +47,39 @@ fn a_renewal_has_its_tick_in_front_whatever_follows_in_the_same_iteration() {
 }
 
 #[test]
-fn no_time_passes_for_a_lease_while_full_disks_refuse_its_renewals() {
+fn full_disks_freeze_the_leases_and_space_restarts_their_ttl() {
     let mut cluster = near_the_end_of_a_lease();
     for (room, wait_millis, lives) in
-        [(Room::Low, 60_000, true), (Room::Ample, 500, true), (Room::Ample, 1000, false)]
+        [(Room::Low, 60_000, true), (Room::Ample, 9500, true), (Room::Ample, 2000, false)]
     {
         for node in [2, 3, 1] {
             cluster.set_room(node, room);
         }
         cluster.pass(Duration::from_millis(wait_millis));
         assert_eq!(cluster.clock(1).next_end.is_some(), lives, "after {wait_millis} ms");
+        assert_eq!(cluster.clock(2).is_frozen, room == Room::Low);
     }
 }
 
 #[test]
-fn no_time_passes_for_a_lease_while_only_the_disks_of_the_followers_are_full() {
+fn a_frozen_lease_is_renewed_without_an_entry_but_not_without_a_majority() {
     let mut cluster = near_the_end_of_a_lease();
     for node in [2, 3] {
         cluster.set_state_waits(node, true);
     }
-    cluster.change_leases_later(1, 2, LeaseCommand::Renew { ids: vec![LEASE] });
-    assert_eq!(cluster.error(1, 2), RpcError::NoSpace { node: 2 });
     cluster.pass(Duration::from_mins(1));
-    assert!(cluster.clock(1).next_end.is_some());
+    let renew = LeaseCommand::Renew { ids: vec![LEASE, LeaseId::new(8)] };
+    let before = cluster.store(1).applied_index();
+    cluster.change_leases_later(1, 2, renew.clone());
+    cluster.pass(Duration::from_millis(100));
+    let renewed = LeaseReply::Renewed { ttl_millis: vec![10_000, 0] };
+    assert_eq!(cluster.answer(1, 2).map(|it| it.reply), Ok(RpcReply::Lease(renewed)));
+    assert_eq!(cluster.store(1).applied_index(), before);
+
+    cluster.cut_off(1);
+    cluster.change_leases_later(1, 3, renew);
+    cluster.pass(Duration::from_mins(1));
+    assert!(cluster.answer(1, 3).is_err());
 }
 
 /// A disk at its limit is full again and again, with a moment of free space in between.

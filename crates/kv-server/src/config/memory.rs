@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::LazyLock;
 
 use kv_proto::{ClusterSettings, Setting};
 
@@ -20,15 +19,13 @@ const MAX_CACHE_BYTES: u64 = 128 * MIB;
 /// What version 0.1.1 allows for history. An upgrade must not shorten it.
 const MIN_KEEP_BYTES: u64 = 64 * MIB;
 
-/// The memory that this process may use.
-static MEMORY_BYTES: LazyLock<u64> =
-    LazyLock::new(|| memory_bytes(Path::new("/")).unwrap_or(ASSUMED_BYTES));
-
-pub(crate) fn memory_defaults() -> ClusterSettings {
-    defaults_for(*MEMORY_BYTES)
+/// Returns the memory that this process may use, if the system reports it.
+pub(super) fn available_bytes() -> Option<u64> {
+    memory_bytes(Path::new("/"))
 }
 
-fn defaults_for(memory_bytes: u64) -> ClusterSettings {
+pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
+    let memory_bytes = memory_bytes.unwrap_or(ASSUMED_BYTES);
     let part = |parts: u64| (memory_bytes / parts / MIB).max(1) * MIB;
     let keep_memory = part(8).max(MIN_KEEP_BYTES);
     let cache_size = part(64).min(MAX_CACHE_BYTES);
@@ -134,7 +131,7 @@ mod tests {
         for (memory, expected) in
             [(4, [64, 1]), (512, [64, 8]), (2000, [250, 31]), (65_536, [8192, 128])]
         {
-            let defaults = defaults_for(memory * MIB);
+            let defaults = memory_defaults(Some(memory * MIB));
             let values = [Setting::KeepMemory, Setting::CacheSize].map(|setting| {
                 assert_eq!(setting.check(defaults.limit(setting)), Ok(()));
                 defaults.limit(setting) / MIB

@@ -74,6 +74,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "N", value_parser = whole(1..=kv_gateway::MAX_THREADS))]
     pub client_threads: Option<usize>,
 
+    /// The memory that this node may use, such as 2GiB. Defaults follow it, and writes that add data
+    /// are rejected before the keys outgrow it [default: that of the machine or container]
+    #[arg(long, value_name = "SIZE", value_parser = memory_size)]
+    pub memory: Option<u64>,
+
     /// Offset from the Raft port to the client port
     #[arg(long, value_name = "N", default_value_t = 1000)]
     #[arg(value_parser = whole(1..=u16::MAX))]
@@ -340,6 +345,12 @@ pub struct TimingOptions {
     /// Add this delay to every response sent to clients
     #[arg(long, value_name = "TIME", default_value = "0")]
     pub client_delay: Span,
+}
+
+/// A node needs some tens of megabytes without any data, so less is a forgotten unit.
+fn memory_size(text: &str) -> Result<u64, String> {
+    let bytes = Some(size_limit(text)?).filter(|bytes| *bytes >= 32 << 20);
+    bytes.ok_or_else(|| "expected at least 32MiB, or 'unlimited'".to_owned())
 }
 
 fn size_limit(text: &str) -> Result<u64, String> {

@@ -108,7 +108,7 @@ impl Reporter {
 
 /// Adds what the event loop and the store know.
 pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
-    let Inspection { replica, store, is_complete, commits, history } = node;
+    let Inspection { replica, store, is_complete, commits, history, .. } = node;
     let NodeStatus { raft, counters, leaders_seen, disk, awaited_members, .. } = &replica.status;
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
@@ -149,6 +149,8 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         keys: stats.live_keys,
         old_versions: stats.superseded_versions,
         history_bytes: stats.superseded_bytes,
+        memory_bytes: store.memory_bytes(),
+        memory_limit_bytes: store.memory_limit_bytes(),
         history_memory_bytes: store.history_memory_bytes(),
         history_seconds: history.as_secs(),
         // The files are written in the background, but no client expects them to be the smaller.

@@ -10,6 +10,7 @@
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
 //! * A node announces its name once after each start (`announce`).
+//! * A node announces its memory limit.
 //! * A node passes on a new password for root from its data directory.
 //! * A node without a leader asks the others whether the members have changed.
 
@@ -25,6 +26,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
 use kv_node::maintenance::{Comparison, compare};
 use kv_node::peers::Peers;
+use kv_node::replica::Event;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
@@ -35,7 +37,7 @@ use log::{debug, error, info, warn};
 use raft_core::NodeId;
 
 use crate::cluster::given_urls::GivenUrls;
-use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
 use crate::config::Announcement;
 use crate::log_messages;
@@ -57,6 +59,8 @@ pub(crate) struct Maintenance {
     pub(crate) node_id: u64,
     /// The way to this node and the others.
     pub(crate) calls: NodeCalls,
+    /// The way to its state.
+    pub(crate) events: handoff::Sender<Event>,
     /// The artificial delay of answers to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
@@ -144,6 +148,7 @@ impl Maintenance {
                 debug!("cannot record this node's address yet: {why}");
             }
             self.propose_flags();
+            self.announce_memory();
             self.reset_root();
             let now = self.compare(&status.reply.members).after(known.as_ref());
             if is_news(known.as_ref(), now.as_ref()) {
@@ -184,6 +189,15 @@ impl Maintenance {
                 self.news.changed_flags = None;
             }
             Err(why) => debug!("cannot apply the changed flags to the cluster yet: {why}"),
+        }
+    }
+
+    fn announce_memory(&self) {
+        let due = inspect_now(&self.events, false, |node| node.unannounced_memory_bytes);
+        let Some(bytes) = due.flatten() else { return };
+        let command = ClusterCommand::LimitMemory { member: self.node_id, bytes };
+        if let Err(why) = self.propose(&command, &[], self.timeout()) {
+            debug!("cannot announce this node's memory limit yet: {why}");
         }
     }
 

@@ -145,7 +145,8 @@ impl Server {
         for listener in probes {
             http.serve_metrics(listener);
         }
-        let in_force = SettingsInForce::new(&settings.flags.or(&memory_defaults()));
+        let defaults = memory_defaults(settings.memory_bytes);
+        let in_force = SettingsInForce::new(&settings.flags.or(&defaults));
         let bounds = bounds(&in_force, settings);
         let memory = http.response_memory().clone();
         let shared = Shared::new(Arc::new(SystemClock(clock)), in_force, memory);
@@ -195,10 +196,7 @@ impl Server {
             file,
             identity,
             completeness,
-            policy: Policy {
-                keeps_alarms: settings.etcd.keep_alarms,
-                compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
-            },
+            policy: policy(settings),
             shared: shared.clone(),
             events,
             watch_thread,
@@ -565,6 +563,7 @@ fn start_maintenance(
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),
         announcement: settings.announcement.clone(),
+        events: events.clone(),
         given: None,
         news,
         halt: settings.halt.clone(),
@@ -586,6 +585,14 @@ fn start_maintenance(
         let _ = events.send(Event::Notice(Notice::Difference(difference)));
     };
     maintenance.start(on_change, await_quorum)
+}
+
+fn policy(settings: &Settings) -> Policy {
+    Policy {
+        keeps_alarms: settings.etcd.keep_alarms,
+        compaction_interval: settings.etcd.compaction_interval.unwrap_or_default(),
+        memory_bytes: settings.memory_bytes.map(kv_node::maintenance::state_memory_bytes),
+    }
 }
 
 /// Returns the data directory if the node looks after etcd's files in it.

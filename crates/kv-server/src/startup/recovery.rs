@@ -59,6 +59,7 @@ pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
     kv_store::Options {
         retention: limited(Retention::default()),
         retention_by_log: limited(Retention::BY_LOG),
+        retired_for: std::time::Duration::from_secs(5),
         ..kv_store::Options::default()
     }
 }

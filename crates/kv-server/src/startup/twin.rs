@@ -23,6 +23,9 @@ pub(super) fn is_of_client(command: &[u8], settings: &Settings) -> bool {
         ClusterCommand::RaiseFeatureLevel(_)
         | ClusterCommand::NameTimeline { .. }
         | ClusterCommand::Tick { .. }
+        | ClusterCommand::FreezeLeases
+        | ClusterCommand::ThawLeases
+        | ClusterCommand::LimitMemory { .. }
         | ClusterCommand::Members(MemberCommand::Move { .. })
         | ClusterCommand::Auth(AuthCommand::Keyring(
             KeyringCommand::Publish { .. } | KeyringCommand::Confirm { .. },

@@ -83,7 +83,7 @@ fn history_outlives_a_deletion_within_keep_memory_and_the_metrics_show_how_much_
     cluster.wait_for_features();
     let mut client = cluster.client();
     let first = client.put(b"key", b"value").unwrap().header.revision.get();
-    let keys: Vec<_> = (0..256).map(|number| format!("long/{number:04000}")).collect();
+    let keys: Vec<_> = (0..512).map(|number| format!("long/{number:04000}")).collect();
     for keys in keys.chunks(128) {
         let puts = keys.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), b"")));
         client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).unwrap();

@@ -10,12 +10,12 @@ use std::time::Duration;
 use kv_client::{Client, Kv};
 use kv_gateway::etcd::messages::CompactionRequest;
 use kv_proto::auth::{AuthCommand, ROOT};
-use kv_proto::{DiskState, Outcome, Setting};
+use kv_proto::{DiskState, LeaseCommand, Outcome, Setting};
 
 use crate::crashes::{assert_all_there, put_all, put_surely};
 use crate::etcd::client::Client as EtcdClient;
 use crate::etcd::json::ask_with;
-use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::node::{Cluster, wait_for};
 use crate::skip::skip;
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
@@ -37,8 +37,12 @@ pub(crate) struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Mounts a file system at `path`. If that is not allowed, skips the test.
     pub(crate) fn mount(path: &Path) -> Option<Self> {
+        Self::mount_with(path, DISK_MEGABYTES)
+    }
+
+    pub(crate) fn mount_with(path: &Path, megabytes: usize) -> Option<Self> {
         fs::create_dir_all(path).unwrap();
-        let size = format!("size={DISK_MEGABYTES}m,mode=0700");
+        let size = format!("size={megabytes}m,mode=0700");
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(path).output();
         match mount {
@@ -344,7 +348,7 @@ fn a_snapshot_without_space_changes_nothing_and_is_sent_again_when_there_is_spac
 }
 
 #[test]
-fn a_lease_lives_through_full_disks_that_outlast_it() {
+fn a_lease_is_renewed_and_lives_through_full_disks_that_outlast_it() {
     const TTL: Duration = Duration::from_secs(5);
     let Some(OnSmallDisks { mut cluster, disks }) = start(3, &FLAGS) else { return };
     let kv = cluster.kv();
@@ -352,11 +356,12 @@ fn a_lease_lives_through_full_disks_that_outlast_it() {
     kv.put_leased("leased", "", &lease).unwrap();
     disks.iter().for_each(SmallDisk::fill);
     put_until_refused(&cluster);
-    // No renewal succeeds, so the holder has to assume the worst.
-    assert!(lease.wait_for_end(TIMEOUT));
-    std::thread::sleep(TTL / 3);
+    let renew = LeaseCommand::Renew { ids: vec![lease.id()] };
+    wait_for("a renewal", || kv.change_leases(&renew).ok());
+    std::thread::sleep(TTL + TTL / 3);
+    wait_for("a renewal by the holder", || lease.is_alive().then_some(()));
     disks.iter().for_each(SmallDisk::free);
-    wait_for("a renewal", || lease.is_alive().then_some(()));
+    put_all(&cluster, 0, 1);
     assert!(kv.get("leased").unwrap().is_some());
     drop(lease);
     cluster.kill_all();

@@ -42,6 +42,7 @@ mod logging;
 mod machines;
 mod many_futures;
 mod members;
+mod memory;
 mod names;
 mod node;
 mod operator;

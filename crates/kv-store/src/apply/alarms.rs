@@ -1,4 +1,4 @@
-//! Alarms, and the quota that raises one.
+//! Alarms, and the quota and the memory limit that raise one.
 //!
 //! Replicas remove compacted versions at their own pace, so they may disagree about the size of the
 //! store. No result depends on that size: the leader measures its own, and proposes an alarm.
@@ -9,7 +9,7 @@ use kv_proto::{AlarmCommand, Alarms, RpcError, Write};
 use crate::store::Store;
 use crate::tables::ALARMS;
 
-/// An alarm clears itself only below the quota less this fraction of it, so that it does not flap.
+/// An alarm clears itself only below its limit less this fraction of it, so that it does not flap.
 const MARGIN_DIVISOR: u64 = 20;
 
 impl Store {
@@ -22,7 +22,9 @@ impl Store {
         self.index.live_bytes() + self.links.readable_bytes()
     }
 
-    /// Returns the change of the alarms that `quota_bytes` calls for. A new alarm names `member`.
+    /// Returns the change of the alarms that `quota_bytes` and the [memory
+    /// limit](Self::limit_memory) call for. A new alarm names `member`. One for memory always clears
+    /// itself.
     pub fn due_alarm(
         &self,
         quota_bytes: u64,
@@ -35,14 +37,22 @@ impl Store {
         };
         let kind = Alarm::NoSpace;
         if self.alarms.has(kind) {
-            self.alarms.clearing().filter(|_| !exceeds(quota_bytes - quota_bytes / MARGIN_DIVISOR))
-        } else {
-            // The keys of a compacted deletion count until they are swept.
-            let shrinks =
-                self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
-            let raise = AlarmCommand::Raise { kind, member, clears_itself };
-            (!shrinks && exceeds(quota_bytes)).then_some(raise)
+            let is_needed = exceeds(less_margin(quota_bytes)) || self.lacks_memory();
+            return self.alarms.clearing().filter(|_| !is_needed);
         }
+        // The keys of a compacted deletion count until they are swept.
+        let shrinks = self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
+        if !shrinks && exceeds(quota_bytes) {
+            return Some(AlarmCommand::Raise { kind, member, clears_itself });
+        }
+        let raise = AlarmCommand::Raise { kind, member, clears_itself: true };
+        (self.memory_bytes() > self.memory_limit_bytes).then_some(raise)
+    }
+
+    /// Returns whether the alarm is raised, and cannot clear itself for lack of memory.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.alarms.has(Alarm::NoSpace)
+            && self.memory_bytes() > less_margin(self.memory_limit_bytes)
     }
 
     pub(super) fn change_alarms(&mut self, command: AlarmCommand) -> Result<(), RpcError> {
@@ -58,4 +68,8 @@ impl Store {
         let gravest = self.alarms.iter().next_back().filter(|_| write.may_grow());
         gravest.map_or(Ok(()), |(kind, _)| Err(RpcError::Alarm(kind)))
     }
+}
+
+fn less_margin(limit_bytes: u64) -> u64 {
+    limit_bytes - limit_bytes / MARGIN_DIVISOR
 }

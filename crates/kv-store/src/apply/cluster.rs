@@ -46,6 +46,9 @@ impl Store {
             ClusterCommand::Auth(command) => self.change_auth(&command)?,
             ClusterCommand::Describe(id, profile) => self.describe(id, *profile)?,
             ClusterCommand::Alarm(command) => self.change_alarms(command)?,
+            ClusterCommand::FreezeLeases => self.freeze_leases(true),
+            ClusterCommand::ThawLeases => self.freeze_leases(false),
+            ClusterCommand::LimitMemory { member, bytes } => self.note_memory_limit(member, bytes),
             // The timeline was named before.
             _ => {}
         }

@@ -28,7 +28,7 @@ impl Store {
         self.links.jump_to(self.revision);
         if import.is_last && self.timed.clock().is_awaited {
             // Their owners have yet to find this cluster.
-            self.change_table(TableChange::ClusterBegan);
+            self.change_table(TableChange::AllRenewed);
         }
         self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.cluster });
         Ok(())

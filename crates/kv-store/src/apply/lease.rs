@@ -3,6 +3,9 @@
 //! A lease lives from the time of the store's clock at which it was granted or last renewed. The
 //! leader puts a tick in front of each batch with such a command, so that this time includes all
 //! that the leader has counted.
+//!
+//! While leases are frozen, none expires, and the thaw renews all of them. So a renewal is then
+//! only a linearizable read.
 
 use kv_proto::LimitKind;
 use kv_proto::levels::OWN_REVISION_LEVEL;
@@ -14,6 +17,7 @@ use crate::error::Failure;
 use crate::mvcc::key::Key;
 use crate::mvcc::sweeps::Doomed;
 use crate::store::Store;
+use crate::tables::cluster::ClusterState;
 use crate::tables::leases::Lease;
 use crate::tables::timed::{Clock, TableChange};
 use crate::value_log::Record;
@@ -49,7 +53,22 @@ impl Store {
     pub fn clock(&self) -> Clock {
         let clock = self.timed.clock();
         // An import ends no lease.
-        Clock { next_end: clock.next_end.filter(|_| !self.cluster.is_importing), ..clock }
+        let next_end = clock.next_end.filter(|_| !self.cluster.is_importing);
+        Clock { next_end, is_frozen: self.cluster.are_leases_frozen, ..clock }
+    }
+
+    /// Answers a renewal without a change, if the leases are frozen.
+    pub fn renew_frozen(&self, ids: &[LeaseId]) -> Option<LeaseReply> {
+        let ttl = |id: &LeaseId| self.timed.leases.get(*id).map_or(0, |lease| lease.ttl);
+        let renewed = || LeaseReply::Renewed { ttl_millis: ids.iter().map(ttl).collect() };
+        self.cluster.are_leases_frozen.then(renewed)
+    }
+
+    pub(super) fn freeze_leases(&mut self, are_leases_frozen: bool) {
+        if self.cluster.are_leases_frozen && !are_leases_frozen {
+            self.change_table(TableChange::AllRenewed);
+        }
+        self.set_cluster(ClusterState { are_leases_frozen, ..self.cluster });
     }
 
     /// Answers a question about leases. `leader_time` is the time of this clock with what the
@@ -63,12 +82,9 @@ impl Store {
                 };
                 let now = self.timed.now.max(leader_time);
                 let (keys, more) = if keys { self.lease_keys(id, b"") } else { Default::default() };
-                LeaseReply::Remaining {
-                    granted_millis: ttl,
-                    remaining_millis: ends_at.saturating_sub(now).min(ttl),
-                    keys,
-                    more,
-                }
+                let ends_at = if self.cluster.are_leases_frozen { u64::MAX } else { ends_at };
+                let remaining_millis = ends_at.saturating_sub(now).min(ttl);
+                LeaseReply::Remaining { granted_millis: ttl, remaining_millis, keys, more }
             }
             LeaseQuery::List { after } => {
                 let mut all = leases.ids_after(after);
@@ -163,7 +179,7 @@ impl Store {
     pub(super) fn tick(&mut self, millis: u64) {
         let now = self.timed.now.saturating_add(millis);
         self.change_table(TableChange::Time(now));
-        if self.cluster.is_importing {
+        if self.cluster.is_importing || self.cluster.are_leases_frozen {
             return;
         }
         let has_own_revisions = self.cluster.feature_level >= OWN_REVISION_LEVEL;

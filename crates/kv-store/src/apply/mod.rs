@@ -2,10 +2,10 @@
 //!
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
 //! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`,
-//! `auth`, `keyring` and `alarms` have the other commands. `lease` has the leases, and the ticks
-//! that end them; `identified` applies a write once, however many copies of it come. Every change
-//! of a key goes through `Store::change`, and every change of the clock, the leases and the
-//! outcomes through `Store::change_table`.
+//! `auth`, `keyring`, `alarms` and `memory` have the other commands. `lease` has the leases, and
+//! the ticks that end them; `identified` applies a write once, however many copies of it come.
+//! Every change of a key goes through `Store::change`, and every change of the clock, the leases
+//! and the outcomes through `Store::change_table`.
 
 mod alarms;
 mod auth;
@@ -16,6 +16,7 @@ mod import;
 mod keyring;
 mod kv;
 mod lease;
+mod memory;
 mod transaction;
 
 use kv_proto::{

@@ -87,6 +87,8 @@ fn is_open_to_all(need: Need<'_>) -> bool {
             // These carry no principal: no request can contain them, only a leader proposes them.
             | Need::Command(LogCommand::Cluster(
                 ClusterCommand::Tick { .. }
+                    | ClusterCommand::FreezeLeases
+                    | ClusterCommand::ThawLeases
                     | ClusterCommand::RaiseFeatureLevel(_)
                     | ClusterCommand::BeginTimeline { .. }
                     | ClusterCommand::NameTimeline { .. }

@@ -9,10 +9,13 @@ use kv_proto::{Direction, Revision};
 use super::history::History;
 use super::key::Key;
 use super::keys::{KeyHint, Keys, touch};
-use super::links::{Deletion, Links, OVERHEAD_BYTES, Previous};
+use super::links::{Links, OVERHEAD_BYTES, Previous};
 use super::live_key::{KeyAt, LiveKey};
 use super::sweeps::Sweep;
 use super::version::{KeyId, Version};
+
+/// What a key takes in the set of its lease, without its bytes if it is long.
+const LEASED_BYTES: u64 = 48;
 
 /// Every key with a retained version, in order.
 ///
@@ -23,21 +26,43 @@ pub(crate) struct Index {
     /// The keys that exist now, and those of an ended lease that are not swept yet.
     pub(super) live: Keys,
     /// The keys that were deleted, while a read at an old revision may find them. They have a map
-    /// of their own, because there may be far more of them than of the others.
+    /// of their own, because there may be far more of them than of the others. Some whose deletion
+    /// is compacted stay until they are [purged](Self::purge).
     pub(super) deleted: Keys,
+    /// Where the purge continues.
+    purge_from: Option<Key>,
     /// The large deletions that are not swept yet, in their order.
     pub(super) sweeps: VecDeque<Sweep>,
     pub(super) histories: Vec<History>,
     /// Entries of the table that belong to no key.
     pub(super) free: Vec<KeyId>,
     /// The size of the keys that exist now or are not swept yet, with their values and metadata.
-    pub(super) live_bytes: u64,
+    live_bytes: u64,
+    /// The memory of the same keys.
+    memory_bytes: u64,
 }
 
 impl Index {
     /// The size of the keys that exist now, with their values and metadata.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes
+    }
+
+    /// The memory of the keys that exist now, approximately.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    fn count_in(&mut self, key: &[u8], version: &Version) {
+        let (bytes, memory_bytes) = sizes(key, version);
+        self.live_bytes += bytes;
+        self.memory_bytes += memory_bytes;
+    }
+
+    pub(super) fn count_out(&mut self, key: &[u8], version: &Version) {
+        let (bytes, memory_bytes) = sizes(key, version);
+        self.live_bytes -= bytes;
+        self.memory_bytes -= memory_bytes;
     }
 
     /// Returns the id of a key that exists now.
@@ -97,18 +122,15 @@ impl Index {
         version: Version,
         links: &mut Links,
     ) {
-        let History { latest, chain } = &mut self.histories[id.place()];
         let (at, exists) = (version.modified, version.is_live());
-        if exists {
-            self.live_bytes += size_bytes(key, version.value_bytes());
-        }
+        self.count_in(key, &version);
+        let History { latest, chain } = &mut self.histories[id.place()];
         let old = latest.replace(version);
-        let existed = old.as_ref().is_some_and(Version::is_live);
-        if let Some(old) = old.as_ref().filter(|_| existed) {
-            self.live_bytes -= size_bytes(key, old.value_bytes());
+        let previous = old.as_ref().map_or(Previous::NONE, |old| Previous::of(key, old));
+        links.push(at, previous, (!exists).then_some(key), chain);
+        if let Some(old) = &old {
+            self.count_out(key, old);
         }
-        let previous = old.map_or(Previous::NONE, |old| Previous::of(key, &old));
-        links.push(at, previous, (!exists).then(|| key.into()), chain);
         if !exists {
             self.live.remove(key);
             self.deleted.get_or_insert(key, None, || id);
@@ -117,20 +139,36 @@ impl Index {
 
     /// Gives a new key its version, which is a compacted put and so needs no link.
     pub(crate) fn set_only(&mut self, id: KeyId, key: &[u8], version: Version) {
-        self.live_bytes += size_bytes(key, version.value_bytes());
+        self.count_in(key, &version);
         self.histories[id.place()].latest = Some(version);
     }
 
-    /// Drops a deletion together with the version that it superseded. If the key was not put since,
-    /// nothing of it is left.
-    pub(crate) fn forget(&mut self, deletion: &Deletion) {
-        let key = deletion.key.as_slice();
-        let Some(id) = self.deleted.get(key) else { return };
-        let history = &mut self.histories[id.place()];
-        // The key may have been put and deleted again.
-        if history.latest.as_ref().is_some_and(|latest| latest.seq == deletion.seq) {
-            *history = History::default();
-            self.deleted.remove(key);
+    /// Returns whether it is certain that a fifth of the deleted keys have lost their deletion.
+    pub(crate) fn needs_purge(&self, links: &Links) -> bool {
+        self.deleted.len() as u64 > links.deletions() + links.deletions() / 4
+    }
+
+    /// Visits the next deleted keys, in a circle, and drops those whose deletion has lost its link.
+    ///
+    /// A link does not name its key: that second copy would double the memory of a large deletion.
+    pub(crate) fn purge(&mut self, links: &Links, visits: usize) {
+        if !self.needs_purge(links) {
+            return;
+        }
+        let start = self.purge_from.take();
+        let mut gone = Vec::new();
+        let mut keys = self.deleted.range(start.as_ref().map_or(&[], Key::as_slice), None);
+        for (key, id) in keys.by_ref().take(visits) {
+            let latest = self.histories[id.place()].latest.as_ref();
+            if latest.is_none_or(|latest| latest.seq < links.front()) {
+                gone.push((key.clone(), id));
+            }
+        }
+        self.purge_from = keys.next().map(|(next, _)| next.clone());
+        drop(keys);
+        for (key, id) in gone {
+            self.deleted.remove(key.as_slice());
+            self.histories[id.place()] = History::default();
             self.free.push(id);
         }
     }
@@ -269,8 +307,13 @@ pub(super) fn merged<'a, T>(
     })
 }
 
-pub(super) fn size_bytes(key: &[u8], value_bytes: usize) -> u64 {
-    (key.len() + value_bytes) as u64 + OVERHEAD_BYTES
+/// Returns what a version counts for in the quota, and in memory. A deletion counts for nothing.
+#[inline]
+fn sizes(key: &[u8], version: &Version) -> (u64, u64) {
+    let Some((_, live)) = version.live() else { return (0, 0) };
+    let leased_bytes = live.lease.map_or(0, |_| LEASED_BYTES + Key::heap_bytes(key));
+    let bytes = (key.len() + version.value_bytes()) as u64 + OVERHEAD_BYTES;
+    (bytes, Key::memory_bytes(key) + leased_bytes)
 }
 
 fn add_history(histories: &mut Vec<History>) -> KeyId {
@@ -350,11 +393,9 @@ mod tests {
             let mut garbage = Vec::new();
             while let Some(old) = self.links.pop(Retention::ALL, oldest) {
                 garbage.extend(old.seq);
-                if let Some(deletion) = old.deletion {
-                    garbage.push(deletion.seq);
-                    self.index.forget(&deletion);
-                }
+                garbage.extend(old.deletion);
             }
+            self.index.purge(&self.links, 1);
             let revision = |seq| self.revisions[usize::try_from(seq).expect("few")];
             garbage.into_iter().map(revision).collect()
         }

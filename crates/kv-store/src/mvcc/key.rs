@@ -7,6 +7,10 @@ use std::fmt;
 /// The longest key that the index stores inline. A [`Key`] takes three words with it.
 const SHORT_BYTES: usize = 22;
 
+/// What a key takes in memory if it is short: its entry in a leaf that is two thirds full, its
+/// history, and the place of its record.
+const INDEXED_BYTES: u64 = 48 + 64 + 8;
+
 /// The bytes of a key, in byte order.
 ///
 /// A lookup compares a key with some twenty others. Short keys are stored inline, so only long ones
@@ -25,6 +29,16 @@ enum Repr {
 }
 
 impl Key {
+    /// Returns what a key takes in memory with its latest version, approximately.
+    pub(crate) fn memory_bytes(key: &[u8]) -> u64 {
+        INDEXED_BYTES + Self::heap_bytes(key)
+    }
+
+    /// Returns what each copy of a key allocates, with the allocator's header and alignment.
+    pub(crate) fn heap_bytes(key: &[u8]) -> u64 {
+        if key.len() > SHORT_BYTES { (key.len() as u64 + 8).next_multiple_of(16) } else { 0 }
+    }
+
     pub(crate) fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Short { len, bytes } => &bytes[..usize::from(*len)],

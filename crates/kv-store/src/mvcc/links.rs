@@ -48,9 +48,6 @@ const MAX_PINNED_MEMORY_BYTES: u64 = 192 << 20;
 /// What a record takes in memory: its link here, and its lineage in the value log.
 const RECORD_BYTES: u64 = size_of::<PackedLink>() as u64 + 8;
 
-/// What a deletion takes in memory besides its key, here and in the index.
-const DELETION_BYTES: u64 = 160;
-
 /// The most versions that any entry removes.
 const STEPS: u64 = 16;
 
@@ -78,19 +75,17 @@ pub(crate) struct Links {
     removed: usize,
     /// The links before this record have [released](Self::release) their versions.
     released: u64,
-    /// The records that are deletions, in their order.
-    deletions: VecDeque<Deletion>,
-    /// The number of reserved links that are not filled, and the deletions behind the first.
-    unfilled: u64,
-    later_deletions: VecDeque<Deletion>,
-    /// The size of the keys in `deletions`.
+    /// The number of links that belong to deletions, and the memory of their keys in the index.
+    deletions: u64,
     deleted_bytes: u64,
+    /// The number of reserved links that are not filled.
+    unfilled: u64,
     /// The record before another one, where it is [`FAR`] before.
     far: BTreeMap<u64, u64>,
     /// The number of superseded versions, and the size of their keys and values.
     superseded: u64,
     superseded_bytes: u64,
-    /// The [memory](Self::memory_bytes) above which there is an [excess](Self::excess).
+    /// The [memory](Self::memory_bytes) that the history should keep to.
     pub(crate) max_memory_bytes: u64,
     /// Whether the links of the oldest readable revision are removed too, with its deletions.
     pub(crate) removes_oldest: bool,
@@ -104,6 +99,8 @@ struct Chunk {
     /// The links with a superseded version that are not removed, and the size of those.
     superseded: u64,
     superseded_bytes: u64,
+    /// One bit for each link, set if its record is a deletion.
+    deletions: Box<[u64; CHUNK_LINKS / 64]>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -168,15 +165,8 @@ pub(crate) struct Chain {
 pub(crate) struct Superseded {
     /// That of a version which ended with a later put or with a deletion of its key.
     pub(crate) seq: Option<u64>,
-    /// Such a deletion. It is removed together with the version, or after it.
-    pub(crate) deletion: Option<Deletion>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Deletion {
-    pub(crate) seq: u64,
-    /// The key, to remove it from the index when no version of it is left.
-    pub(crate) key: Key,
+    /// That of such a deletion. It is removed together with the version, or after it.
+    pub(crate) deletion: Option<u64>,
 }
 
 /// An older version, as a search finds it.
@@ -199,10 +189,9 @@ impl Links {
             first: next,
             removed: 0,
             released: next,
-            deletions: VecDeque::new(),
-            unfilled: 0,
-            later_deletions: VecDeque::new(),
+            deletions: 0,
             deleted_bytes: 0,
+            unfilled: 0,
             far: BTreeMap::new(),
             superseded: 0,
             superseded_bytes: 0,
@@ -251,21 +240,25 @@ impl Links {
         &mut self,
         revision: Revision,
         previous: Previous,
-        deleted: Option<Key>,
+        deleted: Option<&[u8]>,
         chain: &mut Chain,
     ) {
         let seq = self.next();
         let skip = if previous.seq < seq { self.skip(seq, previous.seq, *chain) } else { 0 };
         // Starting again costs a search some more steps.
         *chain = Chain { length: chain.length % (1 << 30) + 1, skip };
-        if let Some(key) = deleted {
-            self.deleted_bytes += key.as_slice().len() as u64;
-            let is_later = self.unfilled > 0;
-            let deletions = if is_later { &mut self.later_deletions } else { &mut self.deletions };
-            deletions.push_back(Deletion { seq, key });
-        }
         let Previous { seq: previous, superseded_bytes } = previous;
         self.add(Link { seq, revision, previous, superseded_bytes, skip });
+        if let Some(key) = deleted {
+            self.mark_deletion(seq, key);
+        }
+    }
+
+    fn mark_deletion(&mut self, seq: u64, key: &[u8]) {
+        let (chunk, at) = self.place(seq);
+        chunk.deletions[at / 64] |= 1 << (at % 64);
+        self.deletions += 1;
+        self.deleted_bytes += Key::memory_bytes(key);
     }
 
     /// Adds links up to the record `next`, if there are any, for records that are compacted and
@@ -281,13 +274,7 @@ impl Links {
 
     fn add(&mut self, link: Link) {
         if self.chunks.back().is_none_or(|chunk| chunk.links.len() == CHUNK_LINKS) {
-            let links = Vec::with_capacity(CHUNK_LINKS);
-            self.chunks.push_back(Chunk {
-                links,
-                base: link.revision,
-                superseded: 0,
-                superseded_bytes: 0,
-            });
+            self.chunks.push_back(Chunk::new(link.revision));
         }
         let Some(chunk) = self.chunks.back_mut() else { return };
         if let Some(superseded) = link.superseded() {
@@ -398,13 +385,16 @@ impl Links {
     }
 
     /// Returns the revision to compact to, so that there is not much more history than `retention`
-    /// allows, and that its memory is limited. `None` if there is no more than that.
-    pub(crate) fn excess(&self, retention: Retention, current: Revision) -> Option<Revision> {
+    /// and `max_memory_bytes` allow. `None` if there is no more than that.
+    pub(crate) fn excess(
+        &self,
+        retention: Retention,
+        max_memory_bytes: u64,
+        current: Revision,
+    ) -> Option<Revision> {
         let mut oldest = Revision::new(current.get().saturating_sub(retention.revisions));
-        let limits = [
-            (self.size_bytes(), retention.history_bytes),
-            (self.memory_bytes(), self.max_memory_bytes),
-        ];
+        let limits =
+            [(self.size_bytes(), retention.history_bytes), (self.memory_bytes(), max_memory_bytes)];
         let links = self.next() - self.front();
         for (size_bytes, limit_bytes) in limits {
             if size_bytes > limit_bytes {
@@ -476,7 +466,7 @@ impl Links {
     }
 
     /// The number of the first record whose link is not removed.
-    fn front(&self) -> u64 {
+    pub(super) fn front(&self) -> u64 {
         self.first + self.removed as u64
     }
 
@@ -493,14 +483,18 @@ impl Links {
         let seq = self.front();
         let old = self.take_version(self.get(seq)?);
         self.far.remove(&seq);
+        let (chunk, at) = self.place(seq);
+        let deletion = (chunk.deletions[at / 64] >> (at % 64) & 1 == 1).then_some(seq);
+        if deletion.is_some() {
+            // Only the index knows the key, so the average stands for it.
+            self.deleted_bytes -= self.deleted_bytes / self.deletions;
+            self.deletions -= 1;
+        }
         self.removed += 1;
         if self.removed == CHUNK_LINKS {
             self.chunks.pop_front();
             (self.first, self.removed) = (seq + 1, 0);
         }
-        let deletion = self.deletions.pop_front_if(|deletion| deletion.seq == seq);
-        let key_bytes = deletion.as_ref().map_or(0, |deletion| deletion.key.as_slice().len());
-        self.deleted_bytes -= key_bytes as u64;
         (old.is_some() || deletion.is_some()).then_some(Superseded { seq: old, deletion })
     }
 
@@ -544,13 +538,21 @@ impl Links {
 
     /// The memory of the links, and of everything about keys that are deleted.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        // The queue and the index have each key.
-        let deleted_bytes = DELETION_BYTES * self.deletions.len() as u64 + 2 * self.deleted_bytes;
-        RECORD_BYTES * (self.next() - self.front()) + deleted_bytes
+        RECORD_BYTES * (self.next() - self.front()) + self.deleted_bytes
+    }
+
+    /// The number of deletions whose links are not removed.
+    pub(super) fn deletions(&self) -> u64 {
+        self.deletions
     }
 }
 
 impl Chunk {
+    fn new(base: Revision) -> Self {
+        let (links, deletions) = (Vec::with_capacity(CHUNK_LINKS), Box::new([0; CHUNK_LINKS / 64]));
+        Self { links, base, superseded: 0, superseded_bytes: 0, deletions }
+    }
+
     /// Returns a revision as its links have it.
     fn pack(&mut self, revision: Revision, compacted: Revision) -> u32 {
         let from_base = |base: Revision, revision: Revision| {
@@ -612,7 +614,7 @@ mod tests {
             let key = usize::from(seq % 4 == 1);
             let is_live = key == 1 || seq % 10 != 7 || of_first.is_empty();
             let revision = Revision::new(2 + seq);
-            let deleted = (!is_live).then(|| Key::from(b"k".as_slice()));
+            let deleted = (!is_live).then_some(b"k".as_slice());
             links.push(revision, last[key], deleted, &mut chains[key]);
             last[key] = previous(seq, is_live);
             if key == 0 {
@@ -676,7 +678,7 @@ mod tests {
         let mut last = 0;
         for left in (0..overdue).rev() {
             let old = links.pop(Retention::ALL, current).expect("it is overdue");
-            assert!(old.deletion.is_none_or(|deletion| Some(deletion.seq) > old.seq));
+            assert!(old.deletion.is_none_or(|deletion| Some(deletion) > old.seq));
             assert_eq!((links.overdue(), links.superseded()), (left, all - overdue + left));
             last = links.first + links.removed as u64;
         }

@@ -23,7 +23,7 @@ use kv_proto::span::Span;
 use kv_proto::{LeaseId, Revision};
 
 use super::history::History;
-use super::index::{Boxed, Index, merged, size_bytes};
+use super::index::{Boxed, Index, merged};
 use super::key::Key;
 use super::keys::Keys;
 use super::links::{Links, Previous};
@@ -230,7 +230,7 @@ impl Index {
         let deletion = Version { modified, seq, state: VersionState::Deleted };
         let old = self.histories[id.place()].latest.replace(deletion);
         let old = old.expect("a key that was live has a version");
-        self.live_bytes -= size_bytes(bytes, old.value_bytes());
+        self.count_out(bytes, &old);
         let lease = old.live().and_then(|(_, live)| live.lease);
         record(Swept {
             record: Record { modified, sub, key: bytes, put: None },
@@ -241,7 +241,7 @@ impl Index {
             self.deleted.get_or_insert(bytes, None, || id);
         }
         let previous = Previous::of(bytes, &old);
-        links.fill(seq, previous, key, &mut self.histories[id.place()].chain);
+        links.fill(seq, previous, bytes, &mut self.histories[id.place()].chain);
         if let Some(latest) = successor.and_then(|id| self.history(id).latest.as_ref()) {
             links.join(latest.seq, seq);
             self.histories[id.place()] = History::default();

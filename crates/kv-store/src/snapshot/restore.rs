@@ -104,7 +104,7 @@ impl Restore {
             state.tables.begin_cluster();
             if journal.tables.is_awaiting() {
                 let mut change = Vec::new();
-                TableChange::ClusterBegan.encode(&mut change);
+                TableChange::AllRenewed.encode(&mut change);
                 draft.add_row(journal.next_row, &change)?;
             }
         }

@@ -16,6 +16,8 @@ pub struct ClusterState {
     pub history_since: Revision,
     /// Whether the store takes over the content of another one, and refuses other writes.
     pub is_importing: bool,
+    /// Whether no lease expires, because renewals cannot be written.
+    pub are_leases_frozen: bool,
 }
 
 /// How far a store is with an import.
@@ -77,9 +79,12 @@ impl ClusterState {
         }
         out.extend(self.timeline.id().into_iter().flat_map(u64::to_le_bytes));
         // Earlier levels do not know these fields, and pass over them.
-        if (self.history_since, self.is_importing) != (Revision::ZERO, false) {
+        if self.history_since > Revision::ZERO || self.is_importing || self.are_leases_frozen {
             put_number(self.history_since.get(), &mut out);
             out.push(u8::from(self.is_importing));
+        }
+        if self.are_leases_frozen {
+            out.push(1);
         }
         out
     }
@@ -104,7 +109,8 @@ impl ClusterState {
         }
         let history_since = Revision::new(cursor.number()?);
         let is_importing = cursor.byte()? != 0;
-        Some(Self { feature_level, timeline, history_since, is_importing })
+        let are_leases_frozen = cursor.byte().is_some_and(|byte| byte != 0);
+        Some(Self { feature_level, timeline, history_since, is_importing, are_leases_frozen })
     }
 }
 
@@ -135,8 +141,13 @@ mod tests {
     #[test]
     fn what_a_later_release_adds_is_passed_over() {
         let (feature_level, timeline) = (9, Timeline::Named(7));
-        let (history_since, is_importing) = (Revision::new(300), false);
-        let state = ClusterState { feature_level, timeline, history_since, is_importing };
+        let state = ClusterState {
+            feature_level,
+            timeline,
+            history_since: Revision::new(300),
+            is_importing: false,
+            are_leases_frozen: true,
+        };
         let bytes = [state.encode(), vec![1, 2, 3]].concat();
         assert_eq!(ClusterState::decode(&bytes), Some(state));
     }

@@ -17,6 +17,7 @@
 //! | 6 | `kv_proto::keyring::Keyring`; in neither the digest nor a backup | 5 |
 //! | 7 | `kv_proto::MemberProfiles`: names and URLs of members | 5 |
 //! | 8 | `kv_proto::Alarms` | 5 |
+//! | 10 | the memory limits of members | 6 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //! | 65 | the size of a snapshot for another node; not replicated | 1 |
 //!
@@ -70,6 +71,8 @@ pub(crate) const ALARMS: TableId = TableId(8);
 /// See [`Tables::incomplete_revision`]. Each replica decides it by itself, so it is no part of the
 /// digest.
 pub(crate) const INCOMPLETE_REVISION: TableId = TableId(9);
+
+pub(crate) const MEMORY_LIMITS: TableId = TableId(10);
 
 pub(crate) const REVISION_TIME: TableId = TableId(64);
 
@@ -125,6 +128,7 @@ impl Tables {
         self.set(MEMBER_RECORDS, Vec::new());
         self.set(PROFILES, Vec::new());
         self.set(ALARMS, Vec::new());
+        self.set(MEMORY_LIMITS, Vec::new());
         self.set(REVISION_TIME, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();

@@ -31,9 +31,9 @@ pub(crate) enum TableChange {
     Time(u64),
     Lease(LeaseId, Lease),
     LeaseEnded(LeaseId),
-    /// The store is the initial state of another cluster. Its leases live for their whole time
-    /// again, because their owners have yet to find that cluster.
-    ClusterBegan,
+    /// Every lease lives for its whole time again: after a freeze, or in the initial state of
+    /// another cluster, which its owner has yet to find.
+    AllRenewed,
     /// A write has an outcome. Its identity confirms earlier ones.
     Outcome(WriteId, Outcome),
     /// A client has the answers of all its writes below this number.
@@ -67,7 +67,7 @@ pub(crate) enum TableChange {
 const TIME: u8 = 0;
 const LEASE: u8 = 1;
 const LEASE_ENDED: u8 = 2;
-const CLUSTER_BEGAN: u8 = 3;
+const ALL_RENEWED: u8 = 3;
 const PUT_OUTCOME: u8 = 4;
 const NOT_APPLIED_OUTCOME: u8 = 5;
 const ANSWER_OUTCOME: u8 = 6;
@@ -90,7 +90,7 @@ impl TableChange {
             Self::Time(now) => put(TIME, &[*now]),
             Self::Lease(id, Lease { ttl, ends_at }) => put(LEASE, &[id.get(), *ttl, *ends_at]),
             Self::LeaseEnded(id) => put(LEASE_ENDED, &[id.get()]),
-            Self::ClusterBegan => put(CLUSTER_BEGAN, &[]),
+            Self::AllRenewed => put(ALL_RENEWED, &[]),
             Self::Outcome(
                 WriteId { client, number, lowest_unanswered, until_millis, .. },
                 outcome,
@@ -142,7 +142,7 @@ impl TableChange {
                 Self::Lease(id, Lease { ttl: cursor.number()?, ends_at: cursor.number()? })
             }
             LEASE_ENDED => Self::LeaseEnded(LeaseId::new(cursor.number()?)),
-            CLUSTER_BEGAN => Self::ClusterBegan,
+            ALL_RENEWED => Self::AllRenewed,
             PUT_OUTCOME | NOT_APPLIED_OUTCOME | ANSWER_OUTCOME => {
                 let (client, number) = (cursor.number()?, cursor.number()?);
                 let (lowest_unanswered, until) = (cursor.number()?, cursor.number()?);
@@ -186,6 +186,8 @@ pub struct Clock {
     pub shortest_ttl: Option<u64>,
     /// Whether anything waits for time to pass. Otherwise the clock need not advance.
     pub is_awaited: bool,
+    /// Whether the leases are frozen.
+    pub is_frozen: bool,
 }
 
 impl TimedTables {
@@ -195,6 +197,7 @@ impl TimedTables {
             next_end: self.leases.next_end(),
             shortest_ttl: self.leases.shortest_ttl(),
             is_awaited: self.is_awaiting(),
+            is_frozen: false,
         }
     }
 
@@ -208,7 +211,7 @@ impl TimedTables {
             }
             TableChange::Granter { lease, user } => _ = self.granters.insert(lease, user),
             TableChange::Owner { client, user } => self.outcomes.set_owner(client, user),
-            TableChange::ClusterBegan => self.leases.renew_all(self.now),
+            TableChange::AllRenewed => self.leases.renew_all(self.now),
             TableChange::Outcome(identity, outcome) => self.outcomes.add(&identity, outcome),
             TableChange::Confirmed { client, lowest_unanswered } => {
                 self.outcomes.confirm(client, lowest_unanswered);

@@ -3,8 +3,11 @@
 //! A large deletion reserves the numbers of its records, and makes them later. The file and the
 //! watches need all records in order, and whole entries. So from such a deletion on, everything is
 //! held here, and enters the queue like a single entry when no record is missing any more. Until
-//! then the file stays at the position before the deletion, and a restart replays the log from
-//! there.
+//! then the last commit stays at the position before the deletion, and a restart replays the log
+//! from there.
+//!
+//! Only the records up to the first missing one go *ahead*: the writer appends them without a
+//! commit, so that they can leave memory.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +25,8 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) struct Held {
     /// Consecutive records, by the number of the first.
     pub(super) pieces: BTreeMap<u64, (Chunk, Lineage)>,
+    /// That of the records that have gone ahead.
+    pub(super) lineage: Lineage,
     pub(super) journal: Vec<JournalRow>,
     /// The number of the first record in [`Changes`].
     open: u64,
@@ -29,6 +34,15 @@ pub(super) struct Held {
     entry_bytes: usize,
     /// That size at the end of the last entry.
     paced_bytes: usize,
+}
+
+impl Held {
+    /// Removes the first records if they begin with the number `next`.
+    pub(super) fn take_piece(&mut self, next: u64) -> Option<Chunk> {
+        let (chunk, lineage) = self.pieces.first_entry().filter(|it| *it.key() == next)?.remove();
+        self.lineage.append(lineage);
+        Some(chunk)
+    }
 }
 
 impl Changes {

@@ -86,7 +86,7 @@ pub(crate) fn load(
         let taken = journal.take(number, row).map(ControlFlow::Continue);
         taken.ok_or_else(|| damaged("its journal of leases cannot be read"))
     })?;
-    let view = View { state, manifest, segments };
+    let view = View { state, manifest, segments, ahead: None };
     // Otherwise a damaged node would serve again after each restart, until it meets the damage.
     if contents.is_suspect {
         view.verify()?;

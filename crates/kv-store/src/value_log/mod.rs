@@ -17,7 +17,8 @@
 //! * `held`: changes that wait for the records of a large deletion.
 //! * `writer`: the thread that writes. `collection`: how it drops garbage. `scrub`: how it finds
 //!   damage. `defragmentation` and `chores`: what other threads ask of it. `listeners`: whom it
-//!   reports to. `reserve`: its space for a full disk. `steps`: moves it in a simulation.
+//!   reports to. `reserve`: its space for a full disk. `retired`: the files that it keeps for
+//!   a copy of the directory. `steps`: moves it in a simulation.
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
 //!   values in memory. `lineage`: which record superseded which, for watches.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
@@ -27,7 +28,7 @@
 //! # Invariants
 //!
 //! 1. Only whole batches are committed, and a batch ends between two entries.
-//! 2. A record that is not durable is in memory.
+//! 2. A record that is not in a synced file is in memory.
 //! 3. All data from a file has matched a checksum that also covers its number or its place.
 //! 4. If a value is not in memory, a reader that is created before the next entry ends finds it,
 //!    whatever is applied and written later.
@@ -58,6 +59,7 @@ mod reader;
 mod recent;
 mod record;
 mod reserve;
+mod retired;
 mod scrub;
 mod segment;
 mod segments;
@@ -176,7 +178,8 @@ impl ValueLog {
         checkpoint: Checkpoint,
         missing: u64,
     ) -> Result<u64, StoreError> {
-        let max_bytes = self.sources.queue.note_held(checkpoint)?;
+        let held = self.changes.held.get_or_insert_default();
+        let max_bytes = self.sources.queue.note_held(held, checkpoint)?;
         Ok(self.changes.hold_entry(checkpoint.next_seq, missing, max_bytes))
     }
 

@@ -49,6 +49,13 @@ const NO_ROOM_FACTOR: usize = 8;
 /// The entries behind a large deletion may take this many times the memory limit.
 const HELD_FACTOR: usize = 4;
 
+/// A sweep pauses while the records that have gone ahead take this part of the memory limit. The
+/// writer begins at a quarter of that.
+const AHEAD_PART: usize = 4;
+
+/// The length of such a pause, during which the apply thread serves nobody.
+const SWEEP_PAUSE: Duration = Duration::from_micros(500);
+
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) records: Chunk,
@@ -105,6 +112,12 @@ struct Inner {
     held: Checkpoint,
     /// By how much the memory limit is raised, until the records before a number are durable.
     allowance: (usize, u64),
+    /// The size of the records that have gone [ahead](super::held), and are not written yet.
+    ahead_bytes: usize,
+    /// Whether the disk has too little space for them. They then wait for their batch.
+    is_ahead_stopped: bool,
+    /// The records before this number are in the files, committed or not.
+    written_seq: u64,
     import: ImportState,
     /// The oldest revision of which no deletion was dropped for want of space.
     complete: Revision,
@@ -143,6 +156,9 @@ impl Queue {
             applied: durable,
             held: durable,
             allowance: (0, 0),
+            ahead_bytes: 0,
+            is_ahead_stopped: false,
+            written_seq: durable.next_seq,
             import: ImportState::NotBegun,
             complete: Revision::ZERO,
             garbage: Vec::new(),
@@ -183,7 +199,7 @@ impl Queue {
         // the file when it does not find the first value in memory. Any value that it looks for
         // later was in memory at that time or in that view. So it must stay in memory until the
         // next entry.
-        let unwritten = inner.durable.next_seq;
+        let unwritten = inner.written_seq;
         inner.recent.evict(unwritten);
         if changes.held.is_some() {
             inner.add_held(changes, checkpoint);
@@ -216,12 +232,59 @@ impl Queue {
         self.max_unwritten_bytes.saturating_mul(factor).saturating_add(inner.allowance.0)
     }
 
-    /// Notes the state after an entry that is held. Returns the limit for the size of all such
-    /// entries.
-    pub(super) fn note_held(&self, checkpoint: Checkpoint) -> Result<usize, StoreError> {
+    /// Notes the state after an entry that is held, and lets records go ahead. Returns the limit
+    /// for the size of all such entries.
+    pub(super) fn note_held(
+        &self,
+        held: &mut Held,
+        checkpoint: Checkpoint,
+    ) -> Result<usize, StoreError> {
         let mut inner = self.lock();
         inner.held = checkpoint;
+        // Between two entries, as in `add`.
+        let unwritten = inner.written_seq;
+        inner.recent.evict(unwritten);
+        inner.adopt(held);
+        if self.is_ahead_due(&inner) {
+            self.to_writer.notify_one();
+        }
         inner.outcome().map(|_| self.max_unwritten_bytes.saturating_mul(HELD_FACTOR))
+    }
+
+    fn is_ahead_due(&self, inner: &Inner) -> bool {
+        !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART / 4
+    }
+
+    /// Returns whether the writer keeps up with the records that go ahead. Gives it a moment if not.
+    pub(crate) fn keeps_up(&self) -> bool {
+        let is_behind = |inner: &mut Inner| {
+            !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART
+        };
+        let waited = self.to_store.wait_timeout_while(self.lock(), SWEEP_PAUSE, is_behind);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+    }
+
+    /// Returns the records to write without a commit, if that is due.
+    pub(super) fn ahead(&self) -> Vec<Arc<Chunk>> {
+        let inner = self.lock();
+        let is_due = self.is_ahead_due(&inner) || self.steps.is_some() && !inner.is_ahead_stopped;
+        // The batch before them comes first.
+        let is_next = is_due && inner.checkpoint.is_none();
+        inner.recent.untaken().take_while(|_| is_next).cloned().collect()
+    }
+
+    /// Notes that the records which [`ahead`](Self::ahead) has returned are written up to the
+    /// number `end`, or that they cannot be.
+    pub(super) fn written_ahead(&self, end: Option<u64>) {
+        let mut inner = self.lock();
+        if let Some(end) = end {
+            let bytes = inner.recent.take_new(end).iter().map(|chunk| chunk.memory_bytes()).sum();
+            (inner.ahead_bytes, inner.written_seq) = (inner.ahead_bytes.saturating_sub(bytes), end);
+        } else {
+            // The deletion may have ended meanwhile.
+            inner.is_ahead_stopped = inner.ahead_bytes > 0;
+        }
+        self.to_store.notify_all();
     }
 
     /// Returns the revision of the store, which may be held.
@@ -335,7 +398,12 @@ impl Queue {
 
     /// Returns the records from number `seq` on, as [`Recent::since`].
     pub(crate) fn since(&self, seq: u64, max_bytes: usize) -> Option<Vec<Arc<Chunk>>> {
-        self.lock().recent.since(seq, max_bytes)
+        let inner = self.lock();
+        // Records that have gone ahead are no changes yet, and may have left memory.
+        if seq >= inner.applied.next_seq {
+            return Some(Vec::new());
+        }
+        inner.recent.since(seq, max_bytes)
     }
 
     /// Passes a record to `read`, if it is in memory.
@@ -370,7 +438,8 @@ impl Queue {
         (inner.is_urgent, inner.due_at, inner.waiting_records) = (false, None, 0);
         // At least one byte: `flush` takes 0 for no batch under way.
         inner.writing_bytes += std::mem::take(&mut inner.waiting_bytes).max(1);
-        let (records, garbage) = (inner.recent.take_new(), std::mem::take(&mut inner.garbage));
+        let records = inner.recent.take_new(checkpoint.next_seq);
+        let garbage = std::mem::take(&mut inner.garbage);
         let (tables, journal) = (inner.tables.take(), std::mem::take(&mut inner.journal));
         let batch = Batch { records, garbage, tables, journal, checkpoint };
         let is_closing = inner.is_closing;
@@ -384,6 +453,9 @@ impl Queue {
         let (deadline, mut inner) = (Instant::now() + timeout, self.lock());
         while !inner.is_closing && inner.defragmentations.0 == inner.defragmentations.1 {
             let (now, mut until) = (Instant::now(), deadline);
+            if self.is_ahead_due(&inner) {
+                break;
+            }
             if inner.checkpoint.is_some() && matches!(wait, Wait::ForBatch(_)) {
                 let due_at = *inner.due_at.get_or_insert(now + PAUSE);
                 if inner.is_due() || due_at <= now {
@@ -403,7 +475,7 @@ impl Queue {
     pub(crate) fn written(&self, durable: Checkpoint) {
         let mut inner = self.lock();
         inner.writing_bytes = 0;
-        inner.durable = durable;
+        (inner.durable, inner.written_seq) = (durable, durable.next_seq);
         if durable.next_seq >= inner.allowance.1 {
             inner.allowance.0 = 0;
         }
@@ -491,17 +563,24 @@ impl Inner {
     #[cold]
     fn add_held(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         let Some(mut held) = changes.held.take() else { return };
-        let mut bytes = held.journal.iter().map(|row| row.bytes.len()).sum();
+        self.adopt(&mut held);
+        let journal_bytes: usize = held.journal.iter().map(|row| row.bytes.len()).sum();
+        let bytes = journal_bytes + std::mem::take(&mut self.ahead_bytes);
         self.journal.append(&mut held.journal);
-        for (chunk, lineage) in held.pieces.into_values() {
-            bytes += chunk.memory_bytes();
-            self.waiting_records += chunk.len();
-            self.lineage.append(lineage);
-            self.recent.adopt(chunk);
-        }
+        self.waiting_records += self.recent.untaken().map(|chunk| chunk.len()).sum::<usize>();
+        self.lineage.append(held.lineage);
+        self.is_ahead_stopped = false;
         self.waiting_bytes += bytes;
         // They are in memory already, and to wait for the disk now would stall every request.
         self.allowance = (self.allowance.0.max(bytes), checkpoint.next_seq);
+    }
+
+    /// Takes the held records up to the first one that is missing.
+    fn adopt(&mut self, held: &mut Held) {
+        while let Some(chunk) = held.take_piece(self.recent.end()) {
+            self.ahead_bytes += chunk.memory_bytes();
+            self.recent.adopt(chunk);
+        }
     }
 
     fn unwritten_bytes(&self) -> usize {

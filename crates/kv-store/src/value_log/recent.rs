@@ -57,7 +57,7 @@ impl Chunk {
     }
 
     /// The number after that of the last record.
-    fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         self.first + self.ends.len() as u64
     }
 
@@ -158,13 +158,25 @@ impl Recent {
         self.new_chunks += 1;
     }
 
-    /// Returns the chunks since the last call.
-    pub(crate) fn take_new(&mut self) -> Vec<Arc<Chunk>> {
-        if !self.open.is_empty() {
+    /// Removes the new chunks that end with the number `end` or before, and returns them.
+    pub(crate) fn take_new(&mut self, end: u64) -> Vec<Arc<Chunk>> {
+        if !self.open.is_empty() && self.open.end() <= end {
             self.freeze();
         }
-        let known = self.frozen.len() - std::mem::take(&mut self.new_chunks);
-        self.frozen.range(known..).cloned().collect()
+        let taken: Vec<_> =
+            self.untaken().take_while(|chunk| chunk.end() <= end).cloned().collect();
+        self.new_chunks -= taken.len();
+        taken
+    }
+
+    /// The frozen chunks that the writer has not taken.
+    pub(super) fn untaken(&self) -> impl Iterator<Item = &Arc<Chunk>> {
+        self.frozen.range(self.frozen.len() - self.new_chunks..)
+    }
+
+    /// The number of the next record.
+    pub(super) fn end(&self) -> u64 {
+        self.open.end()
     }
 
     /// Returns the value of the record `seq` if it is in memory.
@@ -263,7 +275,7 @@ mod tests {
         let mut recent = Recent::new(0, bound_bytes);
         for seq in 0..5_000 {
             add(&mut recent, seq..seq + 1, 10);
-            assert_eq!(recent.take_new().len(), 1);
+            assert_eq!(recent.take_new(u64::MAX).len(), 1);
             recent.evict(seq + 1);
         }
         let capacity = |chunk: &Arc<Chunk>| chunk.bytes.capacity() + 16 * chunk.ends.capacity();
@@ -278,7 +290,7 @@ mod tests {
         let mut written = 0;
         for step in 1..10 {
             add(&mut recent, written..written + step, 10_000);
-            let records: usize = recent.take_new().iter().map(|chunk| chunk.len()).sum();
+            let records: usize = recent.take_new(u64::MAX).iter().map(|chunk| chunk.len()).sum();
             assert_eq!(records as u64, step);
             written += step;
             assert_eq!(recent.get(written - 1).map(|value| value.len()), Some(10_000));
@@ -292,7 +304,7 @@ mod tests {
     fn a_reader_gets_no_empty_chunk() {
         let mut recent = Recent::new(0, usize::MAX);
         add(&mut recent, 0..3, 10);
-        recent.take_new();
+        recent.take_new(u64::MAX);
         let chunks = recent.since(1, usize::MAX).expect("they are in memory");
         assert!(!chunks.is_empty() && chunks.iter().all(|chunk| !chunk.is_empty()));
         assert!(recent.since(3, usize::MAX).expect("it is the end").is_empty());

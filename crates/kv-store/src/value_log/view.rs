@@ -14,9 +14,22 @@ pub(crate) struct View {
     pub(crate) manifest: Manifest,
     /// In the order of their records.
     pub(crate) segments: Vec<Segment>,
+    /// The same with the records that were written [ahead](super::held), if there are any.
+    pub(super) ahead: Option<Vec<Segment>>,
 }
 
 impl View {
+    /// All segments, with the records that no commit has yet.
+    pub(super) fn written(&self) -> &[Segment] {
+        self.ahead.as_ref().unwrap_or(&self.segments)
+    }
+
+    /// The number of the first record that is not written.
+    pub(super) fn written_seq(&self) -> u64 {
+        let last = self.ahead.as_ref().and_then(|segments| segments.last());
+        last.map_or(self.state.checkpoint.next_seq, |last| last.end)
+    }
+
     /// Reads the first of these records, and the next ones while they are its neighbours, up to
     /// about `max_bytes`. The run is empty if the first one was removed as garbage.
     pub(crate) fn read(
@@ -28,8 +41,8 @@ impl View {
         run.clear();
         let mut seqs = seqs.peekable();
         let Some(&first) = seqs.peek() else { return Ok(()) };
-        let at = self.segments.partition_point(|segment| segment.end <= first);
-        self.segments.get(at).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
+        let at = self.written().partition_point(|segment| segment.end <= first);
+        self.written().get(at).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
     }
 
     /// Reads and checks every live record.

@@ -23,6 +23,7 @@ use super::queue::{Batch, Queue, Wait};
 use super::read_cache::ReadCache;
 use super::reader::Sources;
 use super::reserve::Reserve;
+use super::retired::Retired;
 use super::scrub::{CHECK_INTERVAL, Scrub};
 use super::segment::{FRAMES_PER_LIST, Segment};
 use super::segments::Segments;
@@ -61,6 +62,7 @@ pub(super) struct Writer {
     collection: Option<Collection>,
     scrub: Option<Scrub>,
     reserve: Reserve,
+    retired: Retired,
     /// Whether the disk has less free space than it needs to recover from that.
     is_short: bool,
 }
@@ -107,9 +109,18 @@ impl Writer {
         for number in flawed {
             sources.chores.note_flaw(number);
         }
-        let (reserve, is_short) = (Reserve::open(&files, options.reserve_bytes), false);
-        let mut writer =
-            Self { files, sources, view, segments, journal, collection, scrub, reserve, is_short };
+        let mut writer = Self {
+            reserve: Reserve::open(&files, options.reserve_bytes),
+            retired: Retired::new(options.retired_for),
+            is_short: false,
+            files,
+            sources,
+            view,
+            segments,
+            journal,
+            collection,
+            scrub,
+        };
         // Before the first batch, so that it leaves the right part of the reserve alone.
         writer.reserve.fill(writer.view.size_bytes() / SHORT_PART, 0);
         writer.remove_unused()?;
@@ -156,7 +167,8 @@ impl Writer {
                 // For its header.
                 return self.view.manifest.file.sync();
             }
-            self.check_space(blocked.is_some());
+            self.write_ahead(blocked.is_some())?;
+            self.check_space(blocked.is_some())?;
             let due = sources.queue.due_defragmentation();
             if std::mem::replace(&mut defragmentation, due) < due {
                 self.condemn_garbage();
@@ -165,7 +177,9 @@ impl Writer {
                 self.collection = None;
                 self.roll_back(error).map(|()| false)
             })?;
-            self.end_defragmentation(defragmentation, has_more, blocked.is_some())?;
+            if self.view.ahead.is_none() || blocked.is_some() {
+                self.end_defragmentation(defragmentation, has_more, blocked.is_some())?;
+            }
             if let Some(scrub) = &mut self.scrub {
                 scrub.advance(&sources)?;
             }
@@ -180,6 +194,31 @@ impl Writer {
         }
     }
 
+    /// Appends the records of a large deletion that is not swept completely, without a commit.
+    fn write_ahead(&mut self, is_blocked: bool) -> Result<(), StoreError> {
+        let chunks = self.sources.queue.ahead();
+        let Some(end) = chunks.last().map(|last| last.end()) else { return Ok(()) };
+        // Until their commit they free nothing, and no garbage can be collected. In their batch, a
+        // compaction may spare them altogether.
+        if is_blocked || self.is_short {
+            self.sources.queue.written_ahead(None);
+            return Ok(());
+        }
+        let mut records = chunks.iter().flat_map(|chunk| chunk.numbered());
+        let appended = records.try_for_each(|(seq, record)| self.segments.append(seq, record));
+        if let Err(error) = appended.and_then(|()| self.segments.sync()) {
+            self.sources.queue.written_ahead(None);
+            return self.roll_back(error);
+        }
+        let View { state, manifest, segments, .. } = &*self.view;
+        let (state, manifest, segments) = (state.clone(), manifest.clone(), segments.clone());
+        let ahead = Some(self.segments.iter().cloned().collect());
+        self.view = Arc::new(View { state, manifest, segments, ahead });
+        self.sources.publish(Arc::clone(&self.view));
+        self.sources.queue.written_ahead(Some(end));
+        Ok(())
+    }
+
     /// As [`write`](Self::write). If the disk is full, it tries once more with the reserve.
     fn write_with_reserve(&mut self, batch: &mut Batch) -> Result<u64, StoreError> {
         let full = match self.write(batch) {
@@ -187,14 +226,14 @@ impl Writer {
             written => return written,
         };
         self.roll_back(full.clone())?;
-        let (garbage, records) = batch.split(self.view.state.checkpoint.next_seq);
+        let (garbage, records) = batch.split(self.view.written_seq());
         let record_bytes = records.map(|(seq, it)| frame_bytes(seq, it.len() as u64)).sum::<u64>();
         let needed_bytes = record_bytes
             + record_bytes / FRAMES_PER_LIST
             + GARBAGE_BYTES * garbage.len() as u64
             + batch.journal.iter().map(|row| ITEM_BYTES + row.bytes.len() as u64).sum::<u64>()
             + batch.tables.as_ref().map_or(0, Tables::size_bytes);
-        let freed = self.view.segments.iter().map(|segment| {
+        let freed = self.view.written().iter().map(|segment| {
             let mut after = segment.clone();
             after.discard(garbage);
             segment.live_bytes() - after.live_bytes()
@@ -214,7 +253,7 @@ impl Writer {
     fn write(&mut self, batch: &mut Batch) -> Result<u64, StoreError> {
         let begun = Instant::now();
         batch.garbage.sort_unstable();
-        let (garbage, mut records) = batch.split(self.view.state.checkpoint.next_seq);
+        let (garbage, mut records) = batch.split(self.view.written_seq());
         let bytes = records.clone().map(|(_, record)| record.len() as u64).sum();
         // An attempt would take the last space from the Raft log for a moment.
         if bytes > self.files.free_bytes() {
@@ -269,37 +308,44 @@ impl Writer {
         }
         manifest.commit(&commit)?;
         self.publish(manifest, state);
-        if gone.is_empty() { Ok(()) } else { self.remove_unused().map_err(StoreError::into_final) }
+        if gone.is_empty() || self.retired.keep(gone.into_values(), self.files.free_bytes()) {
+            return Ok(());
+        }
+        self.remove_unused().map_err(StoreError::into_final)
     }
 
     fn publish(&mut self, manifest: Manifest, state: State) {
         let segments = self.segments.iter().cloned().collect();
-        self.view = Arc::new(View { state, manifest, segments });
+        self.view = Arc::new(View { state, manifest, segments, ahead: None });
         self.sources.publish(Arc::clone(&self.view));
     }
 
-    /// Returns to the last commit if the disk is full. Returns any other error.
+    /// Takes back the last write if the disk is full. Returns any other error.
     fn roll_back(&mut self, error: StoreError) -> Result<(), StoreError> {
         if !error.is_full() {
             return Err(error);
         }
-        self.segments.roll_back(&self.view.segments)?;
+        self.segments.roll_back(self.view.written())?;
         self.files.remove(NEW_MANIFEST_FILE)?;
         self.remove_unused()
     }
 
     /// Removes the segments of this state that neither a commit nor the collection has.
-    fn remove_unused(&self) -> Result<(), StoreError> {
+    fn remove_unused(&mut self) -> Result<(), StoreError> {
+        self.retired.clear();
         let output = self.collection.iter().map(|collection| &collection.output.segment);
         let mut used: Vec<_> =
-            self.view.segments.iter().chain(output).map(|it| it.extent.number).collect();
+            self.view.written().iter().chain(output).map(|it| it.extent.number).collect();
         used.sort_unstable();
         let own = self.view.manifest.id;
         self.files.remove_segments(|id, number| id == own && used.binary_search(&number).is_err())
     }
 
     /// Reports whether the disk is short of space, or has none for a batch.
-    fn check_space(&mut self, is_blocked: bool) {
+    fn check_space(&mut self, is_blocked: bool) -> Result<(), StoreError> {
+        if self.retired.is_due(|| self.files.free_bytes()) {
+            self.remove_unused()?;
+        }
         let largest_bytes = self.segments.iter().map(Segment::size_bytes).max().unwrap_or(0);
         let part_bytes = self.view.size_bytes() / SHORT_PART;
         let (bytes, free_bytes) =
@@ -315,10 +361,15 @@ impl Writer {
         self.reserve.fill(part_bytes, spare_bytes);
         self.sources.queue.set_has_no_room(is_blocked);
         self.sources.listeners.set_short(self.is_short);
+        Ok(())
     }
 
     /// Frees some space, in proportion to what was written. Returns whether there is more to do.
     fn tidy(&mut self, written_bytes: u64) -> Result<bool, StoreError> {
+        // A commit would include records of an entry that it does not have.
+        if self.view.ahead.is_some() {
+            return Ok(false);
+        }
         let is_condemned = std::mem::take(&mut self.sources.chores.lock().is_manifest_condemned);
         self.shorten_manifest(is_condemned)?;
         let mut budget_bytes =

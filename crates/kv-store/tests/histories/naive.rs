@@ -125,6 +125,7 @@ impl Naive {
             next_end: self.ends().map(|(_, end)| end).min().filter(|_| !self.is_importing),
             shortest_ttl: self.keys.leases.values().map(|(ttl, _)| *ttl).min(),
             is_awaited: !self.keys.leases.is_empty() || !self.clients.is_empty(),
+            is_frozen: false,
         }
     }
 

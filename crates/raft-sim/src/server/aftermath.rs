@@ -21,7 +21,7 @@ impl World {
         if self.plan.has_long_silence {
             self.stay_silent()?;
         }
-        self.ask_leader(1000, Sessions::repetition)?;
+        self.ask_leader(20_000, Sessions::repetition)?;
         let left = self.sessions.repetition();
         check(left.is_none(), "every client learns its outcomes", || format!("{left:?}"))?;
         self.ask_leader(10, Sessions::late_duplicate)?;
@@ -46,11 +46,19 @@ impl World {
         self.wait_for("old revisions are compacted", MINUTE, |world| {
             world.ledger.copy().compacted_revision().get().max(1) + kept >= revision
         })?;
-        self.wait_for("the alarm is raised above the quota, and only there", MINUTE, |world| {
+        self.wait_for("leases thaw when there is space", MINUTE, |world| {
+            !world.ledger.copy().clock().is_frozen
+        })?;
+        let memory_limit = self.plan.policy.memory_bytes.unwrap_or(u64::MAX);
+        self.wait_for("the alarm is raised above a limit, and only there", MINUTE, |world| {
             let leader = world.leader().and_then(|at| world.nodes[at].process.as_ref());
-            leader.map(|it| it.applier.store()).is_some_and(|store| match store.size_in_use() {
-                size if store.alarms().is_empty() => size <= quota,
-                size => size > quota / 10 * 9 || world.plan.policy.keeps_alarms,
+            leader.map(|it| it.applier.store()).is_some_and(|store| {
+                let uses = [(store.size_in_use(), quota), (store.memory_bytes(), memory_limit)];
+                if store.alarms().is_empty() {
+                    return uses.iter().all(|(bytes, limit)| bytes <= limit);
+                }
+                uses.iter().any(|(bytes, limit)| *bytes > limit / 10 * 9)
+                    || world.plan.policy.keeps_alarms
             })
         })
     }

@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// What a campaign has to reach: a simulation that does not get there proves nothing.
-pub const PATHS: [&str; 77] = [
+pub const PATHS: [&str; 79] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -40,6 +40,7 @@ pub const PATHS: [&str; 77] = [
     "leaders whose disk stalled",
     "leases ended",
     "leases renewed",
+    "leases renewed during a freeze",
     "linearizable reads",
     "links cut",
     "log read back",
@@ -73,6 +74,7 @@ pub const PATHS: [&str; 77] = [
     "snapshots sent",
     "snapshots without room",
     "stale reads",
+    "starts with a repaired log",
     "state files without room",
     "states fetched from a member",
     "tokens rejected",

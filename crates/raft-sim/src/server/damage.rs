@@ -1,8 +1,10 @@
-//! Flipped bits in the state of one node at a time, and how that node gets a new state.
+//! Flipped bits in the state or the log of one node at a time, and how that node is repaired.
 //!
-//! A node counts as damaged until its state is replaced, or a scrub finds nothing wrong with it.
-//! Meanwhile its reads may fail, but nobody may get wrong data, and no operator helps.
+//! A node counts as damaged until its state is replaced, or a scrub finds nothing wrong with it; or
+//! until it has checked its log at a start, and has regained what it lost. Meanwhile its reads may
+//! fail, but nobody may get wrong data, and no operator helps.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use kv_node::replica::Event;
@@ -13,13 +15,20 @@ use super::faults::FaultEnd;
 use super::node::{End, Refusal, adopt_members};
 use super::schedule::ScheduledEvent;
 use super::world::World;
-use crate::violation::{Checked, Violation};
+use crate::violation::{Checked, Violation, check};
 
 /// How long a process takes to start again by itself.
 const RESTART_TIME: Duration = Duration::from_millis(50);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogDamage {
+    Unseen,
+    /// A start has set it aside, or has found it in a part that is not in use.
+    Checked,
+}
+
 impl World {
-    /// Flips a bit in a state file of this node, if another node has an intact copy.
+    /// Flips a bit in a file of this node, if another node has an intact copy.
     pub(super) fn flip_bit(&mut self, at: usize, lasts: Duration) {
         let (members, records) = (self.ledger.members(&self.plan), self.ledger.member_records());
         // A removal that is still on its way leaves two.
@@ -32,9 +41,13 @@ impl World {
         let mut files = disk.files("");
         // A draft is verified before it is used, and is no part of the state until then.
         let has_draft = files.iter().any(|(name, _)| name == DRAFT_FILE);
+        // A node that has lost entries does not vote, so the members must stay as they are.
+        let is_in_log = self.plan.spares == 0 && self.rng.chance(300);
+        let is_in_state =
+            |name: &str| name == MANIFEST_FILE || is_state_file(name) && name.contains(".seg");
         files.retain(|(name, file)| {
-            (name == MANIFEST_FILE || is_state_file(name) && name.contains(".seg"))
-                && disk.look(*file, <[u8]>::len) > 0
+            let is_wanted = if is_in_log { name.contains(".log") } else { is_in_state(name) };
+            is_wanted && disk.look(*file, <[u8]>::len) > 0
         });
         if files.is_empty() || has_draft {
             return;
@@ -44,14 +57,17 @@ impl World {
         disk.tamper(*file, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
         self.note(|| format!("bit {bit} of {name} flips at node {}", at + 1));
         self.tally.reach("bits flipped");
-        self.nodes[at].is_damaged = true;
+        self.nodes[at].is_damaged = !is_in_log;
+        self.nodes[at].log_damage = is_in_log.then_some(LogDamage::Unseen);
         self.nodes[at].was_damaged = true;
         self.later(lasts, ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
     }
 
-    /// The member whose state may be damaged.
+    /// The member whose state or log may be damaged.
     pub(super) fn damaged(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| node.is_used && node.is_damaged)
+        self.nodes
+            .iter()
+            .position(|node| node.is_used && (node.is_damaged || node.log_damage.is_some()))
     }
 
     /// The scrub of a node gets to the damage, if nothing else has found it.
@@ -61,6 +77,16 @@ impl World {
         }
         self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));
         let Some(process) = self.nodes[at].serving() else { return Ok(()) };
+        match self.nodes[at].log_damage {
+            // A log has no scrub. Nothing reads this part of it before the next start.
+            Some(LogDamage::Unseen) if !process.is_stopping => return self.restart(at),
+            Some(LogDamage::Checked) if !process.replica.raft().status().recovering => {
+                self.nodes[at].log_damage = None;
+                return Ok(());
+            }
+            Some(_) => return Ok(()),
+            None => {}
+        }
         match process.applier.store().scrub() {
             Ok(false) => {
                 self.tally.reach("damage that no client could read");
@@ -81,6 +107,17 @@ impl World {
         }
         self.note(|| format!("node {} restarts: {error}", at + 1));
         self.tally.reach("damage found while serving");
+        self.restart(at)
+    }
+
+    /// Restarts a node that has read the damage in its log. Nothing else may stop a log.
+    pub(super) fn log_failed(&mut self, at: usize, error: &dyn Display) -> Checked {
+        let is_damaged = self.nodes[at].log_damage == Some(LogDamage::Unseen);
+        check(is_damaged, "a sound log goes on", || error.to_string())?;
+        self.restart(at)
+    }
+
+    fn restart(&mut self, at: usize) -> Checked {
         self.end(at, End::Kill)?;
         self.later(RESTART_TIME, ScheduledEvent::FaultEnd(FaultEnd::Start(at)));
         Ok(())

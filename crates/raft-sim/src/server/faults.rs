@@ -24,7 +24,7 @@ pub enum ServerFault {
     SlowDisks,
     /// A process stands still, and does not know it afterwards.
     Pauses,
-    /// A bit flips in the state of a node.
+    /// A bit flips in the state or the log of a node.
     Flips,
 }
 

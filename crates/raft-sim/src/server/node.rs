@@ -26,8 +26,9 @@ use kv_store::{Options, Retention, Steps, Store, StoreError, damaged};
 use raft_core::{ClusterConfig, Config, NodeId, Raft, Time};
 use raft_node::Reports;
 use raft_node::replica::FullDiskBudget;
-use raft_storage::{Log, LogQueue, LogWork, OpenError, Recovered, Room};
+use raft_storage::{Log, LogQueue, LogWork, OpenError, Recovered, RepairError, Room};
 
+use super::damage::LogDamage;
 use super::driver_mutations::DriverMutation;
 use super::faults::ENOUGH_BYTES;
 use super::host::{Queues, SimClock, SimHost, SimReaders};
@@ -67,6 +68,7 @@ pub(super) struct Node {
     pub(super) was_small: bool,
     /// Whether a bit of its state has flipped, until that is repaired.
     pub(super) is_damaged: bool,
+    pub(super) log_damage: Option<LogDamage>,
     pub(super) was_damaged: bool,
 }
 
@@ -131,6 +133,7 @@ pub(super) struct Pause {
 pub(super) struct Known {
     is_log_scarce: bool,
     state_waits: bool,
+    stored: raft_core::Index,
     /// The commands that it has taken, and not stored yet.
     pub(super) taken: Vec<Taken>,
 }
@@ -149,9 +152,12 @@ impl Known {
         match event {
             Event::LogRoom(room) => self.is_log_scarce = *room == Room::Scarce,
             Event::StateRoom(waits) => self.state_waits = *waits,
-            // A stored command takes no memory any more, but still takes the log's reserve.
-            Event::Stored(upto) if !self.is_log_scarce => self.taken.retain(|it| it.index > *upto),
-            _ => {}
+            Event::Stored(upto) => self.stored = *upto,
+            _ => return,
+        }
+        // A stored command takes no memory any more, but still takes the log's reserve.
+        if !self.is_log_scarce {
+            self.taken.retain(|it| it.index > self.stored);
         }
     }
 
@@ -227,6 +233,7 @@ impl Node {
             is_bounded: false,
             was_small: false,
             is_damaged: false,
+            log_damage: None,
             was_damaged: false,
         }
     }
@@ -239,6 +246,32 @@ impl Node {
     /// Returns its process, if that accepts clients.
     pub(super) fn serving(&self) -> Option<&Process> {
         self.process.as_ref().filter(|process| !process.is_repairing)
+    }
+
+    /// Opens the log, and repairs it if a bit has flipped.
+    fn open_log(&mut self, plan: &Plan) -> Result<(Log<SimDisk>, Recovered), Refusal> {
+        let options = raft_storage::Options {
+            segment_bytes: plan.sizes.segment_bytes,
+            reserve_bytes: plan.sizes.reserve_bytes,
+            background: false,
+            ..raft_storage::Options::new(self.id, plan.seed, "simulated")
+        };
+        let refusal = |error| match error {
+            OpenError::Io(error) => Refusal::System(error.to_string()),
+            other => broken(other.to_string()),
+        };
+        if self.log_damage == Some(LogDamage::Unseen) {
+            raft_storage::repair(&self.disk, &options).map_err(|error| match error {
+                RepairError::Open(error) => refusal(error),
+                other @ RepairError::HardStateLost { .. } => broken(other.to_string()),
+            })?;
+            self.log_damage = Some(LogDamage::Checked);
+        }
+        let (log, recovered) = Log::open(self.disk.clone(), &options).map_err(refusal)?;
+        match &recovered.damage {
+            Some(damage) => Err(broken(damage.to_string())),
+            None => Ok((log, recovered)),
+        }
     }
 
     /// Opens the state. If it must be fetched, returns an empty one, and the remains of its own.
@@ -274,20 +307,7 @@ impl Node {
         let now = clock.now();
         self.disk.restart();
         remove_partial(self.disk.clone())?;
-        let options = raft_storage::Options {
-            segment_bytes: plan.sizes.segment_bytes,
-            reserve_bytes: plan.sizes.reserve_bytes,
-            background: false,
-            ..raft_storage::Options::new(self.id, plan.seed, "simulated")
-        };
-        let opened = Log::open(self.disk.clone(), &options);
-        let (log, recovered) = opened.map_err(|error| match error {
-            OpenError::Io(error) => Refusal::System(error.to_string()),
-            other => broken(other.to_string()),
-        })?;
-        if let Some(damage) = recovered.damage {
-            return Err(broken(damage.to_string()));
-        }
+        let (log, recovered) = self.open_log(plan)?;
         let ((store, steps), remains) = self.open_state(plan, &recovered)?;
         let (members, founders) = (members(plan, self.id), bootstrap_members(plan, self.id));
         let addresses = MemberAddresses::new(&members, self.id.get(), client_address(self.id));

@@ -117,7 +117,7 @@ impl Plan {
         };
         let spares = rng.pick(&[0, 0, 1, 2]);
         // Those of the releases.
-        let older = rng.chance(250).then(|| rng.pick(&[0, 3, 3]));
+        let older = rng.chance(250).then(|| rng.pick(&[0, 3, 5]));
         let levels = (0..nodes).map(|_| older.filter(|_| rng.chance(700)).unwrap_or(FEATURE_LEVEL));
         let levels: Vec<_> = levels.collect();
         let mut plan = Self {
@@ -141,6 +141,7 @@ impl Plan {
             policy: Policy {
                 keeps_alarms: rng.chance(200),
                 compaction_interval: Duration::from_secs(rng.pick(&[0, 0, 3])),
+                memory_bytes: rng.chance(100).then(|| rng.pick(&[4 << 10, 16 << 10])),
             },
             mistake: None,
         };

@@ -13,7 +13,7 @@ use super::driver_mutations::DriverMutation;
 use super::node::{End, Process, Taken};
 use super::schedule::{ScheduledEvent, Step, Timer};
 use super::world::World;
-use crate::violation::{Checked, Violation, check};
+use crate::violation::{Checked, check};
 
 /// How often a full disk is looked at again.
 pub(super) const LOOK_FOR_ROOM_AFTER: Duration = Duration::from_millis(200);
@@ -252,7 +252,9 @@ impl World {
             Ok(())
         };
         process.log.report_room(&mut tell);
-        done.map_err(|error| failed_log(&error))?;
+        if let Err(error) = done {
+            return self.log_failed(at, &error);
+        }
         let goes_on = !process.requests.is_empty();
         if !looks {
             process.is_logging = goes_on;
@@ -297,8 +299,9 @@ impl World {
         let Some(process) = self.process(at) else { return Ok(()) };
         while let Some(first) = process.requests.pop() {
             let next = || process.requests.pop();
-            let done = process.log.serve(first, next, &mut |_| {});
-            done.map_err(|error| failed_log(&error))?;
+            if let Err(error) = process.log.serve(first, next, &mut |_| {}) {
+                return self.log_failed(at, &error);
+            }
         }
         if let Err(refusal) = self.work_off(at) {
             return self.give_up(at, refusal);
@@ -311,8 +314,4 @@ impl World {
         self.note(|| format!("node {} has stopped", at + 1));
         self.end(at, End::Stop)
     }
-}
-
-fn failed_log(error: &dyn std::fmt::Display) -> Violation {
-    Violation { rule: "a sound log goes on", detail: error.to_string() }
 }

@@ -1,7 +1,9 @@
 //! What every response is held to: it is of a kind that was promised, and it is true.
 
+use std::time::Duration;
+
 use kv_proto::auth::AuthError;
-use kv_proto::{Consistency, FEATURE_LEVEL, Outcome, RpcError, RpcReply};
+use kv_proto::{Consistency, FEATURE_LEVEL, LeaseReply, Outcome, RpcError, RpcReply};
 use kv_store::Applied;
 use raft_core::NodeId;
 
@@ -83,6 +85,12 @@ impl World {
             }
             (What::Write(_), Ok(RpcReply::Transaction(reply))) => {
                 self.tally.reach(if reply.succeeded { "guards held" } else { "guards failed" });
+            }
+            (What::Renew(id), Ok(RpcReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
+                if self.ledger.copy().clock().is_frozen {
+                    self.tally.reach("leases renewed during a freeze");
+                }
+                self.ledger.promise(number, id, Duration::from_millis(ttl_millis[0]));
             }
             _ if what.changes_members() => self.tally.reach("changes of members accepted"),
             _ => {}

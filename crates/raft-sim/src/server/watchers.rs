@@ -110,9 +110,10 @@ impl World {
     }
 
     fn fetch(&mut self, place: usize) -> Checked {
-        // On a full disk, a compaction also drops the events of its own revision.
-        let (compacted, was_full) =
-            (self.ledger.copy().compacted_revision(), self.nodes.iter().any(|it| it.was_small));
+        // Without space or memory, a compaction also drops the events of its own revision.
+        let was_full =
+            self.nodes.iter().any(|it| it.was_small) || self.plan.policy.memory_bytes.is_some();
+        let compacted = self.ledger.copy().compacted_revision();
         let oldest = if was_full { compacted.next() } else { compacted };
         while let Some(watcher) = &mut self.watchers.all[place]
             && let Some(Answer { id, header, reply, .. }) = watcher.unfetched.pop_front()

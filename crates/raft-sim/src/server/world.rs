@@ -228,6 +228,9 @@ impl World {
         }
         self.note(|| format!("node {} starts", at + 1));
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
+        if process.replica.raft().status().recovering {
+            self.tally.reach("starts with a repaired log");
+        }
         self.ledger.check_digest(at, process.applier.store().digest())?;
         self.schedule_check(at);
         // It has at least the notice of its settings, so the loop gets its first turn.

@@ -100,6 +100,10 @@ impl Keys {
         Some(self.remove_at(node_at, leaf_at, at).id)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.children.iter().map(|node| node.keys).sum()
+    }
+
     pub(crate) fn first(&self) -> Option<&Key> {
         Some(&self.nodes.children.first()?.children[0].entries[0].key)
     }

@@ -5,24 +5,19 @@
 
 use kv_proto::Revision;
 
-use super::{CHUNK_LINKS, Chain, Chunk, Deletion, FAR, Link, Links, PackedLink, Previous};
-use crate::mvcc::key::Key;
+use super::{CHUNK_LINKS, Chain, Chunk, FAR, Link, Links, PackedLink, Previous};
 
 impl Links {
     /// Reserves the links of the next `count` records, which are deletions at this revision.
     pub(crate) fn reserve(&mut self, count: u64, revision: Revision) {
         self.unfilled += count;
-        // Growing later would copy what is filled by then, in one step.
-        self.deletions.reserve(usize::try_from(self.unfilled).unwrap_or_default());
         let Previous { seq: previous, superseded_bytes } = Previous::NONE;
         let (mut seq, end) = (self.next(), self.next() + count);
         while seq < end {
             // The memory of a whole chunk is not touched before it is filled. The last chunk must
             // have its length, because that tells the number of the next record.
             if (seq - self.first).is_multiple_of(CHUNK_LINKS as u64) {
-                let links = Vec::with_capacity(CHUNK_LINKS);
-                let chunk = Chunk { links, base: revision, superseded: 0, superseded_bytes: 0 };
-                self.chunks.push_back(chunk);
+                self.chunks.push_back(Chunk::new(revision));
                 if end - seq > CHUNK_LINKS as u64 {
                     seq += CHUNK_LINKS as u64;
                     continue;
@@ -40,7 +35,7 @@ impl Links {
 
     /// Fills in the first reserved link: the record `seq` deletes `key`. `chain` belongs to the
     /// key.
-    pub(crate) fn fill(&mut self, seq: u64, previous: Previous, key: Key, chain: &mut Chain) {
+    pub(crate) fn fill(&mut self, seq: u64, previous: Previous, key: &[u8], chain: &mut Chain) {
         let skip = self.skip(seq, previous.seq, *chain);
         *chain = Chain { length: chain.length % (1 << 30) + 1, skip };
         let (Previous { superseded_bytes, .. }, distance) =
@@ -62,15 +57,8 @@ impl Links {
         chunk.superseded_bytes += u64::from(superseded_bytes);
         self.superseded += 1;
         self.superseded_bytes += u64::from(superseded_bytes);
-        self.deleted_bytes += key.as_slice().len() as u64;
-        while let Some(earlier) = self.later_deletions.pop_front_if(|later| later.seq < seq) {
-            self.deletions.push_back(earlier);
-        }
-        self.deletions.push_back(Deletion { seq, key });
+        self.mark_deletion(seq, key);
         self.unfilled -= 1;
-        if self.unfilled == 0 {
-            self.deletions.append(&mut self.later_deletions);
-        }
     }
 
     /// Links the first record of the chain that ends at `latest` to the record `deletion` of the

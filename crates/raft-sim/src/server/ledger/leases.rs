@@ -22,6 +22,8 @@ use crate::violation::{Checked, check};
 pub(super) struct Leases {
     /// The real time until which each existing lease must live.
     promised: BTreeMap<LeaseId, Duration>,
+    /// The real time at which each lease was granted last.
+    granted: BTreeMap<LeaseId, Duration>,
     clock: Duration,
     /// The time that has passed without being simulated.
     skipped: Duration,
@@ -56,6 +58,9 @@ impl Leases {
         for id in (1..=LEASES).map(LeaseId::new) {
             let lease = store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 0);
             if let LeaseReply::Remaining { granted_millis, .. } = lease {
+                if !self.promised.contains_key(&id) {
+                    self.granted.insert(id, now);
+                }
                 let starts = what == Some(What::Renew(id)) || !self.promised.contains_key(&id);
                 if let Some(origin) = origin.filter(|_| starts) {
                     tally.reach("leases renewed");
@@ -72,6 +77,15 @@ impl Leases {
             }
         }
         Ok(())
+    }
+
+    /// Notes the answer to a renewal, which has no entry while the leases are frozen.
+    pub(super) fn promise(&mut self, id: LeaseId, sent: Duration, ttl: Duration) {
+        // Otherwise the answer may be about an earlier lease with this id.
+        let is_same = self.granted.get(&id).is_some_and(|granted| *granted < sent);
+        if let Some(until) = self.promised.get_mut(&id).filter(|_| is_same) {
+            *until = (sent + ttl).max(*until);
+        }
     }
 
     /// Checks the events of one revision that a leader's own command has created.

@@ -14,9 +14,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_node::snapshots::{read_members, write_members};
+use kv_proto::levels::OWN_REVISION_LEVEL;
 use kv_proto::{
-    ClusterSettings, Compact, FEATURE_LEVEL, Limits, LogCommand, MemberRecord, MemberRecords,
-    Principal, Revision, RpcReply, Setting, Wanted, Write,
+    ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
+    Revision, RpcReply, Setting, Wanted, Write,
 };
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
@@ -132,7 +133,7 @@ impl Ledger {
             let all = self.copy.range(&Selection::All.range(Some(created))).map_err(broken)?;
             self.history.push(created, all.kvs, now);
             // Lower levels end all leases of a tick in one revision.
-            if origin.is_none() && level == FEATURE_LEVEL {
+            if origin.is_none() && level >= OWN_REVISION_LEVEL {
                 Leases::check_expiry(self.history.events_from(created))?;
             }
         }
@@ -291,6 +292,13 @@ impl Ledger {
     /// Returns whether this answer to an open request is linearizable.
     pub(super) fn allows(&self, number: usize, answer: &Applied) -> bool {
         self.requests.allows(number, answer)
+    }
+
+    /// A client has learned that a lease lives for `ttl` from the time at which it asked.
+    pub(super) fn promise(&mut self, number: usize, id: LeaseId, ttl: Duration) {
+        if let Some(sent) = self.requests.sent_at(number) {
+            self.leases.promise(id, sent, ttl);
+        }
     }
 
     /// A request gets no further answer. If it is refused, it must never take effect.

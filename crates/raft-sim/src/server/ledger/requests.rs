@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_node::replica::{Call, Query};
-use kv_proto::{Principal, RpcReply, Transaction};
+use kv_proto::{LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
 use kv_store::{Applied, Store};
 
 use crate::server::asked::What;
@@ -20,7 +20,7 @@ use crate::violation::{Checked, check};
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     /// Each with the answers that it may get, by number.
-    open: BTreeMap<usize, (Call, Vec<Applied>)>,
+    open: BTreeMap<usize, (Origin, Call, Vec<Applied>)>,
     /// By their bytes, without the envelope that names the sender.
     commands: BTreeMap<Vec<u8>, Sent>,
 }
@@ -52,12 +52,16 @@ impl Requests {
                 let sent = self.commands.entry(bare(command).to_vec()).or_insert_with(first);
                 sent.copies += 1;
                 sent.senders.push(sender);
-                Vec::new()
+                renew_frozen(copy, &call).into_iter().collect()
             }
             // A node answers from its own state, however old that is.
             _ => return,
         };
-        self.open.insert(number, (call, answers));
+        self.open.insert(number, (origin, call, answers));
+    }
+
+    pub(super) fn sent_at(&self, number: usize) -> Option<Duration> {
+        self.open.get(&number).map(|(origin, ..)| origin.sent)
     }
 
     pub(super) fn origin(&self, command: &[u8]) -> Option<Origin> {
@@ -71,7 +75,8 @@ impl Requests {
 
     /// Notes that the single copy has applied a command.
     pub(super) fn observe(&mut self, command: &[u8], answer: &Applied, copy: &Store) -> Checked {
-        for (call, answers) in self.open.values_mut() {
+        for (_, call, answers) in self.open.values_mut() {
+            answers.extend(renew_frozen(copy, call));
             match call {
                 Call::Read(query) => answers.push(read(copy, query)),
                 Call::Write(own) if bare(own) == bare(command) => answers.push(answer.clone()),
@@ -93,12 +98,12 @@ impl Requests {
                     (one, other) => one == other,
                 }
         };
-        self.open.get(&number).is_some_and(|(_, answers)| answers.iter().any(is_same))
+        self.open.get(&number).is_some_and(|(.., answers)| answers.iter().any(is_same))
     }
 
     pub(super) fn close(&mut self, number: usize, is_refused: bool) -> Checked {
         match self.open.remove(&number) {
-            Some((Call::Write(command), _)) if is_refused => self.use_up(&command),
+            Some((_, Call::Write(command), _)) if is_refused => self.use_up(&command),
             _ => Ok(()),
         }
     }
@@ -116,6 +121,18 @@ impl Requests {
 
 fn bare(command: &[u8]) -> &[u8] {
     Principal::split(command).1
+}
+
+/// Returns the answer that a renewal may get without an entry.
+fn renew_frozen(copy: &Store, call: &Call) -> Option<Applied> {
+    let Call::Write(command) = copy.clock().is_frozen.then_some(call)? else { return None };
+    let Ok(LogCommand::Write(Write::Lease(LeaseCommand::Renew { ids }))) =
+        LogCommand::decode(command)
+    else {
+        return None;
+    };
+    let result = Ok(RpcReply::Lease(copy.renew_frozen(&ids)?));
+    Some(Applied { revision: copy.revision(), result })
 }
 
 fn read(copy: &Store, query: &Query) -> Applied {

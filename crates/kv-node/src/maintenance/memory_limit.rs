@@ -1,0 +1,74 @@
+//! [`MemoryLimit`]: how much memory the state may take, on this node and in its cluster.
+//!
+//! Every node holds all keys, so the smallest voter decides. Its limit is in the log, because it
+//! must also count while that voter is down: otherwise it could not start again. A learner does not
+//! count, since the cluster does not depend on it.
+
+use kv_proto::levels::MEMORY_LEVEL;
+use kv_store::Store;
+
+/// What a busy node needs besides its state: buffers for the log, the store and the network.
+const OTHER_BYTES: u64 = 64 << 20;
+
+/// A limit enters the log when the state has reached this part of it.
+const ANNOUNCED_PART: u64 = 16;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryLimit {
+    own: u64,
+    bytes: u64,
+}
+
+/// Returns the limit for the state of a node with this much memory. It leaves enough to delete
+/// every key, which takes another quarter.
+pub fn state_memory_bytes(node_bytes: u64) -> u64 {
+    (node_bytes.saturating_sub(OTHER_BYTES) / 3 * 2).max(node_bytes / 4)
+}
+
+impl MemoryLimit {
+    pub(crate) fn new(own: u64, bytes: Option<u64>) -> Self {
+        Self { own, bytes: bytes.unwrap_or(u64::MAX) }
+    }
+
+    /// Returns the lowest limit of these voters, as far as it is known.
+    pub(crate) fn of_cluster(self, store: &Store, voters: &[u64]) -> u64 {
+        let mut limits = store.memory_limits();
+        limits.insert(self.own, self.bytes);
+        voters.iter().filter_map(|id| limits.get(id).copied()).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns this node's limit if the cluster has another, or has none and may soon need it.
+    pub(crate) fn unannounced(self, store: &Store) -> Option<u64> {
+        let is_due = match store.memory_limits().get(&self.own) {
+            Some(announced) => *announced != self.bytes,
+            None => store.memory_bytes() >= self.bytes / ANNOUNCED_PART,
+        };
+        (is_due && store.cluster().feature_level >= MEMORY_LEVEL).then_some(self.bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::{ClusterCommand, Limits};
+    use kv_store::Position;
+
+    use super::*;
+
+    #[test]
+    fn the_smallest_voter_counts_and_a_changed_limit_is_announced() {
+        let mut store = Store::new(Limits::default());
+        let limit = |member, bytes| ClusterCommand::LimitMemory { member, bytes };
+        let raise = ClusterCommand::RaiseFeatureLevel(MEMORY_LEVEL);
+        for (index, command) in (1..).zip([raise, limit(1, 50), limit(2, 700), limit(4, 100)]) {
+            let mut bytes = Vec::new();
+            command.encode(&mut bytes).unwrap();
+            store.apply(Position { term: 1, index }, &bytes).unwrap().result.unwrap();
+        }
+        let own = MemoryLimit::new(1, Some(900));
+        assert_eq!(own.of_cluster(&store, &[1, 2, 3]), 700);
+        assert_eq!(own.of_cluster(&store, &[1, 3]), 900);
+        assert_eq!(own.unannounced(&store), Some(900));
+        assert_eq!(MemoryLimit::new(2, Some(700)).unannounced(&store), None);
+        assert_eq!(MemoryLimit::new(3, Some(900)).unannounced(&store), None, "it has ample");
+    }
+}

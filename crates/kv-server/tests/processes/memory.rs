@@ -1,0 +1,222 @@
+//! Nodes at the limit of their memory or their disks. The ignored tests take minutes:
+//! `docs/testing.md` has their command.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use kv_client::{Client, Error};
+use kv_proto::{Compact, Delete, Operation, Put, Transaction};
+
+use crate::full_disk::SmallDisk;
+use crate::http::metrics;
+use crate::node::{Cluster, free_ports, ready, server, wait_for};
+use crate::resources::peak_memory_bytes;
+use crate::snapshots::incompressible;
+
+const ALL: Delete<'static> = Delete { key: b"key/", range_end: b"key0", prev: false };
+
+/// Puts 128 keys of this length, from the number `first` on.
+fn put_keys(
+    client: &mut Client,
+    first: usize,
+    key_bytes: usize,
+    value: &[u8],
+) -> Result<(), Error> {
+    let digits = key_bytes - "key/".len();
+    let keys: Vec<_> = (first..first + 128).map(|it| format!("key/{it:0digits$}")).collect();
+    let puts = keys.iter().map(|key| Operation::Put(Put::new(key.as_bytes(), value)));
+    client.transaction(&Transaction::new([], puts.collect::<Vec<_>>())).map(drop)
+}
+
+/// Puts keys until they are rejected with these words for a few seconds. Returns their number.
+fn fill(client: &mut Client, key_bytes: usize, value: &[u8], words: &str) -> usize {
+    let (mut keys, mut rejections) = (0, 0);
+    while rejections < 3 {
+        assert!(keys < 2_000_000, "nothing is rejected");
+        match put_keys(client, keys, key_bytes, value) {
+            Ok(()) => (keys, rejections) = (keys + 128, 0),
+            // The first rejections end when the history or the log is given up.
+            Err(error) if error.to_string().contains(words) => {
+                rejections += 1;
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            Err(error) => panic!("after {keys} keys: {error}"),
+        }
+    }
+    keys
+}
+
+fn wait_long(what: &str, mut is_there: impl FnMut() -> bool) {
+    let mut attempts = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(500)));
+    assert!(attempts.any(|_| is_there()), "no {what}");
+}
+
+#[test]
+fn the_smallest_voter_limits_the_keys_also_while_it_is_down_and_a_deletion_clears_the_alarm() {
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--verbose"]);
+    (1..=2).for_each(|id| cluster.restart(id));
+    cluster.restart_with(3, &["--memory", "32MiB"]);
+    cluster.wait_for_features();
+    let mut client = cluster.client();
+    (0..2).for_each(|round| put_keys(&mut client, 128 * round, 4000, b"").unwrap());
+    let limit = |id| metrics(&cluster.client_address(id)).value("kv_store_memory_limit_bytes");
+    wait_for("the limit to be known", || (1..=2).all(|id| limit(id) < 9e6).then_some(()));
+    cluster.kill(3);
+    cluster.leader();
+
+    // 8 MiB hold about 2000 of them. A busy leader may accept a few more before its alarm.
+    let keys = fill(&mut client, 4000, b"", "NOSPACE");
+    assert!((1900..3000).contains(&keys), "{keys}");
+    assert!(cluster.said(1).contains("memory that the smallest voter has"));
+    client.delete_with(ALL).unwrap();
+    wait_for("writes to resume", || client.put(b"after", b"").ok());
+}
+
+/// A control group below that of this process, removed when it is dropped.
+struct Group(PathBuf);
+
+impl Group {
+    fn limited_to(bytes: u64, name: &str) -> Self {
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap();
+        let own = |key: &str| groups.lines().find_map(|line| Some(line.split_once(key)?.1));
+        let (path, file) = match own(":memory:/") {
+            Some(own) => (Path::new("/sys/fs/cgroup/memory").join(own), "memory.limit_in_bytes"),
+            None => (Path::new("/sys/fs/cgroup").join(own("0::/").unwrap()), "memory.max"),
+        };
+        let group = Self(path.join(format!("kv-{}-{name}", std::process::id())));
+        fs::create_dir(&group.0).unwrap();
+        fs::write(group.0.join(file), bytes.to_string()).unwrap();
+        group
+    }
+
+    /// Returns a command that runs its arguments in this group.
+    fn entering(&self) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
+        shell
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// Fills three nodes, restarts them, adds a fourth, deletes everything and fills them again. Node
+/// `id` runs under `wrapper(id)`.
+fn live_at_the_limit(
+    mut cluster: Cluster,
+    wrapper: impl Fn(usize) -> Command,
+    fill: impl Fn(&mut Client) -> usize,
+) {
+    let start = |cluster: &mut Cluster| {
+        for id in 1..=3 {
+            let mut command = cluster.command_under(id, wrapper(id));
+            command.env_remove("KV_LOG_SEGMENT_SIZE").env_remove("KV_LOG_RESERVE");
+            cluster.restart_as(id, command);
+        }
+        cluster.wait_for_features();
+    };
+    let report = |cluster: &mut Cluster, what: &str| {
+        assert!((1..=3).all(|id| cluster.is_running(id)), "a node has ended: {what}");
+        let peaks = [1, 2, 3].map(|id| peak_memory_bytes(cluster.pid(id)) >> 20);
+        println!("{what}: peaks of {peaks:?} MiB");
+    };
+    start(&mut cluster);
+    let mut client = cluster.client();
+    let keys = fill(&mut client);
+    report(&mut cluster, &format!("filled with {keys} keys"));
+    cluster.kill_all();
+    start(&mut cluster);
+    assert!(client.get(b"key/").is_ok());
+    report(&mut cluster, "restarted");
+
+    let ports = free_ports(2).into_iter().map(|port| format!("127.0.0.1:{port}"));
+    let [raft, address] = ports.collect::<Vec<_>>().try_into().unwrap();
+    let mut command = wrapper(4);
+    command.arg(server().get_program()).arg("--data-dir").arg(cluster.data(4));
+    command.args(["--bind", &raft, "--client-bind", &address, "--timing-mode", "debug"]);
+    command.args(["--join", &cluster.raft_address(1)]).stdout(Stdio::piped());
+    let mut fourth = Killed(ready(&mut command).0);
+    wait_long("fourth voter", || client.membership().is_ok_and(|it| it.reply.voters.len() == 4));
+    report(&mut cluster, "joined");
+
+    let revision = client.delete_with(ALL).unwrap().header.revision;
+    // The leader may have been faster.
+    let _ = client.compact(Compact::Revision(revision));
+    wait_long("write", || client.put(b"after", b"").is_ok());
+    report(&mut cluster, "emptied");
+    let again = fill(&mut client);
+    report(&mut cluster, &format!("filled with {again} keys"));
+    assert!(again > keys / 10 * 8 && fourth.0.try_wait().unwrap().is_none());
+    println!("the fourth node: a peak of {} MiB", peak_memory_bytes(fourth.0.id()) >> 20);
+}
+
+struct Killed(std::process::Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn patient_cluster(size: usize) -> Cluster {
+    Cluster::unstarted(size).with_flags(&["--timing-mode", "debug"])
+}
+
+#[test]
+#[ignore = "takes minutes, and needs root"]
+fn no_node_is_killed_in_a_control_group_of_256_mib() {
+    let groups = ["1", "2", "3", "4"].map(|name| Group::limited_to(256 << 20, name));
+    for key_bytes in [16, 150] {
+        let fill = |client: &mut Client| fill(client, key_bytes, &[7; 50], "NOSPACE");
+        live_at_the_limit(patient_cluster(3), |id| groups[id - 1].entering(), fill);
+    }
+}
+
+#[test]
+#[ignore = "takes minutes, and needs root"]
+fn no_node_ends_on_a_disk_of_300_mb() {
+    let (cluster, value) = (patient_cluster(3), incompressible(1, 4000));
+    let _disks = [1, 2, 3, 4].map(|id| SmallDisk::mount_with(&cluster.data(id), 286).unwrap());
+    let fill = |client: &mut Client| fill(client, 60, &value, "is full");
+    live_at_the_limit(cluster, |_| Command::new("env"), fill);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running_node() {
+    for (keys, key_bytes) in [(1_000_000, 16), (1_000_000, 150), (10_000_000, 60)] {
+        let mut cluster = patient_cluster(1);
+        cluster.start_all();
+        cluster.wait_for_features();
+        let mut client = cluster.client();
+        for first in (0..keys).step_by(128) {
+            put_keys(&mut client, first, key_bytes, &[7; 50]).unwrap();
+        }
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        let running = resident.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10;
+        let percent = |cluster: &Cluster| 100 * peak_memory_bytes(cluster.pid(1)) / running;
+
+        cluster.kill(1);
+        cluster.restart(1);
+        wait_long("read", || client.get(b"key/").is_ok());
+        let restart = percent(&cluster);
+        client.delete_with(ALL).unwrap();
+        client.put(b"after", b"").unwrap();
+        client.compact(Compact::Keep(0)).unwrap();
+        let counted = || metrics(&cluster.client_address(1)).value("kv_store_memory_bytes");
+        wait_long("free memory", || counted() < 1e6);
+        let deletion = percent(&cluster);
+        println!(
+            "{keys} keys of {key_bytes} bytes: {} MiB, {restart} % to restart, {deletion} % to delete",
+            running >> 20
+        );
+        assert!(restart < 130 && deletion < 130);
+    }
+}

@@ -1,0 +1,62 @@
+//! The memory of the store, and the limits that the members have announced for it.
+//!
+//! It is counted, not measured: an allocator keeps memory that was freed, so the resident size of a
+//! process would never clear an alarm.
+
+use std::collections::BTreeMap;
+
+use crate::codec::{Cursor, put_number};
+use crate::store::Store;
+use crate::tables::MEMORY_LIMITS;
+
+const LEASE_BYTES: u64 = 80;
+
+impl Store {
+    /// The memory of the keys, the leases and the history, approximately. Caches and buffers have
+    /// limits of their own.
+    pub fn memory_bytes(&self) -> u64 {
+        self.current_memory_bytes() + self.links.memory_bytes()
+    }
+
+    fn current_memory_bytes(&self) -> u64 {
+        self.index.memory_bytes() + LEASE_BYTES * self.timed.leases.len() as u64
+    }
+
+    /// Sets the [memory](Self::memory_bytes) above which an [alarm is due](Self::due_alarm). A
+    /// store opens without such a limit.
+    pub fn limit_memory(&mut self, bytes: u64) {
+        self.memory_limit_bytes = bytes;
+    }
+
+    pub fn memory_limit_bytes(&self) -> u64 {
+        self.memory_limit_bytes
+    }
+
+    /// Returns the memory that the history may take: half of what the rest leaves of the limit, if
+    /// that is less than it was [given](Self::keep_memory).
+    pub(crate) fn history_memory_limit(&self) -> u64 {
+        let (given, limit) = (self.links.max_memory_bytes, self.memory_limit_bytes);
+        if given == u64::MAX {
+            return given;
+        }
+        given.min((limit.saturating_sub(self.current_memory_bytes()) / 2).max(limit / 16))
+    }
+
+    /// The limits that members have announced, by their ids.
+    pub fn memory_limits(&self) -> BTreeMap<u64, u64> {
+        let mut cursor = Cursor(self.tables.get(MEMORY_LIMITS));
+        std::iter::from_fn(|| cursor.number().zip(cursor.number())).collect()
+    }
+
+    pub(super) fn note_memory_limit(&mut self, member: u64, limit_bytes: u64) {
+        let (mut limits, mut bytes) = (self.memory_limits(), Vec::new());
+        limits.insert(member, limit_bytes);
+        limits.retain(|id, _| !self.member_records.is_removed(*id));
+        for number in limits.into_iter().flat_map(<[u64; 2]>::from) {
+            put_number(number, &mut bytes);
+        }
+        self.digest.bytes(&bytes);
+        self.set_table(MEMORY_LIMITS, bytes);
+        self.member_changes += 1;
+    }
+}

@@ -1,0 +1,51 @@
+//! [`Retired`]: segments that the state no longer has, and that stay a little longer.
+//!
+//! `cp -r` lists a directory first, and fails if a file is gone by the time that it gets there.
+//! Removing each file a fixed time later would not help, because files would vanish just as often.
+//! So under steady writes they are removed together, and seldom.
+
+use std::time::{Duration, Instant};
+
+use super::segment::Extent;
+
+/// Under steady writes, the files stay for this many times the pause that ends their stay.
+const PAUSES_PER_STAY: u32 = 12;
+
+/// They go at once if less than this is free, or if they take this part of the free space.
+const MIN_FREE_BYTES: u64 = 1 << 30;
+const FREE_PART: u64 = 8;
+
+#[derive(Debug)]
+pub(super) struct Retired {
+    pause: Duration,
+    /// When the first and the last of them were retired.
+    between: Option<(Instant, Instant)>,
+    bytes: u64,
+}
+
+impl Retired {
+    pub(super) fn new(pause: Duration) -> Self {
+        Self { pause, between: None, bytes: 0 }
+    }
+
+    /// Adds segments, and returns whether all may stay.
+    pub(super) fn keep(&mut self, gone: impl Iterator<Item = Extent>, free_bytes: u64) -> bool {
+        let now = Instant::now();
+        self.between = Some((self.between.map_or(now, |(first, _)| first), now));
+        self.bytes += gone.map(|it| it.frame_bytes + it.list_bytes).sum::<u64>();
+        !self.is_due(|| free_bytes)
+    }
+
+    /// Returns whether there are files to remove now.
+    pub(super) fn is_due(&self, free_bytes: impl FnOnce() -> u64) -> bool {
+        self.between.is_some_and(|(first, last)| {
+            last.elapsed() >= self.pause
+                || first.elapsed() >= self.pause * PAUSES_PER_STAY
+                || free_bytes() < MIN_FREE_BYTES.max(self.bytes * FREE_PART)
+        })
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.between, self.bytes) = (None, 0);
+    }
+}
