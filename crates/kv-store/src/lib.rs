@@ -36,6 +36,7 @@
 //! * `tables`: replicated tables besides the keys: the members of the cluster, the clock, the
 //!   leases.
 //! * [`damaged`]: what is left of a state with damaged files, and how it makes way for another.
+//!   [`salvage`]: saves its intact keys if there is no other.
 //! * [`snapshot`]: the whole store in pieces, for another node or for a backup.
 //! * `digest`: one number to compare replicas. `codec`: numbers in few bytes.
 //!
@@ -74,6 +75,7 @@ mod feed;
 mod mvcc;
 mod read;
 pub mod released;
+pub mod salvage;
 pub mod snapshot;
 mod store;
 mod sweep;

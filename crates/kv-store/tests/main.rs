@@ -25,6 +25,7 @@ mod retention;
 mod rights;
 mod rights_and_retries;
 mod rules;
+mod salvage;
 mod snapshot;
 mod space;
 mod steps;

@@ -233,6 +233,12 @@ pub struct RecoverOptions {
     #[arg(long)]
     pub yes: bool,
 
+    /// Save what is intact of a damaged state, and list the keys that are lost
+    ///
+    /// This is the last resort, if neither another member nor a backup has the data.
+    #[arg(long)]
+    pub skip_damaged: bool,
+
     /// The first revision of the new cluster.
     #[command(flatten)]
     pub revision: RevisionOptions,

@@ -3,7 +3,8 @@
 
 use std::ffi::OsString;
 use std::fs::{self, DirEntry, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use raft_node::life_cycle::Markers;
@@ -72,6 +73,13 @@ pub(super) fn copy_all(
         copied.map_err(|error| OfflineError::io(&what, &to, error))?;
     }
     Ok(())
+}
+
+/// Creates a file that only its owner can read, and syncs its contents.
+pub(super) fn create(path: &Path, text: &str) -> Result<(), OfflineError> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and(file.sync_all()));
+    written.map_err(|error| OfflineError::io("write", path, error))
 }
 
 /// Removes a directory with its content, if it exists.

@@ -2,7 +2,8 @@
 //!
 //! Reading order: [`log`] and [`snapshot`] only read. `bootstrap` creates the log for a node that
 //! starts with a state; [`restore`] uses it with a backup, and [`recover`] with the data of a
-//! surviving node. `etcd` does the same with etcd's files, when a node starts on them.
+//! surviving node. `etcd` does the same with etcd's files, when a node starts on them. `losses`
+//! lists what a recovery cannot save of a damaged state.
 //! [`downgrade`] prepares a directory for an earlier release.
 //! [`reset_root`] is the one command for a running node.
 //!
@@ -14,6 +15,7 @@ pub mod downgrade;
 pub(crate) mod etcd;
 mod files;
 pub mod log;
+mod losses;
 pub mod recover;
 pub mod reset_root;
 pub mod resolve;

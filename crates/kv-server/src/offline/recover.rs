@@ -12,12 +12,15 @@
 //!    that.
 //! 4. The later steps can be repeated. After a power failure, the next `recover` finishes them, and
 //!    no server starts before that.
+//! 5. Only `--skip-damaged` accepts a damaged state. The operator reads what is lost before
+//!    confirming, and the list stays with the old files.
 
 use std::io::{BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use kv_node::members::Members;
-use kv_store::{Position as StorePosition, Retention, Store, Timeline, released};
+use kv_store::salvage::Salvage;
+use kv_store::{Position as StorePosition, Retention, Store, StoreError, Timeline, released};
 use raft_core::{Index, Payload};
 use raft_lifecycle::Marks;
 use raft_node::life_cycle::Markers;
@@ -26,6 +29,7 @@ use raft_storage::{
 };
 
 use super::bootstrap::{ClusterOrigin, record_bump};
+use super::losses::Report;
 use super::set_aside::is_of_node;
 use super::{OfflineError, files};
 use crate::config::{RecoverOptions, state_file};
@@ -47,6 +51,9 @@ const OLD: &str = "old";
 
 /// The final directory of the old files, followed by a number.
 const SET_ASIDE: &str = "before-recovery";
+
+/// The list of what `--skip-damaged` has lost, among the old files.
+const LOSSES_FILE: &str = "lost-keys.txt";
 
 /// The size of a single read from the log.
 const READ_BYTES: usize = 4 << 20;
@@ -88,12 +95,23 @@ pub fn run(
                 dir.display()
             )));
         }
-        let survivor = Survivor::open(dir)?;
-        survivor.describe(out)?;
-        if !options.yes {
-            confirm(answers, out)?;
-        }
-        survivor.create_partial(options.revision.bump_revision)?;
+        let mut survivor = Survivor::open(dir)?;
+        let mut ask = |survivor: &Survivor<'_>, losses: &str| {
+            survivor.describe(out)?;
+            out.write_all(losses.as_bytes())?;
+            if options.yes { Ok(()) } else { confirm(answers, out) }
+        };
+        // The file of an earlier release has no records that could be read one by one.
+        let store = if options.skip_damaged && !released::is_in(dir) {
+            let salvaged = survivor.salvage_state();
+            let confirmed = salvaged.and_then(|(it, losses)| ask(&survivor, &losses).map(|()| it));
+            confirmed.inspect_err(|_| _ = files::remove(&dir.join(PARTIAL)))?
+        } else {
+            survivor.check_state()?;
+            ask(&survivor, "")?;
+            survivor.copy_state()?
+        };
+        survivor.complete_partial(store, options.revision.bump_revision)?;
     }
     let aside = finish(dir)?;
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
@@ -133,11 +151,12 @@ struct Survivor<'a> {
     identity: LogIdentity,
     log: Log<FileDisk>,
     recovered: Recovered,
+    /// The position of the state, once that was checked or salvaged.
     stored: StorePosition,
 }
 
 impl<'a> Survivor<'a> {
-    /// Opens the log, which locks the directory, and reads the position of the state.
+    /// Opens the log, which locks the directory.
     fn open(dir: &'a Path) -> Result<Self, OfflineError> {
         let disk = FileDisk::existing(dir)?;
         let Verified { identity, .. } = raft_storage::verify(&disk)?;
@@ -145,20 +164,24 @@ impl<'a> Survivor<'a> {
             Options::new(identity.node_id, identity.cluster_id, identity.description.clone());
         options.background = false;
         let (log, recovered) = Log::open(disk, &options)?;
-        let state = state_file(dir);
+        Ok(Self { dir, identity, log, recovered, stored: StorePosition::default() })
+    }
+
+    /// Reads the position of the state, and verifies every value.
+    fn check_state(&mut self) -> Result<(), OfflineError> {
+        let (dir, state) = (self.dir, state_file(self.dir));
         let is_there = state.try_exists().map_err(|e| OfflineError::io("find", &state, e))?;
-        let stored = if state.ends_with(released::FILE) {
+        self.stored = if state.ends_with(released::FILE) {
             // Opening it would convert it, before the operator has confirmed anything.
             released::position(dir)?
         } else if is_there {
-            let log_start = recovered.start.index.get();
-            Store::open(dir, &kv_store::Options { log_start, ..store_options() })?.position()
+            let log_start = self.recovered.start.index.get();
+            let store = Store::open(dir, &kv_store::Options { log_start, ..store_options() });
+            store.and_then(|it| it.scrub().map(|_| it.position())).map_err(explain_damage)?
         } else {
             StorePosition::default()
         };
-        let survivor = Self { dir, identity, log, recovered, stored };
-        survivor.check_no_gap()?;
-        Ok(survivor)
+        self.check_no_gap()
     }
 
     /// Checks that no entry is missing between the state and the log.
@@ -211,14 +234,56 @@ impl<'a> Survivor<'a> {
         Ok(())
     }
 
-    /// Creates the new node beside the old one, complete and durable.
-    fn create_partial(mut self, bump_revision: Option<u64>) -> Result<(), OfflineError> {
+    /// Creates the directory of the new node beside the old one.
+    fn begin_partial(&self) -> Result<PathBuf, OfflineError> {
         let partial = self.dir.join(PARTIAL);
         files::remove(&partial)?;
-        FileDisk::create(&partial)?;
+        FileDisk::create(partial.join(OLD))?;
+        Ok(partial)
+    }
+
+    /// Gives the new node a copy of the state, with the rest of the log applied.
+    fn copy_state(&mut self) -> Result<Store, OfflineError> {
+        let partial = self.begin_partial()?;
         files::copy_all(self.dir, &partial, kv_store::is_state_file)?;
         let mut store = Store::open(&partial, &store_options())?;
-        self.apply_rest(&mut store)?;
+        self.apply_after(store.applied_index(), |at, command| match command {
+            // The result is dropped, because no client waits for it.
+            Some(command) => store.apply(at, command).map(drop),
+            None => store.skip(at),
+        })?;
+        Ok(store)
+    }
+
+    /// The same for a state that may be damaged. Also returns the list of what is lost.
+    fn salvage_state(&mut self) -> Result<(Store, String), OfflineError> {
+        let (partial, start) = (self.begin_partial()?, self.recovered.start.index.get());
+        let (from, to) = (FileDisk::existing(self.dir)?, FileDisk::existing(&partial)?);
+        let log = start..=self.recovered.last.index.get();
+        let mut salvage = Salvage::begin(from, to, log, &store_options())?.ok_or_else(|| {
+            OfflineError::Refused(format!(
+                "{} is missing, outdated or damaged before index {start}, after which the log \
+                 begins. Only that file says which records belong to the state, so --skip-damaged \
+                 cannot save them. Nothing was changed: restore a backup instead",
+                state_file(self.dir).display()
+            ))
+        })?;
+        self.stored = salvage.position();
+        self.apply_after(self.stored.index, |at, command| salvage.apply(at, command))?;
+        let (store, losses) = salvage.finish()?;
+        let losses = Report(&losses).to_string();
+        files::create(&partial.join(OLD).join(LOSSES_FILE), &losses)?;
+        files::sync(&partial.join(OLD))?;
+        Ok((store, losses))
+    }
+
+    /// Makes the new node with this store complete and durable.
+    fn complete_partial(
+        self,
+        mut store: Store,
+        bump_revision: Option<u64>,
+    ) -> Result<(), OfflineError> {
+        let partial = self.dir.join(PARTIAL);
         let members = self.new_members(&store)?;
         let bump = bump_revision.map(Bump::By).or_else(|| match store.cluster().timeline {
             // The survivor has not made the jump of its own restore yet.
@@ -241,7 +306,6 @@ impl<'a> Survivor<'a> {
         Markers::new(&partial).store(&marks).map_err(unwritable)?;
         // Without its keyring, a secure node would start in plaintext.
         copy_keyring(self.dir, &partial).map_err(OfflineError::Refused)?;
-        FileDisk::create(partial.join(OLD))?;
         files::sync(&partial)?;
         files::rename(&partial, &self.dir.join(RECOVERING))?;
         files::sync(self.dir)
@@ -264,22 +328,37 @@ impl<'a> Survivor<'a> {
         Ok(Members::single(node_id.get(), address.clone()))
     }
 
-    /// Applies the entries behind the end of the state.
-    fn apply_rest(&mut self, store: &mut Store) -> Result<(), OfflineError> {
+    /// Passes the entries after the index `applied` to `apply`, each with its command.
+    fn apply_after(
+        &mut self,
+        mut applied: u64,
+        mut apply: impl FnMut(StorePosition, Option<&[u8]>) -> Result<(), StoreError>,
+    ) -> Result<(), OfflineError> {
         let last = self.recovered.last.index;
-        while store.applied_index() < last.get() {
-            let next = Index::new(store.applied_index()).next();
+        while applied < last.get() {
+            let next = Index::new(applied).next();
             for entry in self.log.read(next, last, READ_BYTES)?.iter() {
                 let at = StorePosition { term: entry.at.term.get(), index: entry.at.index.get() };
                 match &entry.payload {
-                    // The result is dropped, because no client waits for it.
-                    Payload::Command(command) => drop(store.apply(at, command)?),
-                    Payload::Noop | Payload::Config(_) => store.skip(at)?,
+                    Payload::Command(command) => apply(at, Some(command))?,
+                    Payload::Noop | Payload::Config(_) => apply(at, None)?,
                 }
+                applied = at.index;
             }
         }
         Ok(())
     }
+}
+
+/// Adds the remedies to an error that reports damage.
+fn explain_damage(error: StoreError) -> OfflineError {
+    if !error.is_damage() {
+        return error.into();
+    }
+    OfflineError::Refused(format!(
+        "{error}. Recover another node, or restore a backup. As a last resort, 'kv-server recover \
+         --skip-damaged' saves what is intact, and lists what is lost"
+    ))
 }
 
 /// Returns options with which the store removes no revisions.

@@ -274,7 +274,7 @@ impl Start<'_> {
     fn recover(&mut self) -> Result<(), StartError> {
         let data_dir = self.settings.data_dir.clone();
         let revision = RevisionOptions { bump_revision: None };
-        let options = RecoverOptions { data_dir, yes: true, revision };
+        let options = RecoverOptions { data_dir, yes: true, skip_damaged: false, revision };
         recover::run(&options, &mut io::empty(), &mut io::stderr())
             .map_err(|why| format!("--force-new-cluster: {why}"))?;
         let identity = raft_storage::identity(&FileDisk::existing(&options.data_dir)?)?;

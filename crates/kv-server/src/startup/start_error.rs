@@ -195,7 +195,8 @@ impl fmt::Display for StartError {
                 f,
                 "{damage}. The log begins after index {log_start}, so it cannot rebuild the state, \
                  and no other member has a copy. Nothing was changed. Put the right file back, or \
-                 restore a backup"
+                 restore a backup. As a last resort, 'kv-server recover --skip-damaged' saves what \
+                 is intact, and lists what is lost"
             ),
             Self::LogMissing { file } => write!(
                 f,

@@ -9,7 +9,7 @@ use kv_client::{Client, Options};
 
 use crate::node::{Cluster, TIMEOUT, ready, refused, run, server, terminate, wait_for};
 
-fn recover(dir: &Path, more: &[&str]) -> Command {
+pub(crate) fn recover(dir: &Path, more: &[&str]) -> Command {
     let mut command = server();
     command.args(["recover", "--data-dir"]).arg(dir).args(more);
     command

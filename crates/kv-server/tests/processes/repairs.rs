@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
 use kv_proto::{Consistency, Range};
 
 use crate::crashes::key;
 use crate::damage::state_segments;
-use crate::node::{Cluster, refused, wait_for};
+use crate::node::{Cluster, refused, run, wait_for};
+use crate::recover::recover;
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, incompressible, is_log_cut, put_many, wait_until_equal,
 };
@@ -28,11 +30,11 @@ fn with_compacted_logs(size: usize) -> Cluster {
     cluster
 }
 
-/// Flips a bit in the value of the first key.
-fn damage_first_value(dir: &Path) {
-    let value = incompressible(0, 32);
+/// Flips a bit in a value of the first segment.
+fn damage_value(dir: &Path, value: &[u8]) {
     let segment = state_segments(dir).remove(0);
-    let at = fs::read(&segment).unwrap().windows(32).position(|part| part == value).unwrap();
+    let at =
+        fs::read(&segment).unwrap().windows(value.len()).position(|part| part == value).unwrap();
     let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[value[0] ^ 1], at as u64).unwrap();
 }
@@ -45,7 +47,7 @@ fn wait_until_said(cluster: &Cluster, id: usize, words: &str, times: usize) {
 fn a_node_that_reads_a_damaged_value_repairs_itself_in_the_same_process() {
     let mut cluster = with_compacted_logs(3);
     let victim = cluster.leader();
-    damage_first_value(&cluster.data(victim));
+    damage_value(&cluster.data(victim), &incompressible(0, 32));
     let mut range = Range::key(key(0));
     range.options.consistency = Consistency::Stale;
     // The scrub may be first. Either way, the damaged value is not served.
@@ -129,7 +131,65 @@ fn a_single_node_without_a_copy_changes_nothing_and_says_so() {
     let (code, said) = refused(&mut cluster.command(1));
     assert_eq!(code, Some(1), "{said}");
     assert!(said.contains(".seg is damaged") && said.contains("no other member"), "{said}");
+    assert!(said.contains("recover --skip-damaged"), "{said}");
     fs::write(&segment, intact).unwrap();
+    cluster.restart(1);
+    assert_there(&cluster, 0..10);
+}
+
+#[test]
+fn skip_damaged_saves_the_rest_of_a_single_node_and_lists_the_lost_keys() {
+    let mut cluster = Cluster::start_with(1, &SHORT_LOG);
+    let (dir, hostile) = (cluster.data(1), b"\x1b[2J\"\n");
+    cluster.client().put(hostile, b"the only value").unwrap();
+    cluster.client().put(b"twice", b"the first value").unwrap();
+    cluster.client().put(b"twice", b"the second value").unwrap();
+    put_many(&cluster, 0, MANY);
+    wait_for("the log to be cut", || is_log_cut(&cluster, 1).then_some(()));
+    cluster.stop(1);
+    damage_value(&dir, b"the only value");
+    damage_value(&dir, b"the second value");
+    let segment = state_segments(&dir).remove(0);
+    let damaged = fs::read(&segment).unwrap();
+
+    let (code, _, err) = run(&mut recover(&dir, &["--yes"]));
+    assert!(code == Some(1) && err.contains("recover --skip-damaged"), "{err}");
+    // The list comes before the question.
+    let (code, asked, err) = run(recover(&dir, &["--skip-damaged"]).stdin(Stdio::null()));
+    assert!(code == Some(1) && err.contains("nothing was changed"), "{err}");
+    assert!(!dir.join("recovering.partial").exists());
+    let (code, out, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
+    assert_eq!(code, Some(0), "{err}");
+    let aside = dir.join("before-recovery-1");
+    for said in [asked, out, fs::read_to_string(aside.join("lost-keys.txt")).unwrap()] {
+        assert!(said.contains(r#"  lost "\x1b[2J\"\n": its value of revision 2"#), "{said}");
+        assert!(said.contains(r#"  older "twice": it has its value of revision 3"#), "{said}");
+    }
+    assert!(fs::read(aside.join(segment.file_name().unwrap())).unwrap() == damaged);
+
+    cluster.restart(1);
+    assert_there(&cluster, (0..10).chain(MANY - 10..MANY));
+    let mut client = cluster.client();
+    assert_eq!(client.get(hostile).unwrap().reply, None);
+    assert_eq!(*client.get(b"twice").unwrap().reply.unwrap().value, *b"the first value");
+}
+
+#[test]
+fn skip_damaged_says_what_it_cannot_know_or_save() {
+    let mut cluster = with_compacted_logs(1);
+    cluster.stop(1);
+    let dir = cluster.data(1);
+    let (manifest, moved) = (dir.join("state.manifest"), dir.join("moved"));
+    fs::rename(&manifest, &moved).unwrap();
+    let (code, _, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
+    assert!(code == Some(1) && err.contains("cannot save them"), "{err}");
+
+    fs::rename(&moved, &manifest).unwrap();
+    let segment = fs::File::options().write(true).open(&state_segments(&dir)[0]).unwrap();
+    segment.set_len(1 << 20).unwrap();
+    let (code, out, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
+    assert_eq!(code, Some(0), "{err}");
+    assert!(out.contains("unknown keys: up to") && out.contains("list is incomplete"), "{out}");
     cluster.restart(1);
     assert_there(&cluster, 0..10);
 }

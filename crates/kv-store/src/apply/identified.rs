@@ -138,7 +138,7 @@ impl Store {
         }
     }
 
-    pub(super) fn forget_outcomes(&mut self, until: u64) {
+    pub(crate) fn forget_outcomes(&mut self, until: u64) {
         self.timed.outcomes.forget(until);
         let forgotten_until = self.timed.outcomes.forgotten_until();
         self.change_table(TableChange::OutcomesForgotten { until, forgotten_until });

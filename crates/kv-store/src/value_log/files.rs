@@ -190,14 +190,22 @@ impl Files {
         }
     }
 
+    /// Returns the names of the segments that `is_selected` selects by their id and number.
+    pub(super) fn select_segments(
+        &self,
+        is_selected: impl Fn(u32, u64) -> bool,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut names = self.names()?;
+        names.retain(|name| parse_segment_name(name).is_some_and(|(id, at)| is_selected(id, at)));
+        Ok(names)
+    }
+
     /// Removes the segments that `is_unused` selects by their id and number.
     pub(crate) fn remove_segments(
         &self,
         is_unused: impl Fn(u32, u64) -> bool,
     ) -> Result<(), StoreError> {
-        let mut names = self.names()?;
-        names.retain(|name| parse_segment_name(name).is_some_and(|(id, at)| is_unused(id, at)));
-        names.iter().try_for_each(|name| self.remove(name))
+        self.select_segments(is_unused)?.iter().try_for_each(|name| self.remove(name))
     }
 
     /// Makes all names durable.

@@ -254,22 +254,46 @@ impl Manifest {
         let id = Self::read_id(&file)?;
         let ((durable_bytes, is_suspect), size_bytes) =
             (Self::read_marks(&file)?, file.size_bytes()?);
-        let mut manifest = Self { file, id, size_bytes, durable_bytes, journal_start: 0 };
+        let manifest = Self { file, id, size_bytes, durable_bytes, journal_start: 0 };
+        let (manifest, contents) = manifest.read_commits()?;
+        Ok((manifest, Contents { is_suspect, ..contents }))
+    }
+
+    /// Opens the current manifest for reading, up to its first commit that is damaged or has the
+    /// record with the number `limit`.
+    pub(super) fn open_intact_part(
+        files: &Files,
+        limit: u64,
+    ) -> Result<(Self, Contents), StoreError> {
+        let file = Arc::new(files.open(MANIFEST_FILE, Access::Read)?);
+        let (id, size_bytes) = (Self::read_id(&file)?, file.size_bytes()?);
+        let whole = Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 };
+        let mut commit_at = HEADER_BYTES;
+        let end = whole.for_each_item(HEADER_BYTES, |offset, kind, content| {
+            commit_at = offset;
+            let is_later = matches!(kind, STATE | CHECKPOINT)
+                && State::decode(content.0).is_ok_and(|it| it.checkpoint.next_seq > limit);
+            Ok(if is_later { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        });
+        // After a bad sector, only the start of the last commit that was read is known.
+        let end = end.or_else(|error| if error.is_damage() { Ok(commit_at) } else { Err(error) });
+        Self { size_bytes: end?, ..whole }.read_commits()
+    }
+
+    fn read_commits(self) -> Result<(Self, Contents), StoreError> {
         let (mut contents, mut journal_start) = (Contents::default(), 0);
-        let size_bytes = manifest.for_each_item(HEADER_BYTES, |_, kind, mut content| {
+        let size_bytes = self.for_each_item(HEADER_BYTES, |_, kind, mut content| {
             if kind == JOURNAL_START {
-                journal_start = content.number().ok_or_else(|| manifest.invalid())?;
+                journal_start = content.number().ok_or_else(|| self.invalid())?;
             } else {
                 contents.add(kind, content).map_err(|bad| match bad {
-                    BadState::Damaged => manifest.invalid(),
-                    too_new @ BadState::TooNew(_) => too_new.in_file(&manifest.file.path),
+                    BadState::Damaged => self.invalid(),
+                    too_new @ BadState::TooNew(_) => too_new.in_file(&self.file.path),
                 })?;
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        (manifest.size_bytes, manifest.journal_start) = (size_bytes, journal_start);
-        contents.is_suspect = is_suspect;
-        Ok((manifest, contents))
+        Ok((Self { size_bytes, journal_start, ..self }, contents))
     }
 
     /// Copies the current manifest to the file `name`, up to its last intact commit whose segments

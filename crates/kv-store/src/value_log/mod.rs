@@ -22,6 +22,7 @@
 //! * `reader`: reads records from a `view` of the files. `read_cache` and `shared_values` keep
 //!   values in memory. `lineage`: which record superseded which, for watches.
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
+//!   `remains`: reads what is left of a damaged one.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
 //!   the directory down. `docs/format.md` has every byte.
 //!
@@ -58,6 +59,7 @@ mod read_cache;
 mod reader;
 mod recent;
 mod record;
+mod remains;
 mod reserve;
 mod retired;
 mod scrub;
@@ -97,6 +99,7 @@ pub(crate) use self::manifest::JournalPlace;
 pub(crate) use self::reader::{Reader, Sources};
 pub(crate) use self::recent::Chunk;
 pub(crate) use self::record::{PutRecord, Record, StoredPut};
+pub(crate) use self::remains::{Found, Remains};
 pub(crate) use self::scrub::scrub_all;
 pub(crate) use self::segment::{FRAMES_PER_LIST, Run};
 pub(crate) use self::segments::{MIN_SEGMENT_BYTES, scan};

@@ -23,7 +23,7 @@ use crate::error::StoreError;
 const STREAM_BYTES: usize = 1 << 20;
 
 /// The most that one bad sector makes unreadable.
-const SECTOR_BYTES: usize = 4096;
+pub(super) const SECTOR_BYTES: usize = 4096;
 
 /// A scan skips garbage of this size. Reading less costs less than another system call.
 const SKIPPED_BYTES: u32 = 16 << 10;
