@@ -231,7 +231,8 @@ impl Store {
     pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
         let disk = value_log::directory(dir)?;
         let lock = value_log::lock(dir)?;
-        let mut store = Self::open_on(disk, options)?;
+        let mut store = Self::open_on(disk.clone(), options)?;
+        disk.wait_for_descriptors();
         if let Values::Disk(disk) = &mut store.values {
             disk.lock = Some(lock);
         }

@@ -7,6 +7,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::io::Errno;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::OpenError;
@@ -14,10 +18,17 @@ use crate::error::OpenError;
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
+/// The time between two attempts to get a file descriptor.
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
+
+/// The number of attempts between two warnings: about a minute.
+const ATTEMPTS_PER_WARNING: u64 = 3000;
+
 /// A directory in the file system. The files that the log creates are readable only by their owner.
 #[derive(Clone, Debug)]
 pub struct FileDisk {
     directory: Arc<PathBuf>,
+    waits_for_descriptors: Arc<AtomicBool>,
 }
 
 impl FileDisk {
@@ -33,7 +44,7 @@ impl FileDisk {
         create_durably(&path).map_err(failed)?;
         #[cfg(target_os = "linux")]
         write_in_place(&path);
-        Ok(Self { directory: Arc::new(path) })
+        Ok(Self::new(path))
     }
 
     /// Opens the directory at `path`, which must exist.
@@ -44,8 +55,46 @@ impl FileDisk {
     pub fn existing(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let path = path.into();
         match fs::read_dir(&path) {
-            Ok(_) => Ok(Self { directory: Arc::new(path) }),
+            Ok(_) => Ok(Self::new(path)),
             Err(error) => Err(OpenError::io("read the directory", &path.display(), error)),
+        }
+    }
+
+    fn new(path: PathBuf) -> Self {
+        Self { directory: Arc::new(path), waits_for_descriptors: Arc::default() }
+    }
+
+    /// From now on, this disk and its clones log a warning and wait while the process or the system
+    /// has no file descriptor left, instead of returning an error.
+    ///
+    /// Call it after the start: until then, a limit that is too low is better reported as an error.
+    pub fn wait_for_descriptors(&self) {
+        self.waits_for_descriptors.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs an operation that takes a descriptor. Without one it has had no effect, so it can be
+    /// retried anywhere, even between a rename and its sync.
+    fn with_descriptor<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let must_wait = |error: &io::Error| {
+            matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+                && self.waits_for_descriptors.load(Ordering::Relaxed)
+        };
+        let mut attempts = 0;
+        loop {
+            match operation() {
+                Err(error) if must_wait(&error) => {
+                    if attempts % ATTEMPTS_PER_WARNING == 0 {
+                        log::warn!(
+                            "waiting for a file descriptor to use {}: {error}; raise the open file \
+                             limit, or disconnect clients",
+                            self.directory.display()
+                        );
+                    }
+                    attempts += 1;
+                    std::thread::sleep(DESCRIPTOR_PAUSE);
+                }
+                result => return result,
+            }
         }
     }
 
@@ -121,7 +170,7 @@ impl Disk for FileDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for item in fs::read_dir(&*self.directory)? {
+        for item in self.with_descriptor(|| fs::read_dir(&*self.directory))? {
             // The log creates no names that are not UTF-8.
             if let Ok(name) = item?.file_name().into_string() {
                 names.push(name);
@@ -131,17 +180,15 @@ impl Disk for FileDisk {
     }
 
     fn open(&self, name: &str, access: Access) -> io::Result<File> {
-        OpenOptions::new().read(true).write(access == Access::Write).open(self.at(name))
+        let mut options = OpenOptions::new();
+        options.read(true).write(access == Access::Write);
+        self.with_descriptor(|| options.open(self.at(name)))
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
-        OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(FILE_MODE)
-            .open(self.at(name))
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
+        self.with_descriptor(|| options.open(self.at(name)))
     }
 
     fn is_in_place(&self, name: &str, open: Option<&File>) -> io::Result<bool> {
@@ -163,7 +210,7 @@ impl Disk for FileDisk {
     }
 
     fn sync_directory(&self) -> io::Result<()> {
-        durable_fs::sync_directory(&*self.directory)
+        self.with_descriptor(|| durable_fs::sync_directory(&*self.directory))
     }
 
     fn lock(&self, name: &str) -> io::Result<File> {

@@ -1,5 +1,6 @@
 //! [`Bounds`]: the limits for the memory and number of clients.
 
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,11 +8,16 @@ use std::time::Duration;
 use kv_node::settings::SettingsInForce;
 use kv_proto::{ClusterSettings, LimitKind, RpcError, Setting};
 
+/// The number of clients that are accepted however few file descriptors are left.
+pub(crate) const MIN_CLIENTS: usize = 16;
+
 /// The limits for one client, and for all clients together.
 #[derive(Clone, Debug)]
 pub struct Bounds {
     /// The most clients at once. An idle client takes a few KiB.
     pub max_connections: usize,
+    /// A client is refused if its connection gets this file descriptor or a higher one.
+    pub first_reserved_descriptor: RawFd,
     /// The memory of the answers to one client, in bytes: answers that it has not fetched, plus the
     /// largest possible answers to its requests in flight. At this limit its connection is not
     /// read, so the limit is exceeded by at most one answer.
@@ -27,6 +33,7 @@ impl Default for Bounds {
     fn default() -> Self {
         Self {
             max_connections: 16 << 10,
+            first_reserved_descriptor: RawFd::MAX,
             max_owed_bytes: 64 << 20,
             slow_after: Duration::MAX,
             settings: SettingsInForce::new(&ClusterSettings::default()),

@@ -12,7 +12,8 @@
 //! A thread reads requests, passes each through `crate::admission`, and sends them to the event
 //! loop in batches. Answers return through a queue and a waker. Each limit has its consequence:
 //!
-//! - Connections ([`Bounds::max_connections`]): one more gets the answer "busy" and is closed.
+//! - Connections ([`Bounds::max_connections`]): one more gets the answer "busy" and is closed. So
+//!   does one that would take a [reserved descriptor](Bounds::first_reserved_descriptor).
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its answers that
 //!   are expected or not fetched ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.
@@ -69,6 +70,7 @@ use pacing::LogThrottle;
 use raft_core::NodeId;
 use wire::transport::Transport;
 
+pub(crate) use bounds::MIN_CLIENTS;
 pub use bounds::{Bounds, FREE_HELD_BYTES};
 pub(crate) use connection::HELLO_TIMEOUT;
 pub(crate) use counters::ClientCounters;
@@ -559,7 +561,11 @@ impl Server {
         // In this order, none is missed that is on its way to the gateway.
         let count = self.seats.taken() + self.services.http.open();
         if count >= self.bounds.max_connections {
-            return self.refuse(&socket, peer, count);
+            return self.refuse(&socket, peer, &format_args!("{count} are already connected"));
+        }
+        if count >= MIN_CLIENTS && socket.as_raw_fd() >= self.bounds.first_reserved_descriptor {
+            let why = "the node needs the remaining file descriptors; raise the open file limit";
+            return self.refuse(&socket, peer, &why);
         }
         let (thread, seat) = (self.next_thread, self.seats.take());
         self.next_thread = (thread + 1) % self.dealt.len();
@@ -568,9 +574,9 @@ impl Server {
         self.mailboxes.wake(thread);
     }
 
-    fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, count: usize) {
+    fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {
         self.counters.refused_connections.fetch_add(1, Ordering::Relaxed);
-        self.warn(&format_args!("client {peer} was refused: {count} are already connected"));
+        self.warn(&format_args!("client {peer} was refused: {why}"));
         // With TLS, it could be told why only after a handshake.
         let mut hello = Vec::new();
         if self.handshakes.is_none()

@@ -475,7 +475,9 @@ fn bounds(in_force: &SettingsInForce, settings: &Settings) -> Bounds {
     let max_connections =
         descriptors::max_clients(limit, usual.max_connections, settings.client_threads);
     let slow_after = settings.timing.election_timeout_max;
-    Bounds { max_connections, slow_after, settings: in_force.clone(), ..usual }
+    let first_reserved_descriptor = descriptors::first_reserved(limit);
+    let settings = in_force.clone();
+    Bounds { max_connections, first_reserved_descriptor, slow_after, settings, ..usual }
 }
 
 /// Describes the data directory, so that an operator notices a node that starts empty because of a

@@ -1,10 +1,19 @@
 //! The limit of open files and sockets of this process.
 //!
 //! The number of clients is limited so that many idle clients never prevent the log from opening
-//! its next file.
+//! its next file. The state keeps all its segments open, and their number changes. So clients are
+//! also kept off the highest descriptors. The system always assigns the lowest free one: a client
+//! that gets a high one shows that all lower ones are in use, by whatever part of the process.
+//!
+//! If descriptors run out all the same, the log and the state
+//! [wait](raft_storage::FileDisk::wait_for_descriptors).
+
+use std::os::fd::RawFd;
 
 use log::warn;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::clients::MIN_CLIENTS;
 
 /// Reserved for the log, the other nodes, and connections that are being opened or closed.
 const RESERVED: u64 = 256;
@@ -18,9 +27,6 @@ const RESERVED_PER_THREAD: usize = 12;
 /// Reserved for the segments of a large state, as far as the limit is above the usual one.
 const RESERVED_FOR_STATE: u64 = 1024;
 const USUAL_LIMIT: u64 = 1024;
-
-/// The number of clients that are accepted however low the limit is.
-const MIN_CLIENTS: usize = 16;
 
 /// Returns the limit. `None` means no limit.
 pub(crate) fn limit() -> Option<u64> {
@@ -48,6 +54,13 @@ pub(crate) fn max_clients(limit: Option<u64>, wanted: usize, threads: usize) -> 
     let left = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
     let left = left.saturating_sub(RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS));
     wanted.min(left.max(MIN_CLIENTS))
+}
+
+/// Returns the lowest descriptor that is kept for the node itself.
+pub(crate) fn first_reserved(limit: Option<u64>) -> RawFd {
+    // The other half of the reserve is for what an idle node has open.
+    let first = limit.map(|limit| limit - (RESERVED / 2).min(limit / 4));
+    first.and_then(|first| first.try_into().ok()).unwrap_or(RawFd::MAX)
 }
 
 #[cfg(test)]

@@ -269,5 +269,6 @@ pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
             torn.file, torn.offset_bytes
         );
     }
+    disk.wait_for_descriptors();
     Ok(OpenedLog { cluster_id: options.cluster_id, log: opened.log, recovered: opened.recovered })
 }

@@ -1,13 +1,17 @@
 //! Clients that use up resources: the node keeps enough for itself.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use kv_client::{Client, Options};
-use kv_proto::{Range, Rpc, RpcRequest};
+use kv_proto::{Put, Range, Rpc, RpcRequest};
+use kv_store::{Position, Store};
 use tempfile::TempDir;
 
-use crate::node::{ready, single, terminate};
+use crate::crashes::{key, put_surely};
+use crate::node::{Cluster, TIMEOUT, ready, single, terminate, wait_for};
+use crate::snapshots::SHORT_LOG;
 use crate::stranger::Stranger;
 
 /// If idle clients used up all file descriptors, the log could not open its next file, and the node
@@ -33,6 +37,79 @@ fn idle_clients_cannot_take_the_files_that_the_log_needs() {
     }
     drop(idle);
     assert!(terminate(&mut child, "-TERM").success());
+}
+
+const WAITING: &str = "waiting for a file descriptor";
+
+/// Writes enough for new segments of the log and of the state.
+fn fill_segments(client: &mut Client) {
+    for number in 0..12 {
+        put_surely(client, &key(number), &vec![b'v'; 1 << 20]);
+    }
+}
+
+#[test]
+fn clients_get_only_the_descriptors_that_a_large_state_leaves() {
+    let mut cluster = Cluster::start_with(1, &SHORT_LOG);
+    cluster.client().put(b"first", b"value").unwrap();
+    cluster.stop(1);
+    // As many files as a state of several gigabytes has.
+    let options = kv_store::Options { segment_bytes: 1, ..kv_store::Options::default() };
+    let mut store = Store::open(&cluster.data(1), &options).unwrap();
+    while crate::damage::state_segments(&cluster.data(1)).len() < 240 {
+        let (Position { term, index }, mut put) = (store.position(), Vec::new());
+        kv_proto::Command::Put(Put::new(&index.to_be_bytes(), b"v")).encode(&mut put).unwrap();
+        store.apply(Position { term, index: index + 1 }, &put).unwrap();
+        store.flush().unwrap();
+    }
+    drop(store);
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 400; exec \"$0\" \"$@\""]);
+    cluster.restart_as(1, cluster.command_under(1, limited));
+
+    let mut client = cluster.client();
+    client.put(b"second", b"value").unwrap();
+    let connect = |number: usize| {
+        let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+        let starts = [&b""[..], b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"];
+        // It may have been refused already.
+        let _ = stream.write_all(starts[number % 2]);
+        stream
+    };
+    let mut idle: Vec<_> = (0..201).map(connect).collect();
+    idle[200].set_read_timeout(Some(TIMEOUT)).unwrap();
+    idle[200].read_to_end(&mut Vec::new()).expect("the last client is refused");
+    fill_segments(&mut client);
+    let said = cluster.said(1);
+    assert!(said.contains("open file limit") && !said.contains(WAITING), "{said}");
+    drop(idle);
+    cluster.stop(1);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_without_descriptors_waits_for_them_and_says_so() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+    // With its short segments, the log is the first to need a file. Otherwise the state is.
+    for flags in [SHORT_LOG.as_slice(), &["--log-segment-size", "32MiB"]] {
+        let mut cluster = Cluster::start_with(1, flags);
+        let mut client = cluster.client();
+        client.put(b"first", b"value").unwrap();
+        let pid = Pid::from_raw(cluster.pid(1).cast_signed());
+        let none = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
+        let usual = prlimit(pid, Resource::Nofile, none).unwrap();
+        let writer = std::thread::spawn(move || fill_segments(&mut client));
+        wait_for("the node to wait", || {
+            assert!(cluster.is_running(1), "{}", cluster.said(1));
+            cluster.said(1).contains(WAITING).then_some(())
+        });
+        prlimit(pid, Resource::Nofile, usual).unwrap();
+        writer.join().unwrap();
+        cluster.stop(1);
+        cluster.restart(1);
+        assert!(cluster.client().get(&key(11)).unwrap().reply.is_some());
+    }
 }
 
 /// One client requests 100 ranges of 4 MiB and reads no answer: they are not encoded until it does.
