@@ -58,7 +58,8 @@ pub(crate) struct Surroundings<B: Backend> {
 
 impl<B: Backend> Applier<B> {
     /// Starts the thread.
-    pub(crate) fn start(backend: B, surroundings: Surroundings<B>) -> io::Result<Self> {
+    pub(crate) fn start(mut backend: B, surroundings: Surroundings<B>) -> io::Result<Self> {
+        let thread = backend.take_thread().map_or_else(crate::ReservedThread::start, Ok)?;
         let (queue, work) = unbounded();
         let reports = Reports::new(backend.version());
         let applied_bytes = Arc::new(AtomicU64::new(0));
@@ -71,8 +72,7 @@ impl<B: Backend> Applier<B> {
             bytes_when_reported: 0,
             snapshot_requests: Vec::new(),
         };
-        let thread =
-            std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&work))?;
+        let thread = thread.finish_with(move || worker.run(&work));
         Ok(Self { queue, applied_bytes, thread })
     }
 

@@ -45,6 +45,12 @@ pub trait Backend: Send + 'static {
     /// If the state machine has failed permanently.
     fn query(&mut self, query: PendingQuery<Self::Application>) -> Result<(), Problem>;
 
+    /// Returns the thread that should call the other methods, if it exists already. Called once,
+    /// when the node starts.
+    fn take_thread(&mut self) -> Option<crate::ReservedThread> {
+        None
+    }
+
     /// Returns true if buffered responses should be sent before more work is done.
     fn must_flush(&self) -> bool {
         false

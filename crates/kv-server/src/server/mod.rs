@@ -131,7 +131,7 @@ impl Server {
         // thread behind.
         let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
         let probes = lobby.share_probes(&settings.metrics_bind)?;
-        let Recovery { cluster_id, log, store, mut replica, clock, own_address } =
+        let Recovery { cluster_id, log, store, thread, mut replica, clock, own_address } =
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings, &store)?;
         let discovery = discovery(settings, &store, agent.as_ref())?;
@@ -193,6 +193,7 @@ impl Server {
         };
         let backend = BackendParts {
             store,
+            thread,
             file,
             identity,
             completeness,

@@ -1,6 +1,7 @@
 //! Restores a node from its data directory: the log, the state, and the replica.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use log::{error, info, warn};
 use raft_core::{Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
-use raft_node::{Clock, OpenLogError, Rejoin, seed};
+use raft_node::{Clock, OpenLogError, Rejoin, ReservedThread, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
 
 use super::start_error::StartError;
@@ -32,6 +33,8 @@ pub(crate) struct Recovery {
     pub(crate) cluster_id: u64,
     pub(crate) log: Log<FileDisk>,
     pub(crate) store: Store,
+    /// The thread that has loaded the store.
+    pub(crate) thread: ReservedThread,
     pub(crate) replica: Replica,
     pub(crate) clock: Clock,
     /// Where this node is, for the cluster's records.
@@ -86,7 +89,8 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     }
     let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
     let config = raft_config(settings);
-    let store = open_store(settings, &disk, &recovered)?;
+    let thread = ReservedThread::start()?;
+    let store = open_store(settings, &disk, &recovered, &thread)?;
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term. A single
@@ -118,7 +122,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         replica = replica.never_leading();
     }
     let own_address = own_address(settings, &disk)?;
-    Ok(Recovery { cluster_id, log, store, replica, clock: Clock::start(), own_address })
+    Ok(Recovery { cluster_id, log, store, thread, replica, clock: Clock::start(), own_address })
 }
 
 /// Returns the addresses of this node, and whether the others know them without a record.
@@ -184,6 +188,7 @@ fn open_store(
     settings: &Settings,
     disk: &FileDisk,
     recovered: &Recovered,
+    thread: &ReservedThread,
 ) -> Result<Store, StartError> {
     let dir = &settings.data_dir;
     remove_partial(disk.clone())?;
@@ -192,7 +197,8 @@ fn open_store(
     }
     let log_start = recovered.start.index.get();
     let options = kv_store::Options { log_start, ..store_options(settings) };
-    let store = match Store::open(dir, &options) {
+    let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
+    let store = match open(dir.clone()) {
         Err(damage) if damage.is_damage() => {
             match damaged::leave_to_log(disk.clone(), log_start..=recovered.last.index.get())? {
                 None => return Err(StartError::StateLost { damage, log_start }),
@@ -207,7 +213,7 @@ fn open_store(
                     }
                 }
             }
-            Store::open(dir, &options)
+            open(dir.clone())
         }
         opened => opened,
     }?;

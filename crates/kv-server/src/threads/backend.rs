@@ -25,7 +25,7 @@ use kv_store::{Auth, Store, StoreError};
 use log::warn;
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSender;
-use raft_node::{Backend, ClusterVersion, Problem, SyncTimes};
+use raft_node::{Backend, ClusterVersion, Problem, ReservedThread, SyncTimes};
 
 use super::audit::AuditThread;
 use super::backups::Backups;
@@ -48,12 +48,14 @@ pub(crate) struct KvBackend {
     file: StateFile,
     /// The encoded profiles whose names the network has.
     known_profiles: Vec<u8>,
+    thread: Option<ReservedThread>,
     halt: Halt,
 }
 
 /// What a backend needs besides the network.
 pub(crate) struct BackendParts {
     pub(crate) store: Store,
+    pub(crate) thread: ReservedThread,
     pub(crate) file: StateFile,
     pub(crate) identity: Header,
     pub(crate) completeness: Completeness,
@@ -110,8 +112,8 @@ impl BackendParts {
             replies,
             host,
         });
-        let (known_profiles, halt) = (Vec::new(), self.halt);
-        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles, halt })
+        let (known_profiles, thread, halt) = (Vec::new(), Some(self.thread), self.halt);
+        Ok(KvBackend { _watch_thread: watch_thread, applier, file, known_profiles, thread, halt })
     }
 }
 
@@ -183,6 +185,10 @@ impl Backend for KvBackend {
 
     fn query(&mut self, query: PendingQuery) -> Result<(), Problem> {
         self.applier.query(query).map_err(|error| failed(&self.halt, error))
+    }
+
+    fn take_thread(&mut self) -> Option<ReservedThread> {
+        self.thread.take()
     }
 
     fn must_flush(&self) -> bool {
