@@ -76,9 +76,9 @@ impl Survey {
         let alarms: BTreeSet<_> = nodes.values().flat_map(|it| &it.alarms).collect();
         findings.extend(alarms.into_iter().map(|alarm| {
             let problem = format!("the alarm {} rejects writes that add data", alarm.name());
-            let remedy = "delete keys and compact, raise the quota with 'kv-cli config set', or add \
-                          memory if the nodes' logs ask for it; if the alarm stays, run 'etcdctl \
-                          alarm disarm'";
+            let remedy = "delete keys and compact, raise the quota with 'kv-cli config set', or \
+                          add memory if the nodes' logs ask for it; if the alarm stays, run \
+                          'etcdctl alarm disarm'";
             Finding::critical(None, problem, remedy)
         }));
         for (id, health) in nodes {

@@ -96,7 +96,7 @@ impl Ticks {
         self.clock.is_frozen
     }
 
-    /// Returns the freeze that is due on full disks. A leader change can lose it, so it is repeated.
+    /// Returns the freeze that is due on full disks. It is repeated, because it may be lost.
     pub(super) fn freeze(&mut self, now: Time) -> Option<ClusterCommand> {
         self.next_thaw_at = now + THAW_DELAY;
         if self.clock.is_frozen || self.clock.shortest_ttl.is_none() || now < self.next_freeze_at {

@@ -74,8 +74,8 @@ pub struct NodeOptions {
     #[arg(long, value_name = "N", value_parser = whole(1..=kv_gateway::MAX_THREADS))]
     pub client_threads: Option<usize>,
 
-    /// The memory that this node may use, such as 2GiB. Defaults follow it, and writes that add data
-    /// are rejected before the keys outgrow it [default: that of the machine or container]
+    /// The memory that this node may use, such as 2GiB. Defaults follow it, and writes that add
+    /// data are rejected before the keys outgrow it [default: that of the machine or container]
     #[arg(long, value_name = "SIZE", value_parser = memory_size)]
     pub memory: Option<u64>,
 

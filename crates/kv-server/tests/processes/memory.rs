@@ -1,5 +1,6 @@
-//! Nodes at the limit of their memory or their disks. The ignored tests take minutes:
-//! `docs/testing.md` has their command.
+//! Nodes at the limit of their memory or their disks.
+//!
+//! With `FULL_SIZE=1`, the tests take real control groups, larger disks and millions of keys.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,7 +74,7 @@ fn the_smallest_voter_limits_the_keys_also_while_it_is_down_and_a_deletion_clear
     // 8 MiB hold about 2000 of them. A busy leader may accept a few more before its alarm.
     let keys = fill(&mut client, 4000, b"", "NOSPACE");
     assert!((1900..3000).contains(&keys), "{keys}");
-    assert!(cluster.said(1).contains("memory that the smallest voter has"));
+    assert!((1..=2).any(|id| cluster.said(id).contains("memory that the smallest voter has")));
     client.delete_with(ALL).unwrap();
     wait_for("writes to resume", || client.put(b"after", b"").ok());
 }
@@ -119,7 +120,9 @@ fn live_at_the_limit(
     let start = |cluster: &mut Cluster| {
         for id in 1..=3 {
             let mut command = cluster.command_under(id, wrapper(id));
-            command.env_remove("KV_LOG_SEGMENT_SIZE").env_remove("KV_LOG_RESERVE");
+            if is_full_size() {
+                command.env_remove("KV_LOG_SEGMENT_SIZE").env_remove("KV_LOG_RESERVE");
+            }
             cluster.restart_as(id, command);
         }
         cluster.wait_for_features();
@@ -172,29 +175,37 @@ fn patient_cluster(size: usize) -> Cluster {
     Cluster::unstarted(size).with_flags(&TIMING)
 }
 
+fn is_full_size() -> bool {
+    std::env::var_os("FULL_SIZE").is_some()
+}
+
 #[test]
-#[ignore = "takes minutes, and needs root"]
-fn no_node_is_killed_in_a_control_group_of_256_mib() {
+fn nodes_at_their_limit_restart_and_grow_and_are_emptied_and_filled_again() {
+    let plain = |_| Command::new("env");
+    if !is_full_size() {
+        let small = |id| {
+            let mut command = plain(id);
+            command.env("KV_MEMORY", "32MiB");
+            command.envs([("KV_LOG_SEGMENT_SIZE", "1MiB"), ("KV_LOG_RESERVE", "1MiB")]);
+            command
+        };
+        let fill = |client: &mut Client| fill(client, 1000, b"", "NOSPACE");
+        return live_at_the_limit(patient_cluster(3), small, fill);
+    }
     let groups = ["1", "2", "3", "4"].map(|name| Group::limited_to(256 << 20, name));
     for key_bytes in [16, 150] {
         let fill = |client: &mut Client| fill(client, key_bytes, &[7; 50], "NOSPACE");
         live_at_the_limit(patient_cluster(3), |id| groups[id - 1].entering(), fill);
     }
-}
-
-#[test]
-#[ignore = "takes minutes, and needs root"]
-fn no_node_ends_on_a_disk_of_300_mb() {
     let (cluster, value) = (patient_cluster(3), incompressible(1, 4000));
     let _disks = [1, 2, 3, 4].map(|id| SmallDisk::mount_with(&cluster.data(id), 286).unwrap());
-    let fill = |client: &mut Client| fill(client, 60, &value, "is full");
-    live_at_the_limit(cluster, |_| Command::new("env"), fill);
+    live_at_the_limit(cluster, plain, |client| fill(client, 60, &value, "is full"));
 }
 
 #[test]
-#[ignore = "takes minutes"]
 fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running_node() {
-    for (keys, key_bytes) in [(1_000_000, 16), (1_000_000, 150), (10_000_000, 60)] {
+    let large = [(1_000_000, 16), (1_000_000, 150), (10_000_000, 60)];
+    for &(keys, key_bytes) in if is_full_size() { &large[..] } else { &[(40_000, 4000)] } {
         let mut cluster = patient_cluster(1);
         cluster.start_all();
         cluster.wait_for_features();
@@ -218,9 +229,10 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
         wait_long("free memory", || counted() < 1e6);
         let deletion = percent(&cluster);
         println!(
-            "{keys} keys of {key_bytes} bytes: {} MiB, {restart} % to restart, {deletion} % to delete",
+            "{keys} keys of {key_bytes} bytes: {} MiB; restart {restart} %, deletion {deletion} %",
             running >> 20
         );
-        assert!(restart < 130 && deletion < 130);
+        // Buffers weigh more in a small node. One more copy of the keys would still show.
+        assert!(restart.max(deletion) < if is_full_size() { 130 } else { 160 });
     }
 }

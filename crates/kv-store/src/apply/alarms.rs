@@ -23,8 +23,8 @@ impl Store {
     }
 
     /// Returns the change of the alarms that `quota_bytes` and the [memory
-    /// limit](Self::limit_memory) call for. A new alarm names `member`. One for memory always clears
-    /// itself.
+    /// limit](Self::limit_memory) call for. A new alarm names `member`. One for memory always
+    /// clears itself.
     pub fn due_alarm(
         &self,
         quota_bytes: u64,

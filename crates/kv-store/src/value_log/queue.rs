@@ -255,7 +255,7 @@ impl Queue {
         !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART / 4
     }
 
-    /// Returns whether the writer keeps up with the records that go ahead. Gives it a moment if not.
+    /// Returns whether the writer keeps up with the records that go ahead, after a moment.
     pub(crate) fn keeps_up(&self) -> bool {
         let is_behind = |inner: &mut Inner| {
             !inner.is_ahead_stopped && inner.ahead_bytes > self.max_unwritten_bytes / AHEAD_PART
