@@ -7,8 +7,9 @@
 use kv_proto::levels::MEMORY_LEVEL;
 use kv_store::Store;
 
-/// What a busy node needs besides its state: buffers for the log, the store and the network.
-const OTHER_BYTES: u64 = 64 << 20;
+/// What a node needs besides its state while it is busy or catching up: buffers for the log, the
+/// store and the network, which the allocator does not return.
+const OTHER_BYTES: u64 = 128 << 20;
 
 /// A limit enters the log when the state has reached this part of it.
 const ANNOUNCED_PART: u64 = 16;

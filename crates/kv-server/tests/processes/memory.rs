@@ -158,7 +158,8 @@ fn live_at_the_limit(
     report(&mut cluster, "emptied");
     let again = fill(&mut client);
     report(&mut cluster, &format!("filled with {again} keys"));
-    assert!(again > keys / 10 * 8 && fourth.0.try_wait().unwrap().is_none());
+    assert!(again > keys / 10 * 8);
+    assert_eq!(fourth.0.try_wait().unwrap(), None);
     println!("the fourth node: a peak of {} MiB", peak_memory_bytes(fourth.0.id()) >> 20);
 }
 
@@ -219,7 +220,7 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
         let percent = |cluster: &Cluster| 100 * peak_memory_bytes(cluster.pid(1)) / running;
 
         cluster.kill(1);
-        cluster.restart(1);
+        cluster.spawn(1);
         wait_long("read", || client.get(b"key/").is_ok());
         let restart = percent(&cluster);
         client.delete_with(ALL).unwrap();
