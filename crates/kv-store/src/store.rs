@@ -13,7 +13,7 @@ use kv_proto::{
     MemberRecords, Revision, RpcError, RpcReply, SettingsChange,
 };
 
-use crate::apply::{LeaseCounts, first_key_of_transaction};
+use crate::apply::{LeaseCounts, first_key_of_transaction, history_share};
 use crate::auth::{Auth, SharedAuth};
 use crate::changed_keys::ChangedKeys;
 use crate::changes::DIGESTED_CHANGES;
@@ -689,10 +689,10 @@ impl Store {
         if retention.history_bytes < u64::MAX {
             let free_bytes = self.disk().map_or(u64::MAX, |disk| disk.sources.chores.free_bytes());
             let reachable = self.links.size_bytes().saturating_add(free_bytes);
-            let below_quota = quota_bytes.saturating_sub(self.index.live_bytes());
             // A compaction is final and for all nodes, so it is not worth a little space.
             let of_disk = (reachable / 2).max(retention.history_bytes / 64);
-            let of_quota = (below_quota / 2).max(quota_bytes / 16);
+            let holds = self.holds_alarm(self.size_in_use(), quota_bytes);
+            let of_quota = history_share(quota_bytes, self.index.live_bytes(), holds);
             retention.history_bytes = retention.history_bytes.min(of_disk).min(of_quota);
         }
         self.links.excess(retention, self.history_memory_limit(), self.revision)

@@ -80,7 +80,6 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
 fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be_put() {
     let mut fed = Fed::new();
     fed.raise_feature_level(FEATURE_LEVEL);
-    fed.store.keep_memory(u64::MAX - 1);
     fed.store.limit_memory(100_000);
     let mut keys = 0;
     while fed.store.due_alarm(u64::MAX, 1, false).is_none() {
@@ -102,4 +101,31 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
     assert_eq!(fed.store.memory_bytes(), 0);
     let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
     assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), Some(disarm));
+}
+
+#[test]
+fn the_history_that_is_always_left_does_not_hold_an_alarm_up() {
+    for is_of_memory in [false, true] {
+        let mut fed = Fed::new();
+        fed.raise_feature_level(FEATURE_LEVEL);
+        fed.store.keep_memory(1 << 30);
+        (0..1000).for_each(|number| _ = fed.put(&format!("key/{number}"), ""));
+        fed.apply(Command::Compact(Compact::Keep(0)));
+        // The keys take 92 % of the limit.
+        let mut quota = fed.store.size_in_use() * 100 / 92;
+        if is_of_memory {
+            fed.store.limit_memory(fed.store.memory_bytes() * 100 / 92);
+            quota = u64::MAX;
+        }
+        while fed.store.due_alarm(quota, 1, true).is_none() {
+            fed.put("key/0", "");
+        }
+        let raise = fed.store.due_alarm(quota, 1, true).unwrap();
+        change(&mut fed, raise);
+        while let Some(oldest) = fed.store.excess(quota) {
+            fed.apply(Command::Compact(Compact::Revision(oldest)));
+        }
+        let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
+        assert_eq!(fed.store.due_alarm(quota, 1, true), Some(disarm), "{is_of_memory}");
+    }
 }

@@ -49,10 +49,13 @@ impl Store {
         (self.memory_bytes() > self.memory_limit_bytes).then_some(raise)
     }
 
-    /// Returns whether the alarm is raised, and cannot clear itself for lack of memory.
+    /// Returns whether the alarm is raised, and this size keeps it from clearing itself.
+    pub(crate) fn holds_alarm(&self, bytes: u64, limit_bytes: u64) -> bool {
+        self.alarms.has(Alarm::NoSpace) && bytes > less_margin(limit_bytes)
+    }
+
     pub(crate) fn lacks_memory(&self) -> bool {
-        self.alarms.has(Alarm::NoSpace)
-            && self.memory_bytes() > less_margin(self.memory_limit_bytes)
+        self.holds_alarm(self.memory_bytes(), self.memory_limit_bytes)
     }
 
     pub(super) fn change_alarms(&mut self, command: AlarmCommand) -> Result<(), RpcError> {
@@ -72,4 +75,13 @@ impl Store {
 
 fn less_margin(limit_bytes: u64) -> u64 {
     limit_bytes - limit_bytes / MARGIN_DIVISOR
+}
+
+/// Returns the part of a limit that the history may take beside the `current` keys: half of the
+/// rest. A compaction is final and for all nodes, so it is not worth a little room, unless that
+/// clears the alarm which this limit `holds`.
+pub(crate) fn history_share(limit_bytes: u64, current_bytes: u64, holds: bool) -> u64 {
+    let usual = || (limit_bytes.saturating_sub(current_bytes) / 2).max(limit_bytes / 16);
+    let to_clear = less_margin(limit_bytes).checked_sub(current_bytes).filter(|_| holds);
+    to_clear.map_or_else(usual, |room_bytes| room_bytes / 2)
 }

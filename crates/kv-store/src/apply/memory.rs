@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::history_share;
 use crate::codec::{Cursor, put_number};
 use crate::store::Store;
 use crate::tables::MEMORY_LIMITS;
@@ -32,14 +33,18 @@ impl Store {
         self.memory_limit_bytes
     }
 
-    /// Returns the memory that the history may take: half of what the rest leaves of the limit, if
-    /// that is less than it was [given](Self::keep_memory).
+    /// Returns the memory that the history may take: its share of the limit, if that is less than it
+    /// was [given](Self::keep_memory).
     pub(crate) fn history_memory_limit(&self) -> u64 {
         let (given, limit) = (self.links.max_memory_bytes, self.memory_limit_bytes);
-        if given == u64::MAX {
+        let (current, holds) = (self.current_memory_bytes(), self.lacks_memory());
+        // An unlimited history is shortened only to clear the alarm. Its clients may need a put to
+        // compact it, as Kubernetes does.
+        let clears = holds && !self.holds_alarm(current, limit);
+        if given == u64::MAX && !clears {
             return given;
         }
-        given.min((limit.saturating_sub(self.current_memory_bytes()) / 2).max(limit / 16))
+        given.min(history_share(limit, current, holds))
     }
 
     /// The limits that members have announced, by their ids.

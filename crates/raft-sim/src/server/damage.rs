@@ -12,7 +12,7 @@ use kv_node::snapshots::Received;
 use kv_store::{DRAFT_FILE, MANIFEST_FILE, StoreError, is_state_file};
 
 use super::faults::FaultEnd;
-use super::node::{End, Refusal, adopt_members};
+use super::node::{End, Node, Refusal, adopt_members};
 use super::schedule::ScheduledEvent;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
@@ -25,6 +25,12 @@ pub(super) enum LogDamage {
     Unseen,
     /// A start has set it aside, or has found it in a part that is not in use.
     Checked,
+}
+
+impl Node {
+    fn has_damage(&self) -> bool {
+        self.is_damaged || self.log_damage.is_some()
+    }
 }
 
 impl World {
@@ -65,14 +71,13 @@ impl World {
 
     /// The member whose state or log may be damaged.
     pub(super) fn damaged(&self) -> Option<usize> {
-        self.nodes
-            .iter()
-            .position(|node| node.is_used && (node.is_damaged || node.log_damage.is_some()))
+        self.nodes.iter().position(|node| node.is_used && node.has_damage())
     }
 
     /// The scrub of a node gets to the damage, if nothing else has found it.
     pub(super) fn scrub(&mut self, at: usize) -> Checked {
-        if self.damaged() != Some(at) {
+        // Also a node that is out of use for now: it may still be added.
+        if !self.nodes[at].has_damage() {
             return Ok(());
         }
         self.later(Duration::from_secs(1), ScheduledEvent::FaultEnd(FaultEnd::Scrub(at)));

@@ -74,7 +74,7 @@ impl World {
             nodes: (0..plan.nodes + plan.spares).map(|at| Node::new(plan, at)).collect(),
             network: network::with(plan.seed, plan.network, plan.faults, lateness),
             clients: Clients::new(plan),
-            ledger: Ledger::new(&plan.sizes),
+            ledger: Ledger::new(plan),
             command_bytes: BTreeMap::new(),
             sessions: Sessions::new(plan),
             users: Users::new(plan),

@@ -31,7 +31,7 @@ pub(super) use self::rights::{ALL_KEYS, Needs, RightsHistory};
 use super::Tally;
 use super::asked::What;
 use super::node::bootstrap_members;
-use super::plan::{Plan, Sizes};
+use super::plan::Plan;
 use super::read::Selection;
 use super::users::Sender;
 use crate::violation::{Checked, Violation, check};
@@ -50,6 +50,7 @@ pub(super) struct Ledger {
     outcomes: Outcomes,
     rights: RightsHistory,
     flags: ClusterSettings,
+    has_memory_limit: bool,
     /// The settings that were in force in the term of the last entry, the current ones last.
     settings: Vec<ClusterSettings>,
     /// A new feature level that was not checked yet, and whether it came with the first command.
@@ -58,7 +59,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new(sizes: &Sizes) -> Self {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let sizes = &plan.sizes;
         let retention = Retention { revisions: sizes.revisions, ..Retention::default() };
         Self {
             copy: Store::with_retention(Limits::default(), retention),
@@ -70,6 +72,7 @@ impl Ledger {
             outcomes: Outcomes::default(),
             rights: RightsHistory::default(),
             flags: sizes.flags(),
+            has_memory_limit: plan.policy.memory_bytes.is_some(),
             settings: vec![sizes.flags()],
             rise: None,
             leaders: BTreeMap::new(),
@@ -202,7 +205,8 @@ impl Ledger {
         let are_too_many = limits(Setting::KeepRevisions).any(|kept| behind >= kept);
         let is_old =
             limits(Setting::KeepTime).any(|kept| kept > 0 && age >= Duration::from_millis(kept));
-        if !(are_too_many || is_old) && self.setting(Setting::KeepSize) < u64::MAX {
+        let may_lack_space = self.has_memory_limit || self.setting(Setting::KeepSize) < u64::MAX;
+        if !(are_too_many || is_old) && may_lack_space {
             tally.reach("compactions for space");
             return Ok(());
         }
