@@ -78,7 +78,9 @@ impl Upkeep {
     pub(crate) fn due_compaction(&mut self, now: Time, store: &Store) -> Option<Revision> {
         let (current, compacted) = (store.revision(), store.compacted_revision());
         self.reach.note(now, current, compacted);
-        let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval;
+        // Under an alarm, writes may be waiting for it.
+        let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval
+            || !store.alarms().is_empty();
         let excess = store.excess(self.settings.get(Setting::Quota)).filter(|_| is_due);
         if excess.is_some() {
             self.excess_reported_at = now;

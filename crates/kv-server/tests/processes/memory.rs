@@ -79,6 +79,17 @@ fn the_smallest_voter_limits_the_keys_also_while_it_is_down_and_a_deletion_clear
     wait_for("writes to resume", || client.put(b"after", b"").ok());
 }
 
+#[test]
+fn a_deletion_clears_the_alarm_also_where_the_history_is_compacted_seldom_or_never() {
+    let flags = ["--memory=32MiB", "--keep-memory=unlimited", "--compaction-interval=5m"];
+    let cluster = Cluster::start_with(1, &flags);
+    cluster.wait_for_features();
+    let mut client = cluster.client();
+    fill(&mut client, 4000, b"", "NOSPACE");
+    client.delete_with(ALL).unwrap();
+    wait_for("writes to resume", || client.put(b"after", b"").ok());
+}
+
 /// A control group below that of this process, removed when it is dropped.
 struct Group(PathBuf);
 

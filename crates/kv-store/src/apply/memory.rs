@@ -33,8 +33,8 @@ impl Store {
         self.memory_limit_bytes
     }
 
-    /// Returns the memory that the history may take: its share of the limit, if that is less than it
-    /// was [given](Self::keep_memory).
+    /// Returns the memory that the history may take: its share of the limit, if that is less than
+    /// it was [given](Self::keep_memory).
     pub(crate) fn history_memory_limit(&self) -> u64 {
         let (given, limit) = (self.links.max_memory_bytes, self.memory_limit_bytes);
         let (current, holds) = (self.current_memory_bytes(), self.lacks_memory());
