@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_client::recipes::Held;
 use rustix::process::Signal;
@@ -49,8 +49,9 @@ pub(crate) fn run(
 
     // What the supervisor leaves behind is reparented to this process.
     let orphans = Descendants::adopt_new();
+    let mut deadline = Deadline::of(held);
     let mut supervisor = Supervisor::start(launcher, command, held.lease()).map_err(cannot_run)?;
-    let followed = follow(held, &mut supervisor, &mut signals);
+    let followed = follow(held, &mut supervisor, &mut signals, &mut deadline);
     let status = supervisor.finish().map_err(cannot_run)?;
     // The signal was meant for the command, whose exit code tells what came of it.
     let was_interrupted = interrupt::take().is_some();
@@ -61,7 +62,9 @@ pub(crate) fn run(
     }
     match (followed.map_err(cannot_run)?, descendants::exit_code(status)) {
         (Ending::CutShort, _) => Err(Failure::Lost),
-        (Ending::Exited, supervisor::KILLED) if !held.is_held() => Err(Failure::Lost),
+        (Ending::Exited, supervisor::KILLED) if deadline.has_passed || !held.is_held() => {
+            Err(Failure::Lost)
+        }
         (Ending::Exited, 0) => Ok(()),
         (Ending::Exited, code) => Err(Failure::Program(code)),
     }
@@ -74,15 +77,36 @@ enum Ending {
     CutShort,
 }
 
+/// The deadline that the supervisor knows. A holder that was suspended beyond it may still renew
+/// its lease, although its command was killed.
+struct Deadline {
+    at: Instant,
+    has_passed: bool,
+}
+
+impl Deadline {
+    fn of(held: &Held) -> Self {
+        Self { at: Instant::now() + held.lease().remaining(), has_passed: false }
+    }
+
+    /// Moves it to the current end of the lease.
+    fn extend(&mut self, held: &Held) {
+        let has_passed = self.has_passed || Instant::now() >= self.at;
+        *self = Self { has_passed, ..Self::of(held) };
+    }
+}
+
 /// Keeps the supervisor informed until the command exits or the lock is lost.
 fn follow(
     held: &Held,
     supervisor: &mut Supervisor,
     signals: &mut SignalsInfo<WithRawSiginfo>,
+    deadline: &mut Deadline,
 ) -> io::Result<Ending> {
     let (lease, mut ending) = (held.lease(), Ending::Exited);
     loop {
         let is_lost = held.wait_for_loss(POLL_INTERVAL);
+        deadline.extend(held);
         if supervisor.has_exited()? {
             return Ok(ending);
         }
