@@ -1,10 +1,11 @@
 //! Caches values that were read from the file.
 
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kv_proto::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
-use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use quick_cache::{OptionsBuilder, Weighter};
 
 /// The number of parts of the cache, each with its own lock.
 const SHARDS: usize = 4;
@@ -21,7 +22,8 @@ const USUAL_BYTES: usize = 512;
 /// Values by the numbers of their records. Records never change, so no entry is ever outdated.
 #[derive(Debug)]
 pub(crate) struct ReadCache {
-    values: Cache<u64, Bytes, Weight>,
+    /// Without a random seed, so that a simulation can be replayed. No client chooses the keys.
+    values: Cache<u64, Bytes, Weight, BuildHasherDefault<DefaultHasher>>,
     max_bytes: AtomicUsize,
 }
 
@@ -43,7 +45,7 @@ impl ReadCache {
             .weight_capacity(max_bytes as u64)
             .build()
             .unwrap_or_else(|error| unreachable!("both capacities are given: {error}"));
-        let (hash, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let (hash, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
         Self {
             values: Cache::with_options(options, Weight, hash, lifecycle),
             max_bytes: max_bytes.into(),
