@@ -101,7 +101,7 @@ impl Salvage {
         self.store.position()
     }
 
-    /// Applies the next entry of the log, with its command if it has one.
+    /// Applies the next log entry, with its command if it has one.
     pub fn apply(&mut self, at: Position, command: Option<&[u8]>) -> Result<(), StoreError> {
         let Some(command) = command else { return self.store.skip(at) };
         let mut access = Access::default();

@@ -11,7 +11,7 @@ use super::segment::Extent;
 /// Under steady writes, the files stay for this many times the pause that ends their stay.
 const PAUSES_PER_STAY: u32 = 12;
 
-/// They go at once if less than this is free, or if they take this part of the free space.
+/// They are removed immediately if less than this is free, or if they take this part of it.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 const FREE_PART: u64 = 8;
 
