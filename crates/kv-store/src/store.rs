@@ -625,7 +625,7 @@ impl Store {
     }
 
     /// Makes a whole pass of the scrub at once, for a simulation. Returns whether segments are left
-    /// to replace, because they have damage that no client can read.
+    /// to replace: they have damage that no client can read, or their copy is not checked yet.
     pub fn scrub(&self) -> Result<bool, StoreError> {
         self.disk().map_or(Ok(false), |disk| value_log::scrub_all(&disk.sources))
     }

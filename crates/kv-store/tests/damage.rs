@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use kv_proto::{Range, Revision, RpcError};
+use kv_proto::{Command, Compact, Range, Revision, RpcError};
 use kv_store::damaged::{Rebuilt, leave_to_log, remains};
-use kv_store::{FeedError, MANIFEST_FILE, Options, ScrubProgress, Store, StoreError};
+use kv_store::{FeedError, MANIFEST_FILE, Options, Previous, ScrubProgress, Store, StoreError};
 use raft_storage::Disk;
 
 use crate::support::sim_disk::{Dice, Image, SimDisk, disk_with, flip, new_disk};
 use crate::support::workload::{
     Stepped, apply_until, assert_same, forgetful, numbered, reference, unscrubbed,
 };
-use crate::support::{at, entry};
+use crate::support::{at, encode, entry};
 
 const LAST: u64 = 700;
 
@@ -234,6 +234,22 @@ fn no_flipped_bit_in_garbage_stops_a_start_and_every_one_in_live_data_does() {
         assert_same(&again, &expected);
         assert_eq!(again.scrub_progress().flaws, 0);
     }
+}
+
+#[test]
+fn a_watch_that_a_compaction_overtakes_reads_no_garbage_for_a_previous_pair() {
+    let disk = new_disk();
+    let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
+    [0, 0, 1, 2, 3, 4].into_iter().for_each(|key| node.put(key, 3_000));
+    drop(node);
+    let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
+    let feed = node.store.feed().unwrap();
+    let second_put = feed.after(Revision::FRESH.next()).unwrap().next;
+    node.apply(&encode(&Command::Compact(Compact::Keep(0))));
+    node.step().unwrap();
+    flip(&disk, &disk.list().unwrap()[0], 1_000);
+    assert_eq!(feed.previous_pairs(true).get(second_put).unwrap(), Previous::Known(None));
+    node.step().unwrap();
 }
 
 #[test]

@@ -10,6 +10,8 @@ pub(crate) struct Chores(Mutex<Inner>);
 pub(super) struct Inner {
     /// The numbers of the segments to collect, however little garbage they have.
     pub(super) condemned: BTreeSet<u64>,
+    /// Whether a collection has written records that no view has yet.
+    pub(super) is_collecting: bool,
     /// Whether the manifest is intact only in the page cache, and must be written again.
     pub(super) is_manifest_condemned: bool,
     /// The number of the last defragmentation that has ended, and whether it had enough space.

@@ -99,7 +99,7 @@ impl Reader {
         read.map(|()| self.run).map_err(|error| self.sources.fail(error))
     }
 
-    /// Returns the record `seq`, unless it was removed as garbage or is not written yet.
+    /// Returns the record `seq`, unless it is garbage or is not written yet.
     pub(crate) fn record(&mut self, seq: u64) -> Result<Option<Record<'_>>, StoreError> {
         self.expect(std::iter::once(seq))?;
         Ok(self.run.get(seq).and_then(Record::decode))

@@ -110,18 +110,19 @@ pub(crate) fn scrub_all(sources: &Sources) -> Result<bool, StoreError> {
     let mut pass = Pass::default();
     while pass.step(sources).map_err(|error| sources.fail(error))? {}
     let (view, chores) = (sources.view(), sources.chores.lock());
-    Ok(view.segments.iter().any(|segment| chores.condemned.contains(&segment.extent.number)))
+    let is_condemned = |segment: &Segment| chores.condemned.contains(&segment.extent.number);
+    Ok(chores.is_collecting || view.written().iter().any(is_condemned))
 }
 
 impl Pass {
     /// Checks about [`STEP_BYTES`]. Returns false if the pass has ended.
     fn step(&mut self, sources: &Sources) -> Result<bool, StoreError> {
         let (view, before) = (sources.view(), self.read_bytes);
-        let end = *self.end.get_or_insert(view.state.checkpoint.next_seq);
+        let end = *self.end.get_or_insert(view.written_seq());
         let mut goes_on = true;
         while goes_on && self.read_bytes - before < STEP_BYTES {
-            let at = view.segments.partition_point(|it| it.end <= self.next);
-            if let Some(segment) = view.segments.get(at).filter(|_| self.next < end) {
+            let at = view.written().partition_point(|it| it.end <= self.next);
+            if let Some(segment) = view.written().get(at).filter(|_| self.next < end) {
                 self.check(segment, sources)?;
             } else {
                 let manifest = &view.manifest;

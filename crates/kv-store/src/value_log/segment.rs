@@ -320,6 +320,8 @@ impl Segment {
 
     /// Reads the first of these records, and the next ones while they are its neighbours, up to
     /// about `max_bytes`. The run is empty if the segment lacks the first.
+    ///
+    /// Garbage counts as missing. It may be gone at any time, and its damage must stop nothing.
     pub(super) fn read(
         &self,
         seqs: impl Iterator<Item = u64>,
@@ -328,7 +330,9 @@ impl Segment {
     ) -> Result<(), StoreError> {
         let (places, mut seqs) = (self.places(), seqs.peekable());
         let from = seqs.peek().map_or(self.records, |seq| places.first_from(*seq));
-        let found = (from..self.records).zip(seqs).take_while(|(at, seq)| places.seq(*at) == *seq);
+        let is_live =
+            |(at, seq): &(usize, u64)| places.seq(*at) == *seq && !self.is_garbage_at(*at);
+        let found = (from..self.records).zip(seqs).take_while(is_live);
         places.plan(found.map(|(at, _)| at), max_bytes, run);
         // The writer must not wait for this read.
         drop(places);

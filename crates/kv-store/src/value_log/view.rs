@@ -31,7 +31,7 @@ impl View {
     }
 
     /// Reads the first of these records, and the next ones while they are its neighbours, up to
-    /// about `max_bytes`. The run is empty if the first one was removed as garbage.
+    /// about `max_bytes`. The run is empty if the first one is garbage.
     pub(crate) fn read(
         &self,
         seqs: impl Iterator<Item = u64>,

@@ -177,6 +177,7 @@ impl Writer {
                 self.collection = None;
                 self.roll_back(error).map(|()| false)
             })?;
+            sources.chores.lock().is_collecting = self.collection.is_some();
             if self.view.ahead.is_none() || blocked.is_some() {
                 self.end_defragmentation(defragmentation, has_more, blocked.is_some())?;
             }
@@ -407,7 +408,7 @@ impl Writer {
     /// Returns the numbers of the condemned segments that still exist.
     fn condemned(&self) -> BTreeSet<u64> {
         let condemned = &mut self.sources.chores.lock().condemned;
-        condemned.retain(|number| self.view.segments.iter().any(|it| it.extent.number == *number));
+        condemned.retain(|number| self.segments.iter().any(|it| it.extent.number == *number));
         condemned.clone()
     }
 
