@@ -202,7 +202,10 @@ impl World {
     /// Returns the feature level that a node must know of. Only the current leader has to know the
     /// cluster's: clients retry what another node rejects for its outdated one.
     fn level_known_at(&self, at: usize) -> u32 {
-        let other = self.nodes[at].serving().filter(|_| self.leader() != Some(at));
+        let committed = self.ledger.copy().position().term;
+        let other = self.nodes[at]
+            .serving()
+            .filter(|it| !it.leads || it.replica.raft().term().get() < committed);
         other.map_or(self.ledger.copy(), |it| it.applier.store()).cluster().feature_level
     }
 

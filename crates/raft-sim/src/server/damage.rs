@@ -96,6 +96,9 @@ impl World {
             Ok(false) => {
                 self.tally.reach("damage that no client could read");
                 self.nodes[at].is_damaged = false;
+                // A write may have covered the bit. A read from the device makes that durable.
+                let disk = &self.nodes[at].disk;
+                disk.files(MANIFEST_FILE).iter().for_each(|(_, file)| disk.tamper(*file, |_| ()));
             }
             // The writer has a segment to replace.
             Ok(true) => self.wake_writer(at),
