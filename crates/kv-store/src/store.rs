@@ -124,6 +124,9 @@ pub struct Options {
     /// How long files that the state no longer needs stay for a copy of the directory, if there is
     /// ample space. While more of them follow, they stay twelve times as long. The default is zero.
     pub retired_for: Duration,
+    /// Whether even [`Store::open`] waits while the process has no file descriptor left, as an open
+    /// store always does. The default is false.
+    pub waits_for_descriptors: bool,
     /// How fast the files are read in the background, to find damage. The default is 4 MiB. With 0,
     /// it is not even checked that they are still in their directory.
     pub scrub_bytes_per_second: u64,
@@ -146,6 +149,7 @@ impl Default for Options {
             segment_bytes: MIN_SEGMENT_BYTES,
             reserve_bytes: 16 << 20,
             retired_for: Duration::ZERO,
+            waits_for_descriptors: false,
             scrub_bytes_per_second: 4 << 20,
             max_unwritten_bytes: 16 << 20,
             log_start: 0,
@@ -231,6 +235,9 @@ impl Store {
     pub fn open(dir: &Path, options: &Options) -> Result<Self, StoreError> {
         let disk = value_log::directory(dir)?;
         let lock = value_log::lock(dir)?;
+        if options.waits_for_descriptors {
+            disk.wait_for_descriptors();
+        }
         let mut store = Self::open_on(disk.clone(), options)?;
         disk.wait_for_descriptors();
         if let Values::Disk(disk) = &mut store.values {

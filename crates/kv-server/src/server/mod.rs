@@ -45,7 +45,7 @@ use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags
 use crate::snapshots::StateFile;
 use crate::startup::{
     Arrived, Lobby, Ports, RaftPort, Recovery, StartError, descriptors, directory, discovery,
-    follow_records, layout, network_config, recover, restart_if_superseded, store_options,
+    follow_records, layout, network_config, recover, restart_if_superseded,
 };
 use crate::system::SystemClock;
 use crate::threads::{BackendParts, KvBackend, WatchThread, completeness};
@@ -176,7 +176,7 @@ impl Server {
             move || _ = to_loop.send(Event::Stop),
         )?;
         let failures = clients.replies();
-        let file = state_file(settings);
+        let file = StateFile::of(settings)?;
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
         let news = NodeNews { own_address: Some(own_address), changed_flags, peers: peers.clone() };
@@ -457,14 +457,6 @@ fn start_recorder(settings: &Settings, events: Sender<Event>) -> io::Result<Reco
         });
         revision.recv().ok()
     })
-}
-
-fn state_file(settings: &Settings) -> StateFile {
-    StateFile {
-        dir: settings.data_dir.clone(),
-        options: store_options(settings),
-        bootstrap_members: settings.bootstrap_members(),
-    }
 }
 
 /// Limits the number of clients to the file descriptors that the log and the other nodes leave.

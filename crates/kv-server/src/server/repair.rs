@@ -14,7 +14,7 @@ use raft_core::{Entries, Index, SendSnapshot, Snapshot, Time};
 use raft_node::{Backend, Clock, ClusterVersion, Engine, LoopTiming, Parts, Problem};
 use raft_storage::FileDisk;
 
-use super::{peer_settings, problem_handler, state_file};
+use super::{peer_settings, problem_handler};
 use crate::config::Settings;
 use crate::secure::Agent;
 use crate::snapshots::{Pieces, StateFile};
@@ -31,7 +31,7 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
     let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
     let disk = FileDisk::existing(&settings.data_dir)?;
     let remains = damaged::remains(disk, recovered.start.index.get());
-    let (own, file) = (settings.node_id, state_file(settings));
+    let (own, file) = (settings.node_id, StateFile::of(settings)?);
     let addresses =
         MemberAddresses::new(&settings.members, own, settings.client_address.to_string());
     let (config, founders) = (raft_config(settings), &file.bootstrap_members);

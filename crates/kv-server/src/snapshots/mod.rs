@@ -9,7 +9,10 @@ use kv_node::snapshots::Received;
 use kv_store::snapshot::{self, Restore, remove_partial};
 use raft_core::{ClusterConfig, Snapshot};
 use raft_node::{SnapshotError, SnapshotFiles};
-use raft_storage::FileDisk;
+use raft_storage::{FileDisk, OpenError};
+
+use crate::config::Settings;
+use crate::startup::store_options;
 
 pub(crate) use outbound::{OutboundSnapshots, Pieces};
 
@@ -17,9 +20,24 @@ pub(crate) use outbound::{OutboundSnapshots, Pieces};
 #[derive(Clone, Debug)]
 pub(crate) struct StateFile {
     pub(crate) dir: PathBuf,
+    disk: FileDisk,
     pub(crate) options: kv_store::Options,
     /// The members of the cluster while the state has none.
     pub(crate) bootstrap_members: ClusterConfig,
+}
+
+impl StateFile {
+    pub(crate) fn of(settings: &Settings) -> Result<Self, OpenError> {
+        // A node that runs must not end for lack of a descriptor.
+        let disk = FileDisk::existing(&settings.data_dir)?;
+        disk.wait_for_descriptors();
+        Ok(Self {
+            dir: settings.data_dir.clone(),
+            disk,
+            options: kv_store::Options { waits_for_descriptors: true, ..store_options(settings) },
+            bootstrap_members: settings.bootstrap_members(),
+        })
+    }
 }
 
 impl SnapshotFiles for StateFile {
@@ -27,7 +45,7 @@ impl SnapshotFiles for StateFile {
     type Complete = Received;
 
     fn begin(&self) -> Result<Box<Restore>, SnapshotError> {
-        Ok(Box::new(Restore::begin(&self.dir).map_err(why)?))
+        Ok(Box::new(Restore::begin_on(self.disk.clone()).map_err(why)?))
     }
 
     fn take(&self, partial: &mut Box<Restore>, piece: &[u8]) -> Result<u64, SnapshotError> {
@@ -46,8 +64,7 @@ impl SnapshotFiles for StateFile {
     }
 
     fn remove_partial(&self) -> Result<(), String> {
-        let disk = FileDisk::existing(&self.dir).map_err(|error| error.to_string())?;
-        remove_partial(disk).map_err(|error| error.to_string())
+        remove_partial(self.disk.clone()).map_err(|error| error.to_string())
     }
 }
 

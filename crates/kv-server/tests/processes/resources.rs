@@ -112,6 +112,43 @@ fn a_node_without_descriptors_waits_for_them_and_says_so() {
     }
 }
 
+/// The limit rises one by one, so that each step of the transfer and the installation meets it.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_follower_without_descriptors_waits_with_its_snapshot() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+    use crate::node::send_signal;
+    use crate::snapshots::{MANY, installs, is_log_cut, put_many};
+
+    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
+    cluster.wait_for_features();
+    cluster.stop(3);
+    put_many(&cluster, 0, MANY);
+    for id in [1, 2] {
+        wait_for("the log to be cut", || is_log_cut(&cluster, id).then_some(()));
+    }
+    (1..=2).for_each(|id| send_signal(cluster.pid(id), "-STOP"));
+    cluster.restart(3);
+    let pid = cluster.pid(3);
+    let mut limit = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
+    let set_limit = |limit| {
+        let limit = Rlimit { current: Some(limit), ..getrlimit(Resource::Nofile) };
+        prlimit(Pid::from_raw(pid.cast_signed()), Resource::Nofile, limit).unwrap();
+    };
+    set_limit(limit);
+    (1..=2).for_each(|id| send_signal(cluster.pid(id), "-CONT"));
+    wait_for("the snapshot", || {
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        limit += 1;
+        assert!(cluster.is_running(3), "{}", cluster.said(3));
+        set_limit(limit);
+        (installs(&cluster, 3) > 0).then_some(())
+    });
+    let said = cluster.said(3);
+    assert!(!said.contains("disk works") && !said.contains("check the disk"), "{said}");
+}
+
 /// One client requests 100 ranges of 4 MiB and reads no answer: they are not encoded until it does.
 /// The answer to another client comes after all of them, so the memory is measured when they wait.
 #[test]
