@@ -8,8 +8,8 @@
 //! 3. A key that still has a placeholder gets its last intact value, or is deleted. Then all
 //!    history is compacted, so no read and no watch meets a placeholder or a gap.
 //!
-//! It never changes the damaged files. It does not read beyond damage in the manifest: the commits
-//! there describe changes to an unknown state.
+//! It never changes the damaged files. It corrects single bits in a copy of the manifest, and does
+//! not read beyond worse damage: the commits there describe changes to an unknown state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -23,9 +23,13 @@ use kv_proto::{
 use crate::error::StoreError;
 use crate::mvcc::build::Builder;
 use crate::store::{Options, Store};
+use crate::value_log::bit_flips::copy_corrected;
 use crate::value_log::{
     Draft, Files, Found, LiveRecord, Position, PutRecord, Record, Remains, StateDisk,
 };
+
+/// The copy of the manifest, in the directory of the new state.
+const CORRECTED_MANIFEST: &str = "corrected.manifest";
 
 /// What a salvaged state lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,18 +84,21 @@ impl Salvage {
         log: RangeInclusive<u64>,
         options: &Options,
     ) -> Result<Option<Self>, StoreError> {
-        let (from, mut placeholders) = (Files::new(from), BTreeMap::new());
-        let mut losses = Losses::default();
-        match Remains::read(&from, u64::MAX)? {
+        let (from, new) = (Files::new(from), Files::new(to.clone()));
+        let (mut losses, mut placeholders) = (Losses::default(), BTreeMap::new());
+        copy_corrected(&from, &new, CORRECTED_MANIFEST)?;
+        let read = |limit| Remains::read(&from, (&new, CORRECTED_MANIFEST), limit);
+        match read(u64::MAX)? {
             // The log has everything.
             None if *log.start() == 0 => {}
             Some(last) if *log.start() == 0 && index_of(&last) <= *log.end() => {}
-            Some(last) if index_of(&last) >= *log.start() => {
-                let remains = before_damage(&from, &last, &log)?.unwrap_or(last);
-                losses.gaps = copy(&remains, &Files::new(to.clone()), &mut placeholders)?;
+            Some(last) if is_continued(&last, &log) => {
+                let remains = before_damage(&last, &log, read)?.unwrap_or(last);
+                losses.gaps = copy(&remains, &new, &mut placeholders)?;
             }
             _ => return Ok(None),
         }
+        new.remove(CORRECTED_MANIFEST)?;
         let (store, has_diverged) = (Store::open_on(to, options)?, !losses.gaps.is_empty());
         Ok(Some(Self { store, placeholders, losses, has_diverged }))
     }
@@ -200,7 +207,7 @@ impl Salvage {
         store.links.jump_to(store.revision);
         store.forget(u64::MAX);
         // The response that is kept for a retry may have a placeholder as a previous value.
-        store.forget_outcomes(u64::MAX);
+        store.remove_pairs_from_outcomes();
         store.end_entry()?;
         Ok((store, losses))
     }
@@ -210,16 +217,22 @@ fn index_of(remains: &Remains) -> u64 {
     remains.state.checkpoint.position.index
 }
 
+/// Returns whether the log has all changes after a commit. At its very start, later commits may
+/// have changes that no entry repeats, such as the removal of an earlier salvage's placeholders.
+fn is_continued(commit: &Remains, log: &RangeInclusive<u64>) -> bool {
+    index_of(commit) > *log.start() || index_of(commit) == *log.start() && commit.is_last()
+}
+
 /// Returns an undamaged commit before `last`, if that is damaged and the log leads from one to the
-/// other.
+/// other. `read` returns the last commit without a record.
 fn before_damage(
-    files: &Files,
     last: &Remains,
     log: &RangeInclusive<u64>,
+    read: impl Fn(u64) -> Result<Option<Remains>, StoreError>,
 ) -> Result<Option<Remains>, StoreError> {
     let Some(seq) = last.first_damaged()? else { return Ok(None) };
-    let is_continued = |it: &Remains| log.contains(&index_of(it)) && log.contains(&index_of(last));
-    let Some(earlier) = Remains::read(files, seq)?.filter(is_continued) else { return Ok(None) };
+    let leads_to_last = |it: &Remains| index_of(it) > *log.start() && index_of(last) <= *log.end();
+    let Some(earlier) = read(seq)?.filter(leads_to_last) else { return Ok(None) };
     Ok(earlier.first_damaged()?.is_none().then_some(earlier))
 }
 

@@ -171,7 +171,42 @@ fn a_retry_does_not_get_a_placeholder_as_the_previous_value() {
     let (mut store, losses) = salvage_after(&image, &stored, &later);
     assert_eq!(losses, Losses::default());
     let retried = store.apply(entry(3), &later[0]).unwrap().result;
-    assert_eq!(retried, Ok(RpcReply::Outcome(WriteOutcome::Forgotten)));
+    let without_pairs = WriteOutcome::WithoutPairs { succeeded: true, deleted: 0 };
+    assert_eq!(retried, Ok(RpcReply::Outcome(without_pairs)));
+    // The clock has not moved, so another client's write is valid for just as long.
+    let other = enclose(&swap, Some(WriteId::new(2, 1, 0, 1000)));
+    assert!(matches!(store.apply(entry(4), &other).unwrap().result, Ok(RpcReply::Put(_))));
+}
+
+#[test]
+fn a_second_salvage_never_returns_to_the_placeholders_of_the_first() {
+    let log = [put("a", "first"), put("a", "second")];
+    let mut image = image_of(&log, 1 << 20);
+    damage(&mut image, "second", 0);
+    let (log, to) = (log.map(Some), new_disk());
+    let first = Salvage::begin(disk_with(image), to.clone(), 2..=2, &unscrubbed());
+    first.unwrap().unwrap().finish().unwrap().0.begin_cluster().unwrap();
+
+    let mut image = to.content();
+    damage(&mut image, "first", 1);
+    let (store, losses) = salvage(&image, &log, 2).unwrap();
+    assert_eq!((listing(&store), losses.keys.len()), (String::new(), 1));
+
+    let mut image = to.content();
+    *image.get_mut(MANIFEST_FILE).unwrap().last_mut().unwrap() ^= 0xff;
+    assert!(salvage(&image, &log, 2).is_none());
+}
+
+#[test]
+fn no_single_bit_of_the_manifest_loses_a_key() {
+    let log = [put("a", "one"), put("b", "two")];
+    let (intact, log) = (image_of(&log, 1 << 20), log.map(Some));
+    for bit in 0..8 * intact[MANIFEST_FILE].len() {
+        let mut image = intact.clone();
+        image.get_mut(MANIFEST_FILE).unwrap()[bit / 8] ^= 1 << (bit % 8);
+        let (store, losses) = salvage(&image, &log, 2).unwrap_or_else(|| panic!("bit {bit}"));
+        assert_eq!((&*listing(&store), losses), ("a=one b=two", Losses::default()), "bit {bit}");
+    }
 }
 
 #[test]
@@ -210,12 +245,12 @@ fn nothing_is_lost_that_the_log_still_has() {
     };
     let mut image = intact.clone();
     damage(&mut image, "three", 0);
-    assert_whole(&image, 2);
+    assert_whole(&image, 1);
     assert_eq!(salvage(&image, &log, 3).unwrap().1.keys.len(), 1);
 
     let mut image = intact;
-    *image.get_mut(MANIFEST_FILE).unwrap().last_mut().unwrap() ^= 1;
-    assert_whole(&image, 3);
+    *image.get_mut(MANIFEST_FILE).unwrap().last_mut().unwrap() ^= 0xff;
+    assert_whole(&image, 2);
     assert!(salvage(&image, &log, 4).is_none(), "the last commit is needed");
     image.remove(MANIFEST_FILE);
     assert_whole(&image, 0);

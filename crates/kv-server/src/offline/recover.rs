@@ -114,6 +114,11 @@ pub fn run(
         survivor.complete_partial(store, options.revision.bump_revision)?;
     }
     let aside = finish(dir)?;
+    // The run that has shown the list may have been interrupted.
+    let losses = Path::new(&aside).join(LOSSES_FILE);
+    if losses.exists() {
+        writeln!(out, "the list of what the damage has cost is in {}", losses.display())?;
+    }
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
     let node = new.identity.node_id.get();
     let address = new.identity.description.split_once('=').map_or("", |(_, address)| address);

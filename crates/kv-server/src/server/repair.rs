@@ -69,7 +69,9 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
     let why = format!(
         "{damage}. This node is fetching the state from another member. Until then it votes and \
          accepts entries, but serves no client. This needs a running member with an intact state, \
-         of a release after 0.1.2, and disk space for a second state"
+         of a release after 0.1.2, and disk space for a second state. If no such member exists any \
+         more, restore a backup, or stop this node and run 'kv-server recover --skip-damaged {}'",
+        settings.data_dir.display()
     );
     warn!("{why}");
     let mut waiting = Waiting::after_logging(&lobby, &why);

@@ -160,6 +160,7 @@ fn skip_damaged_saves_the_rest_of_a_single_node_and_lists_the_lost_keys() {
     assert!(!dir.join("recovering.partial").exists());
     let (code, out, err) = run(&mut recover(&dir, &["--skip-damaged", "--yes"]));
     assert_eq!(code, Some(0), "{err}");
+    assert!(out.contains("before-recovery-1/lost-keys.txt"), "{out}");
     let aside = dir.join("before-recovery-1");
     for said in [asked, out, fs::read_to_string(aside.join("lost-keys.txt")).unwrap()] {
         assert!(said.contains(r#"  lost "\x1b[2J\"\n": its value of revision 2"#), "{said}");
@@ -172,6 +173,7 @@ fn skip_damaged_saves_the_rest_of_a_single_node_and_lists_the_lost_keys() {
     let mut client = cluster.client();
     assert_eq!(client.get(hostile).unwrap().reply, None);
     assert_eq!(*client.get(b"twice").unwrap().reply.unwrap().value, *b"the first value");
+    client.put(b"after", b"the salvage").unwrap();
 }
 
 #[test]

@@ -12,8 +12,8 @@ use kv_proto::hello::TYPED_ERRORS_SINCE_VERSION;
 use kv_proto::log_command::TYPED_OUTCOMES_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
 use kv_proto::{
-    HEADER_BYTES, Header, OperationReply, Principal, PutReply, RpcError, RpcReply, RpcResponse,
-    TransactionReply, Write, WriteId, WriteOutcome,
+    HEADER_BYTES, Header, OperationReply, Principal, PutReply, Revision, RpcError, RpcReply,
+    RpcResponse, TransactionReply, Write, WriteId, WriteOutcome,
 };
 
 use crate::error::Failure;
@@ -138,7 +138,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn forget_outcomes(&mut self, until: u64) {
+    pub(super) fn forget_outcomes(&mut self, until: u64) {
         self.timed.outcomes.forget(until);
         let forgotten_until = self.timed.outcomes.forgotten_until();
         self.change_table(TableChange::OutcomesForgotten { until, forgotten_until });
@@ -148,13 +148,37 @@ impl Store {
     pub(crate) fn keep_outcome(&mut self, identity: &WriteId, result: &Result<RpcReply, RpcError>) {
         let outcome = match result {
             Ok(RpcReply::Put(PutReply { prev: None })) => Outcome::Put(self.revision),
-            _ => Outcome::Answer(self.encode_answer(result)),
+            _ => Outcome::Answer(self.encode_answer(self.revision, result)),
         };
         self.change_table(TableChange::Outcome(*identity, outcome));
     }
 
-    fn encode_answer(&self, result: &Result<RpcReply, RpcError>) -> Box<[u8]> {
-        let header = Header { revision: self.revision, ..Header::default() };
+    /// Leaves the keys and values out of all outcomes. Forgetting those would reject every write
+    /// until the clock has passed them, and nothing would be left to make it tick.
+    pub(crate) fn remove_pairs_from_outcomes(&mut self) {
+        let mut changes = Vec::new();
+        for (id, client) in self.timed.outcomes.clients_after(None) {
+            for entry in &client.outcomes {
+                let Applied { revision, result } = self.recorded(&entry.outcome);
+                if let Ok(
+                    RpcReply::Put(PutReply { prev: Some(_) })
+                    | RpcReply::Delete(_)
+                    | RpcReply::Transaction(_),
+                ) = result
+                {
+                    let write =
+                        WriteId::new(id, entry.number, client.lowest_unanswered, entry.until);
+                    let result = Ok(RpcReply::Outcome(without_pairs(&result)));
+                    let outcome = Outcome::Answer(self.encode_answer(revision, &result));
+                    changes.push(TableChange::Outcome(write, outcome));
+                }
+            }
+        }
+        changes.into_iter().for_each(|change| self.change_table(change));
+    }
+
+    fn encode_answer(&self, revision: Revision, result: &Result<RpcReply, RpcError>) -> Box<[u8]> {
+        let header = Header { revision, ..Header::default() };
         let mut response = RpcResponse::new(0, result.clone().map(|reply| (header, reply)));
         if self.cluster.feature_level < TYPED_OUTCOMES_LEVEL {
             response = response.for_version(TYPED_ERRORS_SINCE_VERSION - 1);

@@ -35,6 +35,9 @@ pub fn is_state_file(name: &str) -> bool {
 
 /// Returns the name of a segment. The random id of its manifest keeps the files of two states
 /// apart, while one replaces the other.
+/// The most that one bad sector makes unreadable.
+pub(super) const SECTOR_BYTES: usize = 4096;
+
 pub(super) fn segment_name(id: u32, number: u64) -> String {
     format!("{PREFIX}{id:08x}-{number:06}.seg")
 }
@@ -164,6 +167,22 @@ impl Files {
             }
             Err(error) => Err(self.fault(name, error)),
         }
+    }
+
+    /// Returns the content of a file, with zeros for bad sectors. That of a missing file is empty.
+    pub(super) fn read_intact_sectors(&self, name: &str) -> Result<Vec<u8>, StoreError> {
+        let file = match self.open(name, Access::Read) {
+            Err(error) if error.is_damage() => return Ok(Vec::new()),
+            file => file?,
+        };
+        let mut bytes = vec![0; in_memory(file.size_bytes()?)];
+        for (sector, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+            match file.read(sector, offset) {
+                Err(error) if error.is_damage() => sector.fill(0),
+                read => read?,
+            }
+        }
+        Ok(bytes)
     }
 
     pub(crate) fn create(&self, name: &str) -> Result<StateFile, StoreError> {

@@ -29,12 +29,12 @@ const FORMAT: u16 = 4;
 
 /// The offsets of the parts of the header that change: the durable size with its checksum, and the
 /// byte that asks the next start to check every value.
-const DURABLE_AT: u64 = 18;
+pub(super) const DURABLE_AT: u64 = 18;
 const SUSPECT_AT: u64 = 30;
-const HEADER_BYTES: u64 = 31;
+pub(super) const HEADER_BYTES: u64 = 31;
 
 /// The checksum and the length in front of a commit.
-const FRONT_BYTES: u64 = 12;
+pub(super) const FRONT_BYTES: u64 = 12;
 
 /// The size of the commits of a new manifest.
 const COMMIT_BYTES: usize = 1 << 20;
@@ -173,17 +173,12 @@ impl Manifest {
         if commit.0.is_empty() {
             return Ok(());
         }
-        let (checksum, length) = (self.checksum(self.size_bytes, &commit.0), commit.0.len() as u64);
+        let checksum = commit_checksum(self.id, self.size_bytes, &commit.0);
+        let length = commit.0.len() as u64;
         let bytes = [&checksum.to_le_bytes()[..], &length.to_le_bytes(), &commit.0].concat();
         self.file.write(&bytes, self.size_bytes)?;
         self.size_bytes += bytes.len() as u64;
         Ok(())
-    }
-
-    /// Covers the place of a commit too, so that no copy of one is valid elsewhere.
-    fn checksum(&self, offset: u64, commit: &[u8]) -> u32 {
-        let place = [&self.id.to_le_bytes()[..], &offset.to_le_bytes()].concat();
-        crc32c::crc32c_append(crc32c::crc32c(&place), commit)
     }
 
     /// Makes a commit durable. If the disk [is full](StoreError::is_full), nothing has changed.
@@ -259,13 +254,14 @@ impl Manifest {
         Ok((manifest, Contents { is_suspect, ..contents }))
     }
 
-    /// Opens the current manifest for reading, up to its first commit that is damaged or has the
-    /// record with the number `limit`.
+    /// Opens a manifest for reading, up to its first commit that is damaged or has the record with
+    /// the number `limit`.
     pub(super) fn open_intact_part(
         files: &Files,
+        name: &str,
         limit: u64,
     ) -> Result<(Self, Contents), StoreError> {
-        let file = Arc::new(files.open(MANIFEST_FILE, Access::Read)?);
+        let file = Arc::new(files.open(name, Access::Read)?);
         let (id, size_bytes) = (Self::read_id(&file)?, file.size_bytes()?);
         let whole = Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 };
         let mut commit_at = HEADER_BYTES;
@@ -278,6 +274,11 @@ impl Manifest {
         // After a bad sector, only the start of the last commit that was read is known.
         let end = end.or_else(|error| if error.is_damage() { Ok(commit_at) } else { Err(error) });
         Self { size_bytes: end?, ..whole }.read_commits()
+    }
+
+    /// Returns whether no commit is left out that the header vouches for.
+    pub(super) fn is_whole(&self) -> bool {
+        Self::read_marks(&self.file).is_ok_and(|(durable, _)| durable <= self.size_bytes)
     }
 
     fn read_commits(self) -> Result<(Self, Contents), StoreError> {
@@ -396,7 +397,7 @@ impl Manifest {
             }
             commit.resize(in_memory(length), 0);
             read(&mut commit)?;
-            if self.checksum(offset, &commit) != u32::from_le_bytes(checksum) {
+            if commit_checksum(self.id, offset, &commit) != u32::from_le_bytes(checksum) {
                 break;
             }
             let mut items = Cursor(&commit);
@@ -450,6 +451,12 @@ impl Contents {
         }
         Ok(())
     }
+}
+
+/// Covers the place of a commit too, so that no copy of one is valid elsewhere.
+pub(super) fn commit_checksum(id: u32, offset: u64, commit: &[u8]) -> u32 {
+    let place = [&id.to_le_bytes()[..], &offset.to_le_bytes()].concat();
+    crc32c::crc32c_append(crc32c::crc32c(&place), commit)
 }
 
 /// Appends the checksum of some fields.

@@ -42,6 +42,7 @@
 //! The exception is a full disk: then the writer waits for space, and the apply thread waits as
 //! well once too much is unwritten.
 
+pub(crate) mod bit_flips;
 mod checkpoint;
 mod chores;
 mod collection;

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use raft_storage::Access;
-
 use super::checkpoint::State;
 use super::files::{Files, in_memory, segment_name};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::manifest::{JournalPlace, Manifest};
-use super::segment::{Extent, SECTOR_BYTES};
+use super::segment::Extent;
 use crate::error::StoreError;
 
 /// The size of the frame of a deletion of a one-byte key.
@@ -42,8 +40,13 @@ pub(crate) enum Found<'a> {
 
 impl Remains {
     /// Reads the last intact commit whose records end before the number `limit`, if there is one.
-    pub(crate) fn read(files: &Files, limit: u64) -> Result<Option<Self>, StoreError> {
-        let (manifest, contents) = match Manifest::open_intact_part(files, limit) {
+    /// The segments are in `files`, and the manifest is the file `name` of `other`.
+    pub(crate) fn read(
+        files: &Files,
+        (other, name): (&Files, &str),
+        limit: u64,
+    ) -> Result<Option<Self>, StoreError> {
+        let (manifest, contents) = match Manifest::open_intact_part(other, name, limit) {
             Err(error) if error.is_damage() => return Ok(None),
             opened => opened?,
         };
@@ -54,6 +57,11 @@ impl Remains {
         garbage.dedup();
         let files = files.clone();
         Ok(contents.state.map(|state| Self { state, files, manifest, extents, garbage }))
+    }
+
+    /// Returns whether no later commit is known to have been durable.
+    pub(crate) fn is_last(&self) -> bool {
+        self.manifest.is_whole()
     }
 
     pub(crate) fn for_each_row(
@@ -85,7 +93,7 @@ impl Remains {
         let limits = self.extents.iter().skip(1).map(|next| next.first).chain([next_seq]);
         for (extent, limit) in self.extents.iter().zip(limits) {
             let (name, seqs) = (segment_name(self.manifest.id, extent.number), extent.first..limit);
-            let mut bytes = self.read_file(&name)?;
+            let mut bytes = self.files.read_intact_sectors(&name)?;
             let is_missing = bytes.is_empty();
             bytes.resize(in_memory(extent.frame_bytes + extent.list_bytes), 0);
             let (frames, stored_list) = bytes.split_at(in_memory(extent.frame_bytes));
@@ -103,22 +111,6 @@ impl Remains {
             }
         }
         Ok(())
-    }
-
-    /// Returns the content of a file, with zeros for bad sectors. That of a missing file is empty.
-    fn read_file(&self, name: &str) -> Result<Vec<u8>, StoreError> {
-        let file = match self.files.open(name, Access::Read) {
-            Err(error) if error.is_damage() => return Ok(Vec::new()),
-            file => file?,
-        };
-        let mut bytes = vec![0; in_memory(file.size_bytes()?)];
-        for (sector, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
-            match file.read(sector, offset) {
-                Err(error) if error.is_damage() => sector.fill(0),
-                read => read?,
-            }
-        }
-        Ok(bytes)
     }
 
     /// Returns the intact frames of a segment without a key list, and what may lie between them.
@@ -147,7 +139,7 @@ impl Remains {
         let is_listed = |number| self.extents.iter().any(|extent| extent.number == number);
         let mut copies = BTreeMap::new();
         for name in self.files.select_segments(|other, number| other == id && !is_listed(number))? {
-            let bytes = self.read_file(&name)?;
+            let bytes = self.files.read_intact_sectors(&name)?;
             let wanted = split(&bytes).filter(|it| it.is_intact && seqs.contains(&it.seq));
             copies.extend(wanted.map(|frame| (frame.seq, frame.record.to_vec())));
         }

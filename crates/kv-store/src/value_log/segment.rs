@@ -14,16 +14,13 @@
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use super::files::{StateFile, in_memory};
+use super::files::{SECTOR_BYTES, StateFile, in_memory};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::record::Record;
 use crate::error::StoreError;
 
 /// The size of the reads and writes that go through a whole segment.
 const STREAM_BYTES: usize = 1 << 20;
-
-/// The most that one bad sector makes unreadable.
-pub(super) const SECTOR_BYTES: usize = 4096;
 
 /// A scan skips garbage of this size. Reading less costs less than another system call.
 const SKIPPED_BYTES: u32 = 16 << 10;
