@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) struct Context {
     files: Mutex<Option<Files>>,
     /// The connections whose other side has a verified certificate.
     streams: Mutex<Vec<Weak<Stream>>>,
+    /// The day of the last warning about the expiry of the identity, since 1970.
+    pub(crate) warned_on_day: AtomicU64,
 }
 
 /// What a new handshake uses.
@@ -70,8 +73,8 @@ impl Context {
             trust::server_name(host)?;
         }
         let (versions, options) = (options.versions()?, Arc::new(options));
-        let (current, (files, streams)) = (Mutex::new(current), Default::default());
-        Ok(Arc::new(Self { options, provider, versions, current, files, streams }))
+        let (current, (files, streams, warned_on_day)) = (Mutex::new(current), Default::default());
+        Ok(Arc::new(Self { options, provider, versions, current, files, streams, warned_on_day }))
     }
 
     pub(crate) fn current(&self) -> Current {
@@ -119,6 +122,7 @@ struct Files {
     authorities: Option<Loaded<Authorities>>,
     revocations: Option<Loaded<Revocations>>,
     trust: Option<Arc<Trust>>,
+    ignores_authority_dates: bool,
 }
 
 impl Files {
@@ -144,7 +148,9 @@ impl Files {
             }
         };
         let provider = Arc::clone(provider);
-        let mut files = Self { provider, identities, authorities, revocations, trust: None };
+        let (trust, ignores_authority_dates) = (None, options.ignores_authority_dates);
+        let mut files =
+            Self { provider, identities, authorities, revocations, trust, ignores_authority_dates };
         files.update_trust();
         Ok(files)
     }
@@ -159,7 +165,8 @@ impl Files {
         let mut has_changed = authorities.reload(level, false, |it| Authorities::parse(&it[0]));
         if let Some(revocations) = &mut self.revocations {
             let before = Arc::clone(&revocations.value);
-            // A list may have arrived before its authority.
+            // A list may have arrived before its authority, or have lost it. The next start would
+            // reject the latter.
             has_changed |= revocations.reload(level, has_changed, |it| {
                 Revocations::parse(&it[0], &authorities.value.certificates(), &before, provider)
             });
@@ -177,6 +184,7 @@ impl Files {
                 authorities: Arc::clone(&authorities.value),
                 revocations: revocations.unwrap_or_default(),
                 provider: Arc::clone(&self.provider),
+                ignores_authority_dates: self.ignores_authority_dates,
             })
         });
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::net::TcpStream;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustls::pki_types::UnixTime;
@@ -37,6 +38,21 @@ impl ClientTls {
 
     fn new(context: Arc<Context>) -> Self {
         Self(AssertUnwindSafe(context))
+    }
+
+    /// Returns a warning if the certificate of this client is in the last twelfth of its validity,
+    /// and has at most 30 days left. It does so at most once a day, for all clones together.
+    pub fn expiry_warning(&self) -> Option<String> {
+        const DAY: u64 = 86_400;
+        let identity = self.0.current().client_identity?;
+        let own = Certificate::parse(identity.cert.first()?)?;
+        let (now, end) = (UnixTime::now().as_secs(), own.not_after.unix_seconds());
+        let notice = (end.saturating_sub(own.not_before.unix_seconds()) / 12).min(30 * DAY);
+        let is_due = (end.saturating_sub(notice)..end).contains(&now)
+            && self.0.warned_on_day.swap(now / DAY, Ordering::Relaxed) != now / DAY;
+        is_due.then(|| {
+            format!("the certificate {} expires at {}: renew it", own.subject, own.not_after)
+        })
     }
 
     /// Performs the handshake on a blocking socket. The server's certificate must be valid for the

@@ -68,7 +68,7 @@ pub(crate) fn unfit_issuer(
     issuer: &[u8],
     below: usize,
     purpose: Purpose,
-    now: UnixTime,
+    now: Option<UnixTime>,
 ) -> Option<String> {
     let Some(issuer) = Certificate::parse(issuer) else {
         return Some("has a malformed issuer: issue that again".into());
@@ -78,7 +78,7 @@ pub(crate) fn unfit_issuer(
         "is not an authority (CA:TRUE): have an authority sign it".into()
     } else if !issuer.has_key_cert_sign() {
         "lacks the key usage keyCertSign: issue that authority again with it".into()
-    } else if !issuer.is_valid_at(now) {
+    } else if now.is_some_and(|now| !issuer.is_valid_at(now)) {
         format!("is valid only from {not_before} to {not_after}: renew that, or check the clocks")
     } else if !issuer.issues_for(purpose) {
         let usage = purpose.usage();

@@ -127,7 +127,7 @@ impl<T> Loaded<T> {
     }
 
     /// Replaces the value if the files have changed and are valid; returns true if it did. With
-    /// `retry`, files that were invalid are parsed again, because what they depend on has changed.
+    /// `retry`, the same files are parsed again, because what they depend on has changed.
     pub(crate) fn reload(
         &mut self,
         level: log::Level,
@@ -135,7 +135,7 @@ impl<T> Loaded<T> {
         parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
     ) -> bool {
         let files: Vec<_> = self.files.iter().map(Contents::read_again).collect();
-        if files == self.files && !(retry && self.problem.is_some()) {
+        if files == self.files && !retry {
             // Only now, because a certificate and its key are not replaced in the same instant.
             if let Some((why, is_logged @ false)) = &mut self.problem {
                 log::warn!("keeping the TLS files that were loaded before: {why}");
@@ -143,7 +143,10 @@ impl<T> Loaded<T> {
             }
             return false;
         }
-        self.files = files;
+        // A mere check must not log a reload.
+        let is_new =
+            std::mem::replace(&mut self.files, files) != self.files || self.problem.is_some();
+        let level = if is_new { level } else { log::Level::Trace };
         match parse(&self.files) {
             Ok(value) => {
                 self.files.iter().for_each(|it| log::log!(level, "reloaded {}", it.path.display()));

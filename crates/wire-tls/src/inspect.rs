@@ -55,6 +55,7 @@ pub fn inspect(
         authorities: Arc::new(it),
         revocations: Arc::default(),
         provider,
+        ignores_authority_dates: false,
     });
     let (leaf, now) = (&chain[0], UnixTime::now());
     let problem = |purpose| {

@@ -52,6 +52,7 @@ mod inspect;
 mod options;
 mod revocation;
 mod stream;
+mod summary;
 mod trust;
 mod verifier;
 
@@ -65,6 +66,7 @@ pub use identity::self_signed;
 pub use inspect::{Inspection, inspect};
 pub use options::{KeyFiles, Options, Step, Version};
 pub use stream::Stream;
+pub use summary::{Summary, summary};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

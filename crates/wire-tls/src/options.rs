@@ -14,6 +14,7 @@ use crate::Error;
 /// that you need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent options")]
 pub struct Options {
     /// The certificate and key of this side. Only a client may have none.
     pub identity: Option<KeyFiles>,
@@ -34,6 +35,8 @@ pub struct Options {
     pub server_name: Option<String>,
     /// Lets a client accept any certificate, so that anyone on the network can pose as the server.
     pub insecure_skip_verify: bool,
+    /// Accepts a trusted authority at any time. The dates of all other certificates still count.
+    pub ignores_authority_dates: bool,
     /// Logs reloads only at the debug level, for files that the program writes itself.
     pub reloads_quietly: bool,
     /// The oldest version of TLS. The default is 1.2.

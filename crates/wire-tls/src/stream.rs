@@ -25,7 +25,7 @@ use wire::transport::Transport;
 
 use crate::certificate::{Certificate, Name, Purpose};
 use crate::trust::Trust;
-use crate::{Error, explain, lock};
+use crate::{Error, Summary, explain, lock};
 
 /// The maximum number of bytes that are read from the socket, or encrypted, in one call.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -86,6 +86,12 @@ impl Stream {
     /// Returns the Organizational Unit in the same way.
     pub fn peer_unit(&self) -> Option<String> {
         self.of_peer(|subject| subject.unit())
+    }
+
+    /// Returns the other side's certificate, if that was verified.
+    pub fn peer_certificate(&self) -> Option<Summary> {
+        self.verified_at?;
+        Summary::of(lock(&self.session).peer_certificates()?.first()?)
     }
 
     fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {

@@ -82,6 +82,7 @@ pub(crate) struct Trust {
     pub(crate) authorities: Arc<Authorities>,
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) provider: Arc<CryptoProvider>,
+    pub(crate) ignores_authority_dates: bool,
 }
 
 impl Trust {
@@ -137,10 +138,11 @@ impl Trust {
     ) -> Result<(), String> {
         let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
         let root = self.authorities.certificate_of(path.anchor()).unwrap_or_default();
-        let issuers = intermediates.iter().map(AsRef::as_ref).chain([root]);
+        let issuers = intermediates.iter().map(|it| (it.as_ref(), Some(now)));
+        let issuers = issuers.chain([(root, Some(now).filter(|_| !self.ignores_authority_dates))]);
         let mut problems = issuers
             .enumerate()
-            .filter_map(|(below, it)| explain::unfit_issuer(it, below, purpose, now));
+            .filter_map(|(below, (it, now))| explain::unfit_issuer(it, below, purpose, now));
         problems.next().map_or(Ok(()), Err)
     }
 

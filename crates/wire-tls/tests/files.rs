@@ -158,3 +158,19 @@ fn an_inspection_predicts_the_handshake() {
     assert_eq!(problems("node.key", "other.crt", "127.0.0.1"), [true, true]);
     assert_eq!(problems("ca.key", "ca.crt", "127.0.0.1"), [true, true]);
 }
+
+#[test]
+fn a_list_that_has_lost_its_authority_is_reported_before_a_start_rejects_it() {
+    let pki = Pki::new();
+    let (ca, old) = (pki.authority("ca", None), pki.authority("old", None));
+    pki.issue("server", &ca);
+    let new_alone = pki.read("ca.crt");
+    pki.write("ca.crt", [new_alone.clone(), pki.read("old.crt")].concat());
+    pki.revoke("crl", &old, &[]);
+    let mut files = options(&pki, Some("server"));
+    files.crl_file = Some(pki.path("crl"));
+    let running = ServerTls::load(files.clone()).unwrap();
+    pki.write("ca.crt", new_alone);
+    assert!(ServerTls::load(files).is_err());
+    wait_for("the warning", || running.has_invalid_files());
+}
