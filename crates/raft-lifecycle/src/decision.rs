@@ -358,7 +358,11 @@ impl<'a> EmptyNode<'a> {
             }
         };
         let of_caller = |caller: &Caller| {
-            self.is_unexplained(caller).then(|| Reason::Claimed { address: caller.address.clone() })
+            let address = caller.address.clone();
+            if caller.is_secured && self.marks.resolution != Some(Resolution::Separate) {
+                return Some(Reason::Secured { address });
+            }
+            self.is_unexplained(caller).then_some(Reason::Claimed { address })
         };
         (self.clusters.iter().find_map(of_cluster))
             .or_else(|| self.listed_stranger())

@@ -49,12 +49,19 @@ pub struct Caller {
     pub to: Option<NodeId>,
     /// False if its log is known to be empty.
     pub has_entries: bool,
+    /// It uses TLS, and this node does not. Then only its IP address is known.
+    pub is_secured: bool,
 }
 
 impl Caller {
     /// Creates a caller.
     pub fn new(address: impl Into<String>, to: Option<NodeId>, has_entries: bool) -> Self {
-        Self { address: address.into(), to, has_entries }
+        Self { address: address.into(), to, has_entries, is_secured: false }
+    }
+
+    /// Creates a caller that has begun a TLS handshake with a node that has no certificate.
+    pub fn secured(ip: impl Into<String>) -> Self {
+        Self { is_secured: true, ..Self::new(ip, None, true) }
     }
 }
 

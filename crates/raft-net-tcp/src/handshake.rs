@@ -544,6 +544,9 @@ fn read_preamble(body: &[u8]) -> Result<(Purpose, u32, &[u8]), HandshakeError> {
     Err(HandshakeError::NotOurs(unknown.into()))
 }
 
+/// The first bytes of a TLS handshake.
+pub(crate) const TLS_RECORD: [u8; 2] = [22, 3];
+
 /// Reads one frame within `timeout`, and returns its body. The timeout covers the whole frame, so
 /// that a slow sender cannot extend it with single bytes.
 pub(crate) fn read_frame(
@@ -553,7 +556,7 @@ pub(crate) fn read_frame(
 ) -> Result<Vec<u8>, HandshakeError> {
     let deadline = Instant::now() + timeout;
     loop {
-        let is_tls = frames.unread().starts_with(&[22, 3]);
+        let is_tls = frames.unread().starts_with(&TLS_RECORD);
         match frames.next_frame() {
             Ok(Some(body)) => return Ok(body.to_vec()),
             Ok(None) => {}

@@ -101,6 +101,15 @@ impl Drop for Reception {
     }
 }
 
+impl Desk {
+    fn note(&self, caller: Caller) {
+        let mut callers = lock(&self.callers);
+        if callers.len() < MAX_UNIDENTIFIED && !callers.contains(&caller) {
+            callers.push(caller);
+        }
+    }
+}
+
 fn accept(desk: &Arc<Desk>, listener: &TcpListener) {
     while !desk.is_closed.load(Ordering::Relaxed) {
         let Ok((stream, remote)) = listener.accept() else {
@@ -127,14 +136,16 @@ fn serve(desk: &Desk, stream: TcpStream, remote: IpAddr) -> Result<(), Handshake
         Err(_) if frames.unread().starts_with(b"GET ") => {
             return Ok(serve_http(desk, &*stream, frames.unread().to_vec())?);
         }
+        // Perhaps a member of a secure cluster, whose certificates were on this node's volume.
+        Err(HandshakeError::Tls(why)) if frames.unread().starts_with(&handshake::TLS_RECORD) => {
+            desk.note(Caller::secured(remote.to_string()));
+            return Err(HandshakeError::Tls(why));
+        }
         body => body?,
     };
     let (protocol, Ok(hello)) = handshake::read_hello(&body)? else { return Ok(()) };
     if let Some(caller) = hello.caller(protocol.purpose, remote) {
-        let mut callers = lock(&desk.callers);
-        if callers.len() < MAX_UNIDENTIFIED && !callers.contains(&caller) {
-            callers.push(caller);
-        }
+        desk.note(caller);
     }
     if protocol.purpose == Purpose::Inquiry {
         let response = lock(&desk.response).clone();

@@ -106,7 +106,10 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
             "Start the members that have the data. That node's log says more".into()
         }
         Reason::Secured { .. } => {
-            "Give all nodes the same TLS flags. If that node is gone, restart this one".into()
+            "Give all nodes the same TLS flags. If this node was in a cluster with --secure, put \
+             its volume back, or start it with --join and a --join-token from 'kv-cli join-token'. \
+             If that node is gone, restart this one"
+                .into()
         }
         Reason::Suspended if was_contradicted(&settings.data_dir) => format!(
             "Nothing was discarded. To rejoin the cluster and keep this data in a subdirectory, \
