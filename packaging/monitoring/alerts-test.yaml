@@ -61,6 +61,10 @@ tests:
       - { series: 'kv_tls_expiry_timestamp_seconds{job="quorate", instance="bad", port="client"}', values: 500000+0x60 }
       - { series: 'kv_tls_files_invalid{job="quorate", instance="good", port="client"}', values: 0+0x60 }
       - { series: 'kv_tls_files_invalid{job="quorate", instance="bad", port="client"}', values: 1+0x60 }
+      - { series: 'kv_user_certificate_expiry_timestamp_seconds{job="quorate", instance="good"}', values: 2700000+0x60 }
+      - { series: 'kv_user_certificate_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 2500000+0x60 }
+      - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="good"}', values: 32000000+0x60 }
+      - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 31000000+0x60 }
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 1h
@@ -81,4 +85,6 @@ tests:
           - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateUserCertificateExpiring", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateAuthorityExpiring", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }

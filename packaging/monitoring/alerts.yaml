@@ -120,6 +120,20 @@ groups:
         annotations:
           summary: "The {{ $labels.port }} certificate of {{ $labels.instance }} has less than a week left."
           description: Replace the file. The node reloads it without a restart.
+      - alert: QuorateUserCertificateExpiring
+        expr: kv_user_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A user's certificate in the cluster of {{ $labels.instance }} has less than a month left."
+          description: Find it with `kv-cli cert list`, and renew it with `kv-cli cert client`.
+      - alert: QuorateAuthorityExpiring
+        expr: kv_authority_expiry_timestamp_seconds - time() < 365 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate authority in the cluster of {{ $labels.instance }} has less than a year left."
+          description: Run `kv-cli cert rotate`, and give every client new credentials.
       - alert: QuorateTlsFilesInvalid
         expr: kv_tls_files_invalid == 1
         for: 10m

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Span, SpanRelativeTo};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 
 /// Parses `50ms`, `1.5s`, `1h30m`, `7d` and the like, or a bare number of milliseconds. A day has
 /// 24 hours.
@@ -39,6 +39,12 @@ pub fn duration_text(duration: Duration) -> String {
         Some((unit, name)) => format!("{}{name}", millis / unit),
         None => format!("{millis}ms"),
     }
+}
+
+/// Formats seconds since 1970 as in `2027-01-31T08:00:00Z`.
+pub fn time_text(unix_seconds: u64) -> String {
+    let time = unix_seconds.try_into().ok().and_then(|it| Timestamp::from_second(it).ok());
+    format!("{:.0}", time.unwrap_or(Timestamp::MAX))
 }
 
 #[cfg(test)]

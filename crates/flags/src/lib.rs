@@ -31,7 +31,7 @@ mod whole;
 pub use bare_number::{bare_duration_warning, bare_size_warning};
 pub use configuration::{Configuration, ConfigurationError, ConfigurationFlags, Origin};
 pub use directory::directory;
-pub use duration::{duration, duration_text};
+pub use duration::{duration, duration_text, time_text};
 pub use generate::Generated;
 pub use setting::{UNLIMITED, setting_text};
 pub use size::Size;

@@ -461,6 +461,9 @@ fn secure(
 ) -> Result<Arc<dyn Transport>, ConnectionError> {
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
+        if let Some(warning) = tls.expiry_warning() {
+            log::warn!("{warning}");
+        }
         socket.set_nodelay(true)?;
         let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
         return Ok(tls.connect(Arc::new(socket), address, left)?);

@@ -74,6 +74,9 @@ impl Error {
         match self {
             Self::Server(error) => ExitCode::of(error),
             Self::NoAnswer { .. } => ExitCode::Unknown,
+            Self::Unavailable { reason, .. } if is_rejected_certificate(reason) => {
+                ExitCode::NotPermitted
+            }
             Self::Unavailable { .. } => ExitCode::Unavailable,
             Self::BadEndpoint { .. } | Self::NoEndpoints => ExitCode::Usage,
         }
@@ -88,6 +91,13 @@ impl From<RpcError> for Error {
 
 /// The beginning of the message for every failure of TLS.
 const TLS: &str = "TLS: ";
+
+/// Returns true if the server has rejected this client's certificate, or its lack of one.
+fn is_rejected_certificate(reason: &str) -> bool {
+    // The error types are exhaustive, so only the sentences of `wire-tls` tell.
+    let starts = ["the other side rejected the certificate", "the server requires a client cert"];
+    reason.strip_prefix(TLS).is_some_and(|why| starts.iter().any(|it| why.starts_with(it)))
+}
 
 /// The beginning of the message for a node that has not started. The error types are exhaustive, so
 /// it cannot have a variant.

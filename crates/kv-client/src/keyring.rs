@@ -1,10 +1,11 @@
 //! The certificates of a cluster that issues its own, as `kv-server --secure` does.
 
 use kv_proto::auth::{AuthCall, AuthCommand, AuthReply, Secret};
+use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{
     KeyringCall, KeyringCommand, KeyringReply, KeyringStatus, UserCertificate,
 };
-use kv_proto::{AdminReply, Rpc, RpcReply};
+use kv_proto::{AdminReply, Rpc, RpcError, RpcReply};
 
 use crate::answer::Answer;
 use crate::client::Client;
@@ -31,15 +32,34 @@ impl Client {
         self.change_keyring(KeyringCommand::AddJoinToken(hash)).map(|_| token)
     }
 
-    /// Issues a certificate for a user, which is valid for a year.
+    /// Issues a certificate for a user, which is valid for a year. The cluster records it, unless a
+    /// member runs an earlier release.
     pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
-        self.ask_keyring(KeyringCall::Issue(user.into()), |reply| match keyring(reply)? {
-            KeyringReply::Issued(certificate) => Some(certificate),
+        let unpack = |reply| match keyring(reply)? {
+            KeyringReply::Issued(certificate) => Some((certificate, None)),
+            KeyringReply::IssuedToRecord(certificate, record) => Some((certificate, record)),
+            _ => None,
+        };
+        let (certificate, record) =
+            match self.ask_keyring(KeyringCall::IssueToRecord(user.into()), unpack) {
+                Err(error) if matches!(error.rpc_error(), Some(RpcError::LevelMissing(_))) => {
+                    self.ask_keyring(KeyringCall::Issue(user.into()), unpack)
+                }
+                issued => issued,
+            }?;
+        record.map(|record| self.change_keyring(KeyringCommand::Record(record))).transpose()?;
+        Ok(certificate)
+    }
+
+    /// Returns the certificates that the cluster has issued to its users.
+    pub fn certificates(&mut self) -> Result<CertificateList, Error> {
+        self.ask_keyring(KeyringCall::List, |reply| match keyring(reply)? {
+            KeyringReply::List(list) => Some(list),
             _ => None,
         })
     }
 
-    /// Revokes a certificate, or begins or finishes a rotation of the authorities.
+    /// Revokes certificates, or begins or finishes a rotation of the authorities.
     pub fn change_keyring(&mut self, change: KeyringCommand) -> Result<Answer<()>, Error> {
         self.change_auth(AuthCommand::Keyring(change))
     }

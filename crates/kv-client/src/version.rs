@@ -1,6 +1,9 @@
 //! Operations that an older server does not know. It would call them malformed, or close the
 //! connection, so the client rejects them in its place.
 
+use kv_proto::auth::AuthCall;
+use kv_proto::keyring::KeyringCall;
+use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{AdminCall, ClusterCommand, Feature, LeaseQuery, LogCommand, Rpc, RpcError, Write};
 
 /// The first protocol version with more than puts, deletes, compactions and ranges.
@@ -14,6 +17,9 @@ const EXPIRIES_SINCE_VERSION: u16 = 6;
 
 /// The first protocol version with users and roles.
 pub(crate) const USERS_SINCE_VERSION: u16 = 6;
+
+/// The first protocol version with the list of issued certificates.
+const CERTIFICATES_SINCE_VERSION: u16 = 7;
 
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {
@@ -31,6 +37,9 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         {
             Feature::Users
         }
+        _ if version < CERTIFICATES_SINCE_VERSION && concerns_issued_certificates(call) => {
+            Feature::Other
+        }
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
         Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests => return Ok(()),
         Rpc::Write(bytes) => match (Write::decode(bytes), LogCommand::decode(bytes)) {
@@ -47,4 +56,20 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         Rpc::Admin(AdminCall::Settings) => Feature::Settings,
         _ => Feature::Other,
     }))
+}
+
+fn concerns_issued_certificates(call: &Rpc<'_>) -> bool {
+    match call {
+        Rpc::Auth(call) => {
+            matches!(**call, AuthCall::Keyring(KeyringCall::IssueToRecord(_) | KeyringCall::List))
+        }
+        Rpc::Write(bytes) => {
+            LogCommand::feature_level(bytes) >= PROOF_LEVEL
+                && matches!(
+                    LogCommand::decode(bytes),
+                    Ok(LogCommand::Cluster(ClusterCommand::Auth(_)))
+                )
+        }
+        _ => false,
+    }
 }

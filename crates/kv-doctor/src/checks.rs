@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flags::setting_text;
 use kv_client::ClusterStatus;
+use kv_client::kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
 use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
 
 use crate::finding::Finding;
@@ -103,6 +104,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
         }
     }
     examine_settings(details, &mut findings);
+    examine_issued_certificates(details, &mut findings);
     let limits: BTreeSet<_> =
         details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
     if limits.len() > 1 {
@@ -327,14 +329,9 @@ fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
         if let Some(days) =
             expiry.and_then(|it| metrics.days_until(it)).filter(|it| *it < RENEWAL_DAYS)
         {
-            let when = if days < 0.0 {
-                "has expired".into()
-            } else {
-                format!("expires in {days:.1} days")
-            };
             findings.push(Finding::new(
                 Some(id),
-                format!("the certificate of the {port} port {when}"),
+                format!("the certificate of the {port} port {}", expires_in(days)),
                 "replace its files; the node reloads them without a restart",
             ));
         }
@@ -346,6 +343,34 @@ fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
             ));
         }
     }
+}
+
+/// Looks for what a cluster that issues its own certificates cannot renew by itself.
+fn examine_issued_certificates(details: &[Details], findings: &mut Vec<Finding>) {
+    let kinds = [
+        (
+            ("kv_user_certificate_expiry_timestamp_seconds", RENEWAL_WARNING_SECONDS),
+            "the certificate of a user",
+            "find it with 'kv-cli cert list', and renew it with 'kv-cli cert client', or revoke it",
+        ),
+        (
+            ("kv_authority_expiry_timestamp_seconds", ROTATION_WARNING_SECONDS),
+            "the cluster's certificate authority",
+            "run 'kv-cli cert rotate', and give every client new credentials",
+        ),
+    ];
+    for ((name, warning_seconds), what, remedy) in kinds {
+        let all = details.iter().filter_map(|it| it.metrics.as_ref());
+        let days = all.filter_map(|it| it.days_until(it.number(name)?)).reduce(f64::min);
+        let warning_days = Duration::from_secs(warning_seconds).as_secs_f64() / 86_400.0;
+        if let Some(days) = days.filter(|days| *days < warning_days) {
+            findings.push(Finding::new(None, format!("{what} {}", expires_in(days)), remedy));
+        }
+    }
+}
+
+fn expires_in(days: f64) -> String {
+    if days < 0.0 { "has expired".into() } else { format!("expires in {days:.1} days") }
 }
 
 /// Looks at the numbers of a node.

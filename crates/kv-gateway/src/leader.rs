@@ -225,7 +225,8 @@ async fn write(
                 if version < FORWARD_SINCE_VERSION {
                     frames.extend_from_slice(&frame);
                 } else {
-                    let caller = origin.to_bytes();
+                    let mut caller = Vec::new();
+                    origin.encode(&mut caller);
                     let call = Rpc::Forward(Forward::on_behalf_of(&caller, &frame[HEADER_BYTES..]));
                     let request = RpcRequest::new(id, timeout_millis, call);
                     request.write(&mut frames).map_err(io::Error::other)?;

@@ -90,6 +90,7 @@ impl Collector for Numbers {
         page.clients(clients, &self.meters)?;
         page.calls(&self.meters)?;
         page.ports(&self.report.ports)?;
+        page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
         page.process(&self.process)
@@ -385,6 +386,16 @@ impl Page<'_> {
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
         let help = "Whether a changed TLS file is invalid, so that its old contents are in use";
         gauge("kv_tls_files_invalid", help, |it| it.has_invalid_files.map(u64::from))
+    }
+
+    fn certificates(&mut self, report: &Report) -> fmt::Result {
+        if let Some(at) = report.authority_expires_at {
+            let help = "When the cluster's own certificate authority expires, since the Unix epoch";
+            self.gauge(&["kv_authority_expiry_timestamp_seconds"], help, at)?;
+        }
+        let Some(at) = report.user_certificate_expires_at else { return Ok(()) };
+        let help = "When the next user certificate without a successor expires, since the epoch";
+        self.gauge(&["kv_user_certificate_expiry_timestamp_seconds"], help, at)
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {

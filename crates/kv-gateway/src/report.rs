@@ -32,6 +32,10 @@ pub struct Report {
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
+    /// If the cluster issues certificates: when its authority expires, in seconds since 1970.
+    pub authority_expires_at: Option<u64>,
+    /// The same for the next certificate of a user that has not been renewed.
+    pub user_certificate_expires_at: Option<u64>,
 }
 
 impl Report {

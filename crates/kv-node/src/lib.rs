@@ -35,6 +35,7 @@ pub mod admission;
 pub mod apply;
 pub mod audit;
 pub mod auth;
+mod client_source;
 pub mod clock;
 pub mod known_timeline;
 pub mod maintenance;

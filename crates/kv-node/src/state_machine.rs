@@ -113,7 +113,7 @@ impl StateMachine {
         query: &replica::Query,
     ) -> Result<(), RpcError> {
         use replica::Query as Q;
-        if !self.store.auth().is_enabled() {
+        if !self.store.auth().is_enabled() && !matches!(query, Q::Auth(_) | Q::Denied(_)) {
             return Ok(());
         }
         let (write, command);

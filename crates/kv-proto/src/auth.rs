@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
+use crate::certificates::CertificateId;
 use crate::keyring::{KeyringCall, KeyringCommand, KeyringReply};
 pub use crate::levels::AUTH_LEVEL;
 use crate::span::{TO_THE_END, prefix_end};
@@ -93,7 +94,7 @@ pub enum AuthCommand {
     AddUser { name: String, hash: Option<Secret> },
     /// Deletes a user.
     DeleteUser { name: String },
-    /// Changes a password, and invalidates the user's tokens. No effect on a user without one.
+    /// Changes a password, and invalidates the user's tokens. A user without one cannot get one.
     SetPassword { name: String, hash: Secret },
     /// Gives a role to a user.
     GrantRole { user: String, role: String },
@@ -209,12 +210,14 @@ pub struct CertifiedUser {
     pub name: String,
     /// The number that the user must have, if the cluster has issued the certificate itself.
     pub id: Option<u32>,
+    /// Which certificate it is, if the cluster has issued it.
+    pub certificate: Option<CertificateId>,
 }
 
 impl CertifiedUser {
     /// Creates it from its fields.
     pub fn new(name: impl Into<String>, id: Option<u32>) -> Self {
-        Self { name: name.into(), id }
+        Self { name: name.into(), id, certificate: None }
     }
 }
 
@@ -274,7 +277,7 @@ macro_rules! errors {
 
 errors! {
     NoCredentials => "authentication is required: log in as a user",
-    InvalidToken => "the login has expired, or its user or password has changed: log in again",
+    InvalidToken => "the login or the certificate has expired or was revoked: log in again",
     LoginFailed => "authentication failed: wrong user name or password",
     NotEnabled => "authentication is not enabled",
     NoRootUser => "the user root does not exist: add it before you enable authentication",

@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::certificates::CertificateId;
+
 /// The sender of a request, as the server has identified it. It is never taken from the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
@@ -59,6 +61,57 @@ pub enum Principal {
         /// How often its password had changed when it logged in.
         generation: u32,
     },
+    /// A user who has its rights only while its proof is valid. No client is sent this.
+    Proven {
+        /// As for [`User`](Self::User).
+        id: u32,
+        /// As for [`User`](Self::User).
+        generation: u32,
+        /// What it has identified itself with.
+        proof: Proof,
+    },
+}
+
+/// What a user has identified itself with, as far as the cluster can revoke that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub enum Proof {
+    /// A login, which lasts as long as the key that has signed its token.
+    Token {
+        /// Tells that key from earlier and later ones.
+        key_id: u32,
+    },
+    /// A certificate that the cluster has issued.
+    Certificate(CertificateId),
+}
+
+impl Proof {
+    /// The size of an encoded proof.
+    pub(crate) const BYTES: usize = 17;
+
+    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
+        let (kind, issuer, series, serial) = match self {
+            Self::Token { key_id } => (1, key_id, 0, 0),
+            Self::Certificate(it) => (2, it.authority, it.series, it.serial),
+        };
+        let mut bytes = [kind; Self::BYTES];
+        bytes[1..5].copy_from_slice(&issuer.to_le_bytes());
+        bytes[5..9].copy_from_slice(&series.to_le_bytes());
+        bytes[9..].copy_from_slice(&serial.to_le_bytes());
+        bytes
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let [kind, i0, i1, i2, i3, s0, s1, s2, s3, serial @ ..] =
+            *bytes.first_chunk::<{ Self::BYTES }>()?;
+        let (issuer, serial) = (u32::from_le_bytes([i0, i1, i2, i3]), u64::from_le_bytes(serial));
+        let series = u32::from_le_bytes([s0, s1, s2, s3]);
+        match kind {
+            1 => Some(Self::Token { key_id: issuer }),
+            2 => Some(Self::Certificate(CertificateId { authority: issuer, series, serial })),
+            _ => None,
+        }
+    }
 }
 
 impl Principal {
@@ -67,16 +120,32 @@ impl Principal {
 
     /// Returns the number of the user, if this is one.
     pub fn user_id(self) -> Option<u32> {
-        if let Self::User { id, .. } = self { Some(id) } else { None }
+        if let Self::User { id, .. } | Self::Proven { id, .. } = self { Some(id) } else { None }
     }
 
-    /// Encodes it for an [`Origin`] or a token.
+    /// Returns the proof on which the rights of a user depend, if there is one.
+    pub fn proof(self) -> Option<Proof> {
+        if let Self::Proven { proof, .. } = self { Some(proof) } else { None }
+    }
+
+    /// Returns the same user with another proof, or without one. Others stay what they are.
+    #[must_use]
+    pub fn with_proof(self, proof: Option<Proof>) -> Self {
+        let (Self::User { id, generation } | Self::Proven { id, generation, .. }) = self else {
+            return self;
+        };
+        proof.map_or(Self::User { id, generation }, |proof| Self::Proven { id, generation, proof })
+    }
+
+    /// Encodes it for an [`Origin`] or a token, without its proof.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let (kind, id, generation) = match self {
             Self::Anonymous => (0, 0, 0),
             Self::Invalid => (1, 0, 0),
             Self::Node => (2, 0, 0),
-            Self::User { id, generation } => (3, id, generation),
+            Self::User { id, generation } | Self::Proven { id, generation, .. } => {
+                (3, id, generation)
+            }
         };
         let mut bytes = [kind; Self::BYTES];
         bytes[1..5].copy_from_slice(&id.to_le_bytes());
@@ -148,7 +217,17 @@ impl Origin {
         Self { principal, source, unix_millis }
     }
 
-    /// Encodes it for a log entry or a forwarded request.
+    /// Appends it to `out` for a log entry or a forwarded request. The proof comes last, where
+    /// earlier releases ignore it in a request.
+    #[inline]
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.to_bytes());
+        if let Some(proof) = self.principal.proof() {
+            out.extend_from_slice(&proof.to_bytes());
+        }
+    }
+
+    /// Encodes it without the proof of its principal.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
@@ -160,12 +239,17 @@ impl Origin {
         bytes
     }
 
-    /// The reverse of [`to_bytes`](Self::to_bytes). The address and the time may be missing.
+    /// The reverse of [`encode`](Self::encode). The address and the time may be missing.
     #[inline]
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let (principal, rest) = bytes.split_at(bytes.len().min(Principal::BYTES));
         let source = rest.first_chunk().copied().map(Source).unwrap_or_default();
         let time = rest.get(Source::BYTES..).and_then(<[u8]>::first_chunk).copied();
-        Self::new(Principal::from_bytes(principal), source, time.map_or(0, u64::from_le_bytes))
+        let principal = match (Principal::from_bytes(principal), bytes.get(Self::BYTES..)) {
+            (principal, None | Some([])) => principal,
+            (principal, Some(proof)) => Proof::from_bytes(proof)
+                .map_or(Principal::Invalid, |proof| principal.with_proof(Some(proof))),
+        };
+        Self::new(principal, source, time.map_or(0, u64::from_le_bytes))
     }
 }

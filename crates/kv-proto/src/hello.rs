@@ -21,9 +21,10 @@ use crate::limits::Limits;
 /// | 4 | transactions |
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
+/// | 7 | the list of issued certificates, and revoking those of a user |
 ///
 /// A client never receives a response that its version does not define.
-pub const PROTOCOL_VERSION: u16 = 6;
+pub const PROTOCOL_VERSION: u16 = 7;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;

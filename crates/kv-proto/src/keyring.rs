@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use crate::auth::{AuthError, Secret};
+use crate::certificates::{CertificateList, IssuedCertificate};
 
 /// How long a join token is valid, in seconds.
 pub const JOIN_TOKEN_SECONDS: u64 = 3600;
@@ -91,6 +92,13 @@ pub struct Authority {
     pub revoked: BTreeSet<u64>,
 }
 
+impl Authority {
+    /// Returns the id as a number.
+    pub fn number(&self) -> Option<u32> {
+        u32::from_str_radix(&self.id, 16).ok()
+    }
+}
+
 /// What the cluster stores of a join token. The order of the fields is the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
@@ -126,6 +134,10 @@ pub enum KeyringCommand {
     Found { authority: Box<Authority>, root_hash: Secret, enables_auth: bool },
     /// Adds the authority that a rotation has requested in this epoch.
     Provide { epoch: u64, authority: Box<Authority> },
+    /// Records a certificate, so that it is listed and its expiry is announced.
+    Record(IssuedCertificate),
+    /// Revokes all certificates that a user has so far, recorded or not.
+    RevokeUser { name: String },
 }
 
 impl KeyringCommand {
@@ -133,7 +145,12 @@ impl KeyringCommand {
     pub fn is_for_nodes(&self) -> bool {
         !matches!(
             self,
-            Self::AddJoinToken(_) | Self::Revoke { .. } | Self::Rotate | Self::FinishRotation
+            Self::AddJoinToken(_)
+                | Self::Revoke { .. }
+                | Self::Rotate
+                | Self::FinishRotation
+                | Self::Record(_)
+                | Self::RevokeUser { .. }
         )
     }
 }
@@ -279,6 +296,10 @@ pub enum KeyringCall {
     NewJoinToken,
     /// Issues a certificate for this user.
     Issue(String),
+    /// The same, for a client that goes on to [record](KeyringCommand::Record) the certificate.
+    IssueToRecord(String),
+    /// Lists the recorded certificates.
+    List,
 }
 
 /// The reply to a [`KeyringCall`]. The order of the variants and fields is the wire format.
@@ -291,6 +312,10 @@ pub enum KeyringReply {
     JoinToken(Secret, TokenHash),
     /// A certificate for a user.
     Issued(UserCertificate),
+    /// A certificate for a user, and its record unless the cluster cannot take one yet.
+    IssuedToRecord(UserCertificate, Option<IssuedCertificate>),
+    /// The recorded certificates.
+    List(CertificateList),
 }
 
 /// The public part of a keyring. The order of the fields is the wire format.

@@ -62,3 +62,6 @@ pub const RELEASE_LEVEL: u32 = 5;
 pub const FREEZE_LEVEL: u32 = 6;
 /// Members announce their memory limits.
 pub const MEMORY_LEVEL: u32 = 6;
+/// Entries name the proof of their user, issued certificates are recorded, a password cannot be set
+/// without effect, and root stays protected in a secure cluster without authentication.
+pub const PROOF_LEVEL: u32 = 6;

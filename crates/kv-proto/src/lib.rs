@@ -29,6 +29,7 @@ mod alarms;
 pub mod audit;
 pub mod auth;
 mod caller;
+pub mod certificates;
 pub mod command;
 mod compat;
 pub mod error;
@@ -59,7 +60,7 @@ pub mod write_id;
 
 pub use admin::{AdminCall, AdminReply};
 pub use alarms::{AlarmCommand, Alarms};
-pub use caller::{Caller, Origin, Principal, Source};
+pub use caller::{Caller, Origin, Principal, Proof, Source};
 pub use command::{Command, Compact, Delete, LeaseChange, Put};
 pub use compat::*;
 pub use error::{Error, Feature, LimitKind, Outcome, Part, RpcError};

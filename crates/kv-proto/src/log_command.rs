@@ -26,13 +26,14 @@ use wire::codec;
 
 use crate::alarms::AlarmCommand;
 use crate::auth::AuthCommand;
-use crate::caller::{Origin, Principal, Source};
+use crate::caller::{Origin, Principal, Proof, Source};
 use crate::command::Command;
 use crate::error::Error;
 use crate::ids::Revision;
+use crate::keyring::KeyringCommand;
 use crate::levels::{
-    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, SETTINGS_LEVEL,
-    WRITE_ID_LEVEL,
+    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL,
+    SETTINGS_LEVEL, WRITE_ID_LEVEL,
 };
 pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL, TYPED_OUTCOMES_LEVEL};
 use crate::members::MemberCommand;
@@ -54,6 +55,9 @@ const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED]
 
 /// What stands before an origin: the envelope of level 5, and [`Kind::Principal`].
 const BEFORE_PRINCIPAL: [u8; 9] = [ENVELOPE, 5, 0, 0, 0, 9, 0, 0, 0];
+
+/// The same for an origin with a proof, in the envelope of level 6.
+const BEFORE_PROVEN: [u8; 9] = [ENVELOPE, 6, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,7 +178,7 @@ impl<'a> LogCommand<'a> {
             _ => 0,
         };
         match level(bytes) {
-            AUTH_LEVEL => AUTH_LEVEL.max(level(Principal::split(bytes).1)),
+            outer @ AUTH_LEVEL.. => outer.max(level(Principal::split(bytes).1)),
             level => level,
         }
     }
@@ -272,20 +276,25 @@ impl Write<'_> {
 
 impl Origin {
     /// Makes this the origin of the log command that is appended to `out` next. Unless it is the
-    /// default, the command then needs [`AUTH_LEVEL`].
+    /// default, the command then needs [`AUTH_LEVEL`], or with a [`Proof`] the next one.
     #[inline]
     pub fn enclose(self, out: &mut Vec<u8>) {
         if self != Self::default() {
-            out.extend_from_slice(&BEFORE_PRINCIPAL);
-            out.extend_from_slice(&self.to_bytes());
+            let has_proof = self.principal.proof().is_some();
+            out.extend_from_slice(if has_proof { &BEFORE_PROVEN } else { &BEFORE_PRINCIPAL });
+            self.encode(out);
         }
     }
 
     /// Returns the origin of a log command, and the command without it.
     #[inline]
     pub fn split(command: &[u8]) -> (Self, &[u8]) {
-        let rest = command.strip_prefix(&BEFORE_PRINCIPAL);
-        match rest.and_then(<[u8]>::split_first_chunk::<{ Self::BYTES }>) {
+        let parts = match command.split_first_chunk() {
+            Some((&BEFORE_PRINCIPAL, rest)) => rest.split_at_checked(Self::BYTES),
+            Some((&BEFORE_PROVEN, rest)) => rest.split_at_checked(Self::BYTES + Proof::BYTES),
+            _ => None,
+        };
+        match parts {
             Some((origin, command)) => (Self::from_bytes(origin), command),
             None => (Self::default(), command),
         }
@@ -354,6 +363,9 @@ impl ClusterCommand {
             Self::Tick { .. } => LEASE_LEVEL,
             Self::Settings(_) => SETTINGS_LEVEL,
             Self::NameTimeline { .. } => TIMELINE_LEVEL,
+            Self::Auth(AuthCommand::Keyring(
+                KeyringCommand::Record(_) | KeyringCommand::RevokeUser { .. },
+            )) => PROOF_LEVEL,
             Self::Auth(_) | Self::Describe(..) | Self::Alarm(_) => AUTH_LEVEL,
             Self::FreezeLeases | Self::ThawLeases => FREEZE_LEVEL,
             Self::LimitMemory { .. } => MEMORY_LEVEL,
@@ -477,6 +489,25 @@ mod tests {
             assert!(is_malformed(&wrapped(user, &bytes)));
         }
         assert_eq!(wrapped(Principal::Anonymous, &inner), inner);
+    }
+
+    #[test]
+    fn a_proof_needs_its_level_in_the_log_and_is_optional_in_a_forwarded_request() {
+        let user = Principal::User { id: 7, generation: 1 };
+        let id = crate::certificates::CertificateId { authority: 1, series: 2, serial: u64::MAX };
+        for proof in [Proof::Token { key_id: 9 }, Proof::Certificate(id)] {
+            let origin = Origin::new(user.with_proof(Some(proof)), Source::default(), 5);
+            let (mut command, mut forwarded) = (Vec::new(), Vec::new());
+            origin.enclose(&mut command);
+            command.push(7);
+            assert_eq!(Origin::split(&command), (origin, &[7][..]));
+            assert_eq!(LogCommand::feature_level(&command), PROOF_LEVEL);
+            origin.encode(&mut forwarded);
+            assert_eq!(Origin::from_bytes(&forwarded), origin);
+            assert_eq!(Origin::from_bytes(&forwarded[..Origin::BYTES]).principal, user);
+            forwarded[Origin::BYTES] = 3;
+            assert_eq!(Origin::from_bytes(&forwarded).principal, Principal::Invalid);
+        }
     }
 
     fn encoded(command: &ClusterCommand) -> Vec<u8> {

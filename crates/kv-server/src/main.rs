@@ -141,10 +141,11 @@ fn offline(command: Command) -> ExitCode {
             print_error(&"etcd must be the first argument");
             return ExitCode::from(USAGE);
         }
-        Command::ResetRootPassword { dir } => offline::reset_root::run(&dir, out),
+        Command::ResetRootPassword { dir } => offline::reset::root_password(&dir, out),
+        Command::ResetAuthority { dir } => offline::reset::authority(&dir, out),
         Command::Resolve(options) => offline::resolve::run(&options, out),
         Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
-        Command::Restore(options) => offline::restore::run(options, out),
+        Command::Restore(options) => offline::restore::run(*options, out),
         Command::Recover(options) => {
             offline::recover::run(&options, &mut std::io::stdin().lock(), out)
         }

@@ -240,7 +240,9 @@ fn no_flipped_bit_in_garbage_stops_a_start_and_every_one_in_live_data_does() {
 fn a_watch_that_a_compaction_overtakes_reads_no_garbage_for_a_previous_pair() {
     let disk = new_disk();
     let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
-    [0, 0, 1, 2, 3, 4].into_iter().for_each(|key| node.put(key, 3_000));
+    for key in [0, 0, 1, 2, 3, 4] {
+        node.put(key, 3_000);
+    }
     drop(node);
     let mut node = Stepped::open(&disk, &unscrubbed()).unwrap();
     let feed = node.store.feed().unwrap();

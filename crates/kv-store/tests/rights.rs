@@ -324,3 +324,26 @@ fn a_browser_shows_exactly_the_keys_that_may_be_read_one_by_one() {
         }
     }
 }
+
+#[test]
+fn replicas_apply_the_rules_of_level_6_only_from_that_level_on() {
+    use kv_proto::keyring::{Authority, KeyringCommand};
+
+    for (level, is_accepted) in [(5, true), (6, false)] {
+        let mut store = Store::new(kv_proto::Limits::default());
+        let raise = encoded(&ClusterCommand::RaiseFeatureLevel(level));
+        apply(&mut store, Principal::Anonymous, &raise).unwrap();
+        let (nodes, clients, revoked) = Default::default();
+        let authority = Box::new(Authority { id: "1".into(), nodes, clients, revoked });
+        let found =
+            KeyringCommand::Found { authority, root_hash: HASH.into(), enables_auth: false };
+        change(&mut store, AuthCommand::Keyring(found)).unwrap();
+        change(&mut store, AuthCommand::AddUser { name: "eve".into(), hash: None }).unwrap();
+
+        let without_effect = AuthCommand::SetPassword { name: "eve".into(), hash: HASH.into() };
+        assert_eq!(change(&mut store, without_effect).is_ok(), is_accepted);
+        let become_root = AuthCommand::GrantRole { user: "eve".into(), role: ROOT.into() };
+        let command = encoded(&ClusterCommand::Auth(become_root));
+        assert_eq!(apply(&mut store, Principal::Anonymous, &command).is_ok(), is_accepted);
+    }
+}

@@ -53,7 +53,22 @@ impl Run<'_> {
         self.join(3, current, &token, &root)?;
         self.fleet.restart_as(1, &current.server, &[])?;
         self.check("n3 has joined with the release's token, and n1 is upgraded", current, 3)?;
-        self.check("the released kv-cli connects", released, 1)
+        self.check("the released kv-cli connects", released, 1)?;
+        self.revoke_released_certificate(current)
+    }
+
+    /// The release has not recorded the certificate of `app`.
+    fn revoke_released_certificate(&self, current: &Programs) -> Result<(), Failure> {
+        let with = |dir: &str| self.cli(current).with("--credentials", self.folder.join(dir));
+        let (root, app) = (with("n1/credentials"), with("app"));
+        root.wait_for("cert list", |list| list.contains("\tapp\t") && list.contains("valid"))?;
+        root.run("cert revoke --user app")?;
+        match app.run("put load/late 1") {
+            Err(failure) if failure.to_string().contains("revoked") => {}
+            other => return Err(Failure::new(format!("a revoked user's write: {other:?}"))),
+        }
+        println!("the release's certificate is listed once it was used, and is revoked");
+        Ok(())
     }
 
     /// Returns a `kv-cli` that keeps its saved login in the folder of this run.

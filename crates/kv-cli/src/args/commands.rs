@@ -216,10 +216,17 @@ pub(crate) enum CertAction {
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
-    /// Revoke a user's certificate, and close its connections
+    /// List the certificates of users, with the one that expires next at the top
+    List,
+    /// Revoke one certificate, or all that a user has so far
     Revoke {
         /// Its serial number, its file, or its directory of credentials
-        certificate: PathBuf,
+        #[arg(required_unless_present = "holder")]
+        certificate: Option<PathBuf>,
+        /// Revoke all certificates of this user, listed or not. Its password stays valid. Without
+        /// a certificate, 'cert revoke --user NAME' means the same
+        #[arg(long = "all-of", value_name = "NAME", conflicts_with = "certificate")]
+        holder: Option<String>,
     },
     /// Replace the authorities of a secure cluster, for example after removing a member
     ///
@@ -702,7 +709,10 @@ pub(crate) enum Parsed {
 
 pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
     let words = habits::translate(words.into_iter().map(OsString::from_vec));
-    match Line::try_parse_from(words) {
+    match Line::try_parse_from(habits::translate_revocation(
+        words,
+        <Line as clap::CommandFactory>::command,
+    )) {
         Ok(line) => Ok(Parsed::Action(line.action, line.overrides)),
         Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
         Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &names())))),

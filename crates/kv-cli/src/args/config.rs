@@ -19,7 +19,10 @@ const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 
 /// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
 pub(crate) fn load() -> Result<Args, Failure> {
-    let words = habits::translate(env::args_os());
+    let words = habits::translate_revocation(
+        habits::translate(env::args_os()),
+        <Args as clap::CommandFactory>::command,
+    );
     let found = Configuration::load(Args::command(), FILE_VARIABLE, words, env::vars_os());
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
     let (mut args, found) = found.map_err(|error| match error {

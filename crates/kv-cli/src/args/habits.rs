@@ -4,6 +4,8 @@ use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::Command;
+
 use crate::args::context::Context;
 
 /// Rewrites `-w FORMAT` as `-o FORMAT`, and `endpoint health|status` as `status`. `-w` cannot be an
@@ -45,6 +47,24 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
     translated.extend(is_health.then(|| required.into()));
     translated.extend(words);
     translated
+}
+
+/// Rewrites `cert revoke --user NAME` as `--all-of NAME`, unless a certificate is named too: then
+/// it says who logs in, as everywhere else.
+pub(crate) fn translate_revocation(
+    words: Vec<OsString>,
+    parser: impl FnOnce() -> Command,
+) -> Vec<OsString> {
+    let is_user =
+        |word: &OsString| word == "--user" || word.as_encoded_bytes().starts_with(b"--user=");
+    let command = words.windows(2).position(|pair| pair == ["cert", "revoke"]);
+    let Some(at) = command.and_then(|from| Some(from + words[from..].iter().position(is_user)?))
+    else {
+        return words;
+    };
+    let mut rewritten = words.clone();
+    rewritten[at] = words[at].to_string_lossy().replacen("--user", "--all-of", 1).into();
+    if parser().try_get_matches_from(&rewritten).is_ok() { rewritten } else { words }
 }
 
 fn format(name: &str) -> Option<&'static str> {

@@ -43,7 +43,7 @@ pub(crate) fn run(
         UserAction::Passwd { name, password } => {
             let password = password::new(&name, &password, input)?;
             client.set_password(&name, password).map_err(Failure::Write)?;
-            (name, "has a new password, unless it was added with --no-password".to_owned())
+            (name, "has a new password".to_owned())
         }
         UserAction::Delete { name } => {
             change(AuthCommand::DeleteUser { name: name.clone() })?;

@@ -23,12 +23,16 @@ pub(crate) fn run(
     let report = match action {
         CertAction::Check(args) => return check(args, files, format, out),
         CertAction::Client { name, out } => keyring::client(name, out.as_deref(), client),
-        CertAction::Revoke { certificate } => keyring::revoke(certificate, client),
+        CertAction::List => return keyring::list(client, format, out),
+        CertAction::Revoke { certificate: Some(which), .. } => keyring::revoke(which, client),
+        CertAction::Revoke { holder, .. } => {
+            keyring::revoke_all_of(holder.as_deref().unwrap_or_default(), client)
+        }
         CertAction::Rotate { finish: false } => keyring::rotate(client),
         CertAction::Rotate { finish: true } => keyring::finish_rotation(files, client),
         CertAction::Status => keyring::status(client),
     };
-    report?.print(format, out)
+    report.map_err(keyring::explain_denial)?.print(format, out)
 }
 
 /// Fails if the certificate is unfit for the requested use, or for every use.

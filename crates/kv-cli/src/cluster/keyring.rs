@@ -5,14 +5,16 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use kv_client::kv_proto::Member;
+use kv_client::kv_proto::certificates::{ListedCertificate, RENEWAL_WARNING_SECONDS};
 use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStatus, Stage};
+use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
 use serde_json::{Value, json};
 
 use crate::args::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
+use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
@@ -35,8 +37,22 @@ impl Report {
 
 /// Creates a token. It is all of the output, so that a script can pass it on.
 pub(crate) fn join_token(client: &mut Client) -> Result<Report, Failure> {
-    let token = client.join_token()?;
+    let token = client.join_token().map_err(|error| explain_denial(error.into()))?;
     Ok(Report(token.expose().into(), json!({ "token": token.expose() })))
+}
+
+/// Adds the reason for a denial, which surprises in a cluster without authentication.
+pub(super) fn explain_denial(failure: Failure) -> Failure {
+    match &failure {
+        Failure::Client(error) | Failure::Write(error)
+            if error.rpc_error() == Some(RpcError::NotPermitted) =>
+        {
+            let remedy = "this needs the role root, even while authentication is disabled: use \
+                          --credentials with the directory credentials of a node";
+            Failure::Partial(Box::new(failure), remedy.into())
+        }
+        _ => failure,
+    }
 }
 
 /// Issues a certificate, and writes a directory for `--credentials`.
@@ -106,6 +122,55 @@ pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failur
     client.change_keyring(KeyringCommand::Revoke { serial }).map_err(Failure::Write)?;
     let serial = serial_text(serial);
     Ok(Report(format!("revoked the certificate {serial}"), json!({ "revoked": serial })))
+}
+
+pub(super) fn revoke_all_of(user: &str, client: &mut Client) -> Result<Report, Failure> {
+    client
+        .change_keyring(KeyringCommand::RevokeUser { name: user.into() })
+        .map_err(Failure::Write)?;
+    let text = format!("revoked all certificates of {}", escape::visible(user.as_bytes()));
+    Ok(Report(text, json!({ "revoked_user": user })))
+}
+
+/// A line of `cert list`.
+#[derive(serde::Serialize)]
+struct Row<'a> {
+    serial: String,
+    user: &'a str,
+    expires: String,
+    state: &'static str,
+}
+
+pub(super) fn list(
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let list = client.certificates()?;
+    if !list.is_recording {
+        output::warn("no certificate is recorded until every member is upgraded");
+    }
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let state = |it: &ListedCertificate| match it.expires_at.saturating_sub(now) {
+        _ if it.is_revoked => "revoked",
+        0 => "expired",
+        _ if it.is_renewed => "renewed",
+        1..RENEWAL_WARNING_SECONDS => "expiring",
+        _ => "valid",
+    };
+    let rows = list.certificates.iter().map(|it| Row {
+        serial: serial_text(it.serial),
+        user: &it.user,
+        expires: flags::time_text(it.expires_at),
+        state: state(it),
+    });
+    written(if format == Format::Json {
+        output::json(out, &rows.collect::<Vec<_>>())
+    } else {
+        let rows = rows
+            .map(|it| [it.serial, escape::cell(it.user.as_bytes()), it.expires, it.state.into()]);
+        output::rows(out, format, ["serial", "user", "expires", "state"], rows)
+    })
 }
 
 /// Begins a rotation, and waits until every member trusts the new authority.

@@ -38,6 +38,10 @@ pub(crate) fn grpc_token(fields: &Fields) -> Option<HeaderValue> {
     HeaderValue::from_maybe_shared(token.clone()).ok()
 }
 
+fn credential(token: &HeaderValue) -> Credential<'_> {
+    Credential::Token(token.as_bytes().strip_prefix(b"Bearer ").unwrap_or(token.as_bytes()))
+}
+
 /// Returns what a method needs before it begins. Most of them look at the node as the node itself,
 /// so a method that is not listed needs root.
 pub(super) fn action_of(service: &str, method: &str) -> Option<Action> {
@@ -82,7 +86,7 @@ impl<N: Node> Etcd<N> {
         // Without a leader this fails, and the request gets what this node knows.
         Box::pin(self.calls.confirm_while_led()).await;
         let unknown = if token.is_some() { Principal::Invalid } else { Principal::Anonymous };
-        self.for_known_sender(token, certified).unwrap_or_else(|| self.for_principal(unknown))
+        self.for_known_sender(token, certified).unwrap_or_else(|| self.for_principal(unknown, None))
     }
 
     /// Does the same, but returns `None` if the node may have to catch up to know the sender.
@@ -91,19 +95,27 @@ impl<N: Node> Etcd<N> {
         token: Option<&HeaderValue>,
         certified: Option<&CertifiedUser>,
     ) -> Option<Arc<Self>> {
-        let credential = match (token.map(HeaderValue::as_bytes), certified) {
-            (Some(token), _) => Credential::Token(token.strip_prefix(b"Bearer ").unwrap_or(token)),
+        let credential = match (token, certified) {
+            (Some(token), _) => credential(token),
             (None, Some(user)) => Credential::Certificate(user),
             (None, None) => return Some(Arc::clone(self)),
         };
-        self.calls.node().identify(credential).map(|principal| self.for_principal(principal))
+        self.calls.node().identify(credential).map(|principal| self.for_principal(principal, token))
     }
 
-    fn for_principal(&self, principal: Principal) -> Arc<Self> {
+    fn for_principal(&self, principal: Principal, token: Option<&HeaderValue>) -> Arc<Self> {
         let caller = self.calls.caller.identified_as(principal);
         let mut last = self.last_sender.lock().unwrap_or_else(PoisonError::into_inner);
-        last.take_if(|last| last.calls.caller != caller);
-        Arc::clone(last.get_or_insert_with(|| Arc::new(self.for_caller(caller))))
+        last.take_if(|last| last.calls.caller != caller || last.token.as_ref() != token);
+        let new = || Arc::new(Self { token: token.cloned(), ..self.for_caller(caller) });
+        Arc::clone(last.get_or_insert_with(new))
+    }
+
+    /// Counts a message on a stream as a use of the token that has opened the stream.
+    pub(super) fn use_token(&self) {
+        if let Some(token) = &self.token {
+            self.calls.node().identify(credential(token));
+        }
     }
 
     /// Checks that the caller may do what the gateway executes by itself.

@@ -143,6 +143,8 @@ impl<N: Node> Etcd<N> {
     }
 
     fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
+        // Some clients log in once, and then only renew a lease for hours.
+        self.use_token();
         let (answer, renewed) = oneshot::channel();
         let renewal = Renewal { caller: self.calls.caller, id: lease(id), answer };
         self.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);

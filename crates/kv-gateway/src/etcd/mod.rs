@@ -108,6 +108,8 @@ pub(crate) struct Etcd<N: Node> {
     /// The thread's own, like `renewals`.
     drain: Drain,
     renewals: Arc<Renewals>,
+    /// The token that the caller has presented.
+    token: Option<hyper::header::HeaderValue>,
     /// This service for the last request of the connection that had credentials.
     last_sender: Mutex<Option<Arc<Self>>>,
     shared: Arc<Shared>,
@@ -143,6 +145,7 @@ impl<N: Node> Etcd<N> {
             drain: Drain::default(),
             renewals: Arc::default(),
             is_encrypted: false,
+            token: None,
             last_sender: Mutex::default(),
             shared: Arc::new(Shared {
                 settings,
@@ -172,6 +175,7 @@ impl<N: Node> Etcd<N> {
             backlogs: self.backlogs.for_connection(),
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),
+            token: None,
             last_sender: Mutex::default(),
             shared: Arc::clone(&self.shared),
         }

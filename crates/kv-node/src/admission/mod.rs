@@ -36,7 +36,7 @@ use crate::reply::size as reply_size;
 use crate::watches::{Searcher, WatchCall};
 
 /// More than the envelopes of a write take: those of its origin and of its write ID.
-const ENVELOPES_BYTES: usize = 96;
+const ENVELOPES_BYTES: usize = 112;
 
 /// Anything that a node can be asked to do.
 #[derive(Debug)]
@@ -333,7 +333,8 @@ impl Context<'_> {
     /// and may have members that cannot read one.
     #[inline]
     fn logs_origins(&self) -> bool {
-        self.auth.changes() > 0
+        // A new leader may be sent a user before it has applied the entry that adds the first.
+        self.auth.changes() > 0 || self.principal.user_id().is_some()
     }
 
     #[inline(never)]
@@ -408,6 +409,10 @@ fn operator_call(context: &Context<'_>, command: ClusterCommand) -> Result<Call,
             && context.principal != Principal::Node
         {
             return Err(RpcError::NotPermitted);
+        }
+        // Below their feature level, replicas accept such a command.
+        if context.auth.authorize(context.principal, Need::Root).is_ok() {
+            context.auth.check_effect(change)?;
         }
         // The audit log begins with the command that adds the first user.
         if !context.logs_origins() {

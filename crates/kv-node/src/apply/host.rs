@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use kv_proto::admin::ReportTopic;
 use kv_proto::audit::AuditQuery;
-use kv_proto::auth::Secret;
-use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::auth::{AuthError, Secret};
+use kv_proto::certificates::IssuedCertificate;
+use kv_proto::keyring::{TokenHash, UserCertificate};
 use kv_proto::{BackupRequest, ClusterSettings, Header, RpcError, Sending};
 use kv_store::Auth;
 use kv_store::snapshot::Snapshots;
@@ -26,9 +27,17 @@ pub trait Host {
     /// Records durably that the node has [caught up](super::Completeness::CatchingUp).
     fn caught_up(&mut self);
 
-    /// Executes an authorized call of the certificate authority.
-    fn keyring(&self, _auth: &Auth, _call: KeyringCall) -> Result<KeyringReply, RpcError> {
-        Err(kv_proto::auth::AuthError::NoAuthority.into())
+    /// Creates a join token, and what the cluster stores of it.
+    fn join_token(&self, _auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {
+        Err(AuthError::NoAuthority.into())
+    }
+
+    fn issue_certificate(
+        &self,
+        _auth: &Auth,
+        _user: &str,
+    ) -> Result<(UserCertificate, IssuedCertificate), RpcError> {
+        Err(AuthError::NoAuthority.into())
     }
 
     /// Returns how long this node's log took to sync an entry, if that is known.

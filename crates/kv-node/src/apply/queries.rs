@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use kv_proto::admin::{self, Health, Trace};
 use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
-use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::certificates::CertificateList;
+use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
+use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
@@ -17,7 +19,7 @@ use raft_node::replica::{Stage, StageEvent};
 use super::removals::has_left;
 use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
 use crate::audit::Client;
-use crate::auth::{PasswordJob, PasswordWork, Tokens};
+use crate::auth::{PasswordJob, PasswordWork};
 use crate::reads::{Keys, ReadRequest};
 use crate::replica::{Deadline, Inspection, PendingQuery, Query, RequestId};
 use crate::reply::Reply;
@@ -219,17 +221,44 @@ impl<H: Host> Applier<H> {
             AuthCall::User(name) => AuthReply::Names(auth.roles_of(&name)?),
             AuthCall::Roles => AuthReply::Names(auth.roles()),
             AuthCall::Role(name) => AuthReply::Permissions(auth.permissions_of(&name)?),
-            AuthCall::Keyring(call) => {
-                let holder =
-                    if let KeyringCall::Issue(user) = &call { Some(user.clone()) } else { None };
-                let reply = self.host.keyring(&auth, call)?;
-                if let (Some(user), KeyringReply::Issued(issued)) = (holder, &reply) {
-                    self.shared.audit.issued(self.client(request_id), &user, issued.serial);
-                }
-                AuthReply::Keyring(reply)
-            }
+            AuthCall::Keyring(call) => AuthReply::Keyring(self.keyring(request_id, call)?),
         };
         Ok(Some(admin_reply(AdminReply::Auth(reply))))
+    }
+
+    fn keyring(&self, request_id: RequestId, call: KeyringCall) -> Result<KeyringReply, RpcError> {
+        let auth = self.store().auth();
+        let is_recording = self.store().cluster().feature_level >= PROOF_LEVEL;
+        let issue = |user: &str| {
+            let (issued, record) = self.host.issue_certificate(auth, user)?;
+            // The client may never record it.
+            self.shared.audit.issued(self.client(request_id), user, issued.serial);
+            Ok::<_, RpcError>((issued, Some(record).filter(|_| is_recording)))
+        };
+        Ok(match call {
+            KeyringCall::Status => KeyringReply::Status(KeyringStatus {
+                stage: auth.keyring().stage,
+                authorities: auth.keyring().authority_ids(),
+                confirmed: auth.keyring().confirmed.clone(),
+                revoked: auth.revoked().clone(),
+            }),
+            KeyringCall::List if auth.keyring().authorities.is_empty() => {
+                return Err(AuthError::NoAuthority.into());
+            }
+            KeyringCall::List => KeyringReply::List(CertificateList {
+                certificates: auth.list_certificates(),
+                is_recording,
+            }),
+            KeyringCall::NewJoinToken => {
+                let (token, hash) = self.host.join_token(auth)?;
+                KeyringReply::JoinToken(token, hash)
+            }
+            KeyringCall::Issue(user) => KeyringReply::Issued(issue(&user)?.0),
+            KeyringCall::IssueToRecord(user) => {
+                let (issued, record) = issue(&user)?;
+                KeyringReply::IssuedToRecord(issued, record)
+            }
+        })
     }
 
     fn log_in_again(&self, token: Secret) -> Result<AuthReply, AuthError> {
@@ -238,7 +267,8 @@ impl<H: Host> Applier<H> {
         let principal = principal.filter(|it| auth.name_of(*it).is_some());
         let principal = principal.ok_or(AuthError::InvalidToken)?;
         let ttl_millis = self.shared.settings.get(Setting::AuthTokenTtl);
-        let renewed = Tokens::renew(auth, &token, self.shared.clock.unix_millis(), ttl_millis);
+        let renewed =
+            self.shared.tokens.renew(auth, &token, self.shared.clock.unix_millis(), ttl_millis);
         Ok(AuthReply::LoggedIn { principal, token: renewed.unwrap_or(token) })
     }
 }

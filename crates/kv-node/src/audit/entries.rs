@@ -264,10 +264,12 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
             KeyringCommand::AddJoinToken(_) => ("join-token", "created".to_owned()),
             KeyringCommand::UseJoinToken { .. } => ("join-token", "used".to_owned()),
             KeyringCommand::Revoke { serial } => ("cert-revoke", format!("{serial:016x}")),
+            KeyringCommand::RevokeUser { name } => ("cert-revoke", format!("all of {name}")),
             KeyringCommand::Rotate => ("cert-rotate", "begin".to_owned()),
             KeyringCommand::FinishRotation => ("cert-rotate", "finish".to_owned()),
             // Several nodes may propose one, and only the first has an effect.
-            KeyringCommand::Found { .. }
+            KeyringCommand::Record(_)
+            | KeyringCommand::Found { .. }
             | KeyringCommand::Provide { .. }
             | KeyringCommand::Publish { .. }
             | KeyringCommand::Confirm { .. }

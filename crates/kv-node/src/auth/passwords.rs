@@ -15,9 +15,10 @@ use kv_store::Auth;
 use log::warn;
 use raft_core::Time;
 
-use super::throttle::{Throttle, source};
+use super::throttle::Throttle;
 use super::{Tokens, mac};
 use crate::audit::{AuditLog, Client};
+use crate::client_source::source;
 use crate::clock::SharedClock;
 use crate::replica::{Deadline, RequestId, read_error};
 use crate::reply::Reply;
@@ -126,6 +127,7 @@ impl Passwords {
             return Err(AuthError::LoginFailed.into());
         };
         let token = Tokens::issue(auth, principal, self.clock.unix_millis());
+        let principal = principal.with_proof(auth.token_proof());
         Ok(AuthReply::LoggedIn { principal, token: token.ok_or(RpcError::NoLeader)? })
     }
 

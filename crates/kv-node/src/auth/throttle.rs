@@ -5,7 +5,7 @@
 //! that have not failed go first: a client with an outdated password retries without end, and many
 //! others may share its address.
 
-use core::net::{IpAddr, Ipv6Addr};
+use core::net::IpAddr;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -57,14 +57,6 @@ struct Failures {
 impl Failures {
     fn are_recent(&self, now: Time) -> bool {
         now < self.last_at + MEMORY
-    }
-}
-
-/// Returns the source of an address. One IPv6 host usually has a whole /64 network.
-pub(super) fn source(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
     }
 }
 
@@ -180,12 +172,5 @@ mod tests {
         let accepted = flood.filter(|source| queue.push(*source, "bob", ()).is_ok()).count();
         assert!(accepted < MAX_WAITING, "{accepted}");
         assert_eq!(queue.push(GUESSER, "bob", ()), Ok(()));
-    }
-
-    #[test]
-    fn an_ipv6_network_is_one_source() {
-        let of = |address: &str| source(address.parse().unwrap());
-        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:2"));
-        assert_ne!(of("::ffff:10.0.0.1"), of("::ffff:10.0.0.2"));
     }
 }

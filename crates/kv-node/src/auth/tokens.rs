@@ -7,10 +7,12 @@
 //! ```
 //!
 //! It is valid for `auth-token-ttl` after its issue or its last use on this node. etcd's tokens
-//! slide in the same way, and some clients never log in again.
+//! slide in the same way, and some clients never log in again. A node may also limit the age of a
+//! token, however it is used, as etcd does with JWT.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
@@ -32,14 +34,18 @@ const SWEEP_MILLIS: u64 = 10_000;
 /// The tokens that were used on this node. Clones share them. All times are the node's Unix
 /// time in milliseconds: the store's clock stands still when nothing waits for it.
 #[derive(Clone, Debug, Default)]
-pub struct Tokens(Arc<Mutex<Used>>);
+pub struct Tokens {
+    used: Arc<Mutex<Used>>,
+    max_age_millis: Option<u64>,
+}
 
 /// Also saves verifying a signature for every request.
 #[derive(Default)]
 struct Used {
     /// The key that all of them were verified with.
     key: Secret,
-    last_uses: HashMap<Box<[u8]>, (Principal, u64)>,
+    /// With the time of the last use, and the time at which the token is too old.
+    last_uses: HashMap<Box<[u8]>, (Principal, u64, u64)>,
     swept_at: u64,
 }
 
@@ -50,6 +56,12 @@ struct Claims {
 }
 
 impl Tokens {
+    /// Accepts no token that is older than `max_age`, and renews none.
+    pub fn with_max_age(max_age: Option<Duration>) -> Self {
+        let max_age_millis = max_age.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
+        Self { used: Arc::default(), max_age_millis }
+    }
+
     /// Returns a new token, or `None` while the cluster has no key.
     pub(crate) fn issue(auth: &Auth, principal: Principal, now: u64) -> Option<Secret> {
         let claims = [&principal.to_bytes()[..], &auth.changes().to_le_bytes(), &now.to_le_bytes()];
@@ -60,11 +72,18 @@ impl Tokens {
 
     /// Returns a successor for a valid token that has had a quarter of its life. Only this node
     /// knows that the token is in use, and its client may soon need another node.
-    pub(crate) fn renew(auth: &Auth, token: &Secret, now: u64, ttl_millis: u64) -> Option<Secret> {
+    pub(crate) fn renew(
+        &self,
+        auth: &Auth,
+        token: &Secret,
+        now: u64,
+        ttl_millis: u64,
+    ) -> Option<Secret> {
         let decoded = BASE64.decode(token.expose()).ok()?;
         let claims = Claims::decode(&decoded[..decoded.len().checked_sub(SIGNATURE_BYTES)?])?;
         let is_due = now.saturating_sub(claims.issued_at) >= ttl_millis / 4;
-        is_due.then(|| Self::issue(auth, claims.principal, now))?
+        (is_due && self.max_age_millis.is_none())
+            .then(|| Self::issue(auth, claims.principal, now))?
     }
 
     /// Returns whom a token stands for. `None` means that it may be newer than `auth`: the node
@@ -77,9 +96,10 @@ impl Tokens {
         ttl_millis: u64,
     ) -> Option<Principal> {
         let is_live = |since: u64| now < since.saturating_add(ttl_millis);
-        let used = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = &mut *self.used.lock().unwrap_or_else(PoisonError::into_inner);
         if auth.token_key() == Some(&used.key)
-            && let Some((principal, used_at)) = used.last_uses.get_mut(token)
+            && let Some((principal, used_at, ends_at)) = used.last_uses.get_mut(token)
+            && now < *ends_at
             && is_live(*used_at)
         {
             *used_at = now;
@@ -95,18 +115,21 @@ impl Tokens {
         else {
             return Some(Principal::Invalid);
         };
-        if mac(key, signed).verify_slice(signature).is_err() || !is_live(issued_at) {
+        let ends_at = issued_at.saturating_add(self.max_age_millis.unwrap_or(u64::MAX));
+        let has_expired = !is_live(issued_at) || now >= ends_at;
+        if mac(key, signed).verify_slice(signature).is_err() || has_expired {
             return Some(Principal::Invalid);
         }
+        let principal = principal.with_proof(auth.token_proof());
         if used.key != *key {
             *used = Used { key: key.clone(), ..Used::default() };
         }
         if now.abs_diff(used.swept_at) >= SWEEP_MILLIS {
-            used.last_uses.retain(|_, (_, used_at)| is_live(*used_at));
+            used.last_uses.retain(|_, (_, used_at, _)| is_live(*used_at));
             used.swept_at = now;
         }
         if used.last_uses.len() < MAX_USED {
-            used.last_uses.insert(token.into(), (principal, now));
+            used.last_uses.insert(token.into(), (principal, now, ends_at));
         }
         Some(principal)
     }
@@ -160,7 +183,7 @@ mod tests {
         let add = AuthCommand::AddUser { name: ROOT.into(), hash: None };
         apply(&mut store, [add, AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }]);
         let auth = apply(&mut store, enable("first"));
-        let root = auth.user(ROOT).unwrap().0;
+        let root = auth.user(ROOT).unwrap().0.with_proof(auth.token_proof());
         (store, root, Tokens::issue(&auth, root, 1000).unwrap().expose().into())
     }
 
@@ -173,6 +196,17 @@ mod tests {
         let other_node = Tokens::default().identify(store.auth(), &token, 1297, TTL);
         assert_eq!(other_node, Some(Principal::Invalid));
         assert_eq!(node.identify(store.auth(), &token, 1397, TTL), Some(Principal::Invalid));
+    }
+
+    #[test]
+    fn a_maximum_age_ends_a_token_that_is_in_use_and_no_successor_extends_it() {
+        let (store, root, token) = logged_in();
+        let (auth, node) = (store.auth(), Tokens::with_max_age(Some(Duration::from_millis(150))));
+        let found = [1080, 1149, 1150].map(|now| node.identify(auth, &token, now, TTL).unwrap());
+        assert_eq!(found, [root, root, Principal::Invalid]);
+        let token = Secret::from(String::from_utf8(token).unwrap());
+        assert!(Tokens::default().renew(auth, &token, 1080, TTL).is_some());
+        assert!(node.renew(auth, &token, 1080, TTL).is_none());
     }
 
     #[test]

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
-use kv_proto::levels::FREEZE_LEVEL;
+use kv_proto::levels::{FREEZE_LEVEL, PROOF_LEVEL};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
@@ -240,6 +240,25 @@ impl KvApplication {
         Err(self.explain(RequestError::Rejected(why)))
     }
 
+    /// Leaves the proof out of a command while a member cannot read it. The node that has received
+    /// the request has checked the proof.
+    fn remove_early_proof(
+        &self,
+        command: &mut Command,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<(), RpcError> {
+        let (mut origin, rest) = Origin::split(command);
+        if self.feature_level < PROOF_LEVEL && origin.principal.proof().is_some() {
+            self.await_level(PROOF_LEVEL, &status())?;
+            origin.principal = origin.principal.with_proof(None);
+            let mut enclosed = Vec::with_capacity(command.len());
+            origin.enclose(&mut enclosed);
+            enclosed.extend_from_slice(rest);
+            *command = enclosed.into();
+        }
+        Ok(())
+    }
+
     /// Checks a write that needs a feature level, and completes it. Returns the call that must be
     /// executed in its place, if any.
     #[cold]
@@ -248,6 +267,7 @@ impl KvApplication {
         command: &mut Command,
         status: &dyn Fn() -> NodeStatus,
     ) -> Result<Option<Call>, RpcError> {
+        self.remove_early_proof(command, status)?;
         let (mut members, mut lease, mut write_id) = (None, None, None);
         let feature = match LogCommand::decode(command) {
             Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
@@ -284,9 +304,12 @@ impl KvApplication {
                 change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
                 Feature::Settings
             }
-            Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) => Feature::Users,
+            Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) if self.feature_level < AUTH_LEVEL => {
+                Feature::Users
+            }
             Ok(LogCommand::Cluster(
-                ClusterCommand::Describe(..)
+                ClusterCommand::Auth(_)
+                | ClusterCommand::Describe(..)
                 | ClusterCommand::Alarm(_)
                 | ClusterCommand::LimitMemory { .. },
             )) => Feature::Other,

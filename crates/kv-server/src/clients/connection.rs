@@ -58,6 +58,8 @@ pub(super) struct Connection {
     pub(super) caller: Caller,
     /// With `--client-cert-auth` or `--secure`, the user in the client's verified certificate.
     pub(super) certified: Option<Arc<CertifiedUser>>,
+    /// Whether that certificate was valid for any request of this connection.
+    was_certified: bool,
     /// `None` for another node.
     pub(super) seat: Option<Seat>,
     stream: Arc<dyn Transport>,
@@ -133,6 +135,7 @@ impl Connection {
             id,
             caller,
             certified,
+            was_certified: false,
             seat,
             stream,
             peer,
@@ -293,6 +296,15 @@ impl Connection {
                 };
                 let user = auth.certified(certified).filter(|_| !is_login);
                 self.caller = self.caller.identified_as(user.unwrap_or_default());
+                let is_valid = user.map(|user| auth.name_of(user).is_some());
+                // The client may have a new certificate by now, which only a new connection uses.
+                if self.was_certified && is_valid == Some(false) {
+                    // This goodbye says that no request is left without a response.
+                    return self.in_flight == 0
+                        && self.waiting.is_empty()
+                        && self.fail(RpcError::ShuttingDown);
+                }
+                self.was_certified |= is_valid == Some(true);
                 self.certified.take_if(|_| is_login);
             }
             let operation = Operation::Rpc(self.id as u64, request);
@@ -384,22 +396,35 @@ impl Connection {
     }
 
     pub(super) fn reply(&mut self, mut reply: Reply, auth: &SharedAuth) {
-        if self.was_misidentified(&reply, auth) {
+        if self.has_lost_certificate(&reply, auth) || self.was_misidentified(&reply, auth) {
             // Every client retries this error immediately.
             reply.result = Err(RpcError::Overwritten);
         }
         self.in_flight = self.in_flight.saturating_sub(1);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
-        if let Ok((_, RpcReply::Admin(reply))) = &reply.result
-            && let AdminReply::Auth(AuthReply::LoggedIn { principal, .. }) = **reply
+        if let Ok((_, RpcReply::Admin(reply))) = &mut reply.result
+            && let AdminReply::Auth(AuthReply::LoggedIn { principal, .. }) = &mut **reply
         {
-            self.caller = self.caller.identified_as(principal);
+            self.caller = self.caller.identified_as(*principal);
+            *principal = principal.with_proof(None);
         }
         if self.waiting.is_empty() && self.has_room() {
             return self.write(reply.into_response());
         }
         self.waiting_bytes += reply_bytes(&reply.result);
         self.waiting.push_back(reply);
+    }
+
+    /// Returns true if a request has failed because the certificate of this connection was revoked
+    /// while it was open. The next request closes the connection.
+    fn has_lost_certificate(&self, reply: &Reply, auth: &SharedAuth) -> bool {
+        let is_revoked = |certified: &CertifiedUser| {
+            let auth = auth.get();
+            auth.certified(certified).is_some_and(|user| auth.name_of(user).is_none())
+        };
+        reply.result.as_ref().is_err_and(RpcError::needs_login)
+            && self.was_certified
+            && self.certified.as_deref().is_some_and(is_revoked)
     }
 
     /// Returns true if a reply says that the client is no user, but the node has found the user of

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
-use kv_proto::auth::CertifiedUser;
+use kv_proto::auth::{CertifiedUser, ROOT};
 use kv_proto::{RpcError, ServerHello};
 use kv_store::SharedAuth;
 use log::{debug, error};
@@ -259,6 +259,23 @@ impl HandshakeThread {
         }
     }
 
+    /// Returns the user that the certificate of a client names.
+    fn user_of(&self, stream: &wire_tls::Stream) -> Option<CertifiedUser> {
+        let name = stream.peer_common_name().filter(|_| self.tls.names_users)?;
+        if !self.tls.is_automatic {
+            return Some(CertifiedUser::new(name, None));
+        }
+        let presented = crate::secure::presented(stream)?;
+        // Earlier releases have recorded none. Those in `credentials` renew themselves.
+        if name != ROOT && !self.auth.get().has_record_of(presented.id.serial) {
+            // The client's next connection tries again.
+            let _ = self.tls.unrecorded.as_ref().map(|queue| queue.try_send(presented));
+        }
+        let mut user = CertifiedUser::new(name, Some(presented.user_id));
+        user.certificate = Some(presented.id);
+        Some(user)
+    }
+
     fn hand_back(&self, pending: Pending) -> io::Result<()> {
         let Pending { socket, peer, accepts_plaintext, stage, seat, .. } = pending;
         self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
@@ -272,7 +289,7 @@ impl HandshakeThread {
         let (stream, user): (Arc<dyn Transport>, _) = match stage {
             Stage::Tls(handshake) => {
                 let stream = handshake.into_stream()?;
-                let user = self.tls.user_of(&stream);
+                let user = self.user_of(&stream);
                 (stream, user)
             }
             Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),

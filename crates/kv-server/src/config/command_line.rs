@@ -94,7 +94,7 @@ pub enum Command {
     /// Run this once for each member of the new cluster, with the same snapshot, --cluster, --token
     /// and --bump-revision. Then start the nodes as usual. The restored cluster has a new ID, so
     /// old nodes cannot join it even if the addresses are the same.
-    Restore(RestoreOptions),
+    Restore(Box<RestoreOptions>),
     /// Turn one surviving node into a new cluster
     ///
     /// Use this when a majority of the nodes are permanently lost. The command shows what data this
@@ -124,6 +124,16 @@ pub enum Command {
     /// Use this when you are locked out. Run it on the machine of any running node, as a user who
     /// may write its data directory. The cluster must have a leader.
     ResetRootPassword {
+        /// The data directory of the node
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Replace the certificate authorities of a secure cluster, without a login
+    ///
+    /// Use this when they have expired. It invalidates the credentials of every client. Run it on
+    /// the machine of any running node, as a user who may write its data directory. All members
+    /// must be running.
+    ResetAuthority {
         /// The data directory of the node
         #[arg(value_name = "DIR")]
         dir: PathBuf,
@@ -212,6 +222,16 @@ pub struct RestoreOptions {
     /// snapshot with the same members
     #[arg(long, value_name = "WORD", default_value = "", hide_default_value = true)]
     pub token: String,
+
+    /// Keep the certificate authorities of a secure cluster: the file tls/keyring in the data
+    /// directory of any of its nodes [default: new ones, for a cluster of one node]
+    #[arg(long, value_name = "FILE")]
+    pub keyring: Option<PathBuf>,
+
+    /// Restore the backup of a secure cluster without TLS, so that anyone who reaches the Raft port
+    /// can become root
+    #[arg(long, conflicts_with = "keyring")]
+    pub plaintext: bool,
 
     /// The first revision of the new cluster.
     #[command(flatten)]

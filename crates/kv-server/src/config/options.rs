@@ -79,6 +79,10 @@ pub struct NodeOptions {
     #[arg(long, value_name = "SIZE", value_parser = memory_size)]
     pub memory: Option<u64>,
 
+    /// Reject a login token that is older than this, such as 15m, even if it is in use
+    #[arg(long, value_name = "DURATION", value_parser = token_age)]
+    pub auth_token_max_age: Option<Duration>,
+
     /// Offset from the Raft port to the client port
     #[arg(long, value_name = "N", default_value_t = 1000)]
     #[arg(value_parser = whole(1..=u16::MAX))]
@@ -348,6 +352,14 @@ pub struct TimingOptions {
 }
 
 /// A node needs some tens of megabytes without any data, so less is a forgotten unit.
+fn token_age(text: &str) -> Result<Duration, String> {
+    let age = flags::duration(text)?;
+    if age < Duration::from_secs(1) {
+        return Err("expected at least 1s, or nobody could use a token".into());
+    }
+    Ok(age)
+}
+
 fn memory_size(text: &str) -> Result<u64, String> {
     let bytes = Some(size_limit(text)?).filter(|bytes| *bytes >= 32 << 20);
     bytes.ok_or_else(|| "expected at least 32MiB, or 'unlimited'".to_owned())

@@ -68,6 +68,7 @@ pub struct Settings {
     pub(crate) client_threads: usize,
     /// The memory that the node may use, if it is known.
     pub(crate) memory_bytes: Option<u64>,
+    pub(crate) token_max_age: Option<std::time::Duration>,
     pub data_dir: PathBuf,
     /// The number of revisions before the current one that can be read, if it is limited.
     pub keep_revisions: Option<u64>,
@@ -245,6 +246,7 @@ impl Settings {
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
             client_threads: options.client_threads.unwrap_or_else(usable_cores),
+            token_max_age: options.auth_token_max_age,
             memory_bytes: options.memory.or_else(super::memory::available_bytes),
             members,
             listed,

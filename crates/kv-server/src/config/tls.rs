@@ -8,9 +8,10 @@ use std::sync::{Arc, OnceLock};
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
-use kv_proto::auth::{CertifiedUser, Secret};
+use kv_proto::auth::Secret;
+use kv_proto::certificates::IssuedCertificate;
 use raft_net_tcp::Security;
-use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Stream, Version};
+use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};
 
 /// The directory with the keyring and the certificates of `--secure`, in the data directory.
 pub(crate) const TLS_DIR: &str = "tls";
@@ -222,15 +223,8 @@ pub struct ClientPortTls {
     pub(crate) is_self_signed: bool,
     /// The cluster issues the certificates.
     pub(crate) is_automatic: bool,
-}
-
-impl ClientPortTls {
-    /// Returns the user that the certificate of a client names.
-    pub(crate) fn user_of(&self, stream: &Stream) -> Option<CertifiedUser> {
-        let name = stream.peer_common_name().filter(|_| self.names_users)?;
-        let id = if self.is_automatic { Some(stream.peer_unit()?.parse().ok()?) } else { None };
-        Some(CertifiedUser::new(name, id))
-    }
+    /// Takes those that clients present, and the cluster has no record of.
+    pub(crate) unrecorded: Option<crossbeam_channel::Sender<IssuedCertificate>>,
 }
 
 impl TlsOptions {
@@ -287,6 +281,8 @@ impl TlsOptions {
         let enrolment_tls = ServerTls::load(peers.clone()).map_err(failed)?;
         peers.trusted_ca_file = Some(file(automatic_files::NODE_CA));
         peers.server_name = Some(NODE_HOST.into());
+        // Otherwise the members could not agree on its successor.
+        peers.ignores_authority_dates = true;
         let server = file(automatic_files::SERVER);
         clients.identity = Some(KeyFiles::new(&server, &server));
         clients.trusted_ca_file = Some(file(automatic_files::CLIENT_CA));
@@ -436,6 +432,7 @@ impl TlsSettings {
             accepts_plaintext,
             is_self_signed,
             is_automatic,
+            unrecorded: None,
         }))
     }
 }

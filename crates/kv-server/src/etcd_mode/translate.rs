@@ -491,11 +491,11 @@ impl<'a> Translator<'a> {
             Some(&"simple") => {}
             Some(&"jwt") if option("priv-key=").is_some() => {
                 self.note("auth-token", "selects JWT, but clients get this store's own tokens");
-                if let Some(ttl) = option("ttl=") {
-                    let ttl =
-                        flags::duration(ttl).map_err(|why| format!("--auth-token: ttl: {why}"))?;
-                    millis = ttl.as_millis().try_into().ok();
-                }
+                // etcd's default. With JWT, it ignores --auth-token-ttl.
+                let ttl = flags::duration(option("ttl=").unwrap_or("5m"));
+                let ttl = ttl.map_err(|why| format!("--auth-token: ttl: {why}"))?;
+                millis = ttl.as_millis().try_into().ok();
+                self.flag("auth-token-max-age", flags::duration_text(ttl));
             }
             _ => {
                 return Err("--auth-token cannot be honoured: expected simple, or jwt with a \

@@ -20,6 +20,7 @@ use raft_node::{Histogram, Meters};
 
 use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::round_trips::RoundTrips;
+use crate::secure;
 use crate::startup::Ports;
 
 /// The parts of a node that have metrics which any thread can read.
@@ -115,6 +116,9 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     for port in &mut report.ports {
         port.is_unprotected |= port.relies_on_login && !store.auth().is_enabled();
     }
+    report.authority_expires_at = secure::validity_of(store.auth().keyring()).map(|it| it.end);
+    let unrenewed = store.auth().unrenewed_certificates(secure::now());
+    report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());
     report.raft = RaftReport {

@@ -203,7 +203,7 @@ impl Maintenance {
 
     /// Proposes the password that an operator has left in the data directory.
     fn reset_root(&self) {
-        let request = reset::Request::of(&self.data_dir);
+        let request = reset::Request::for_root_password(&self.data_dir);
         let Some(hash) = request.read() else { return };
         let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash });
         match self.propose(&command, &[], self.timeout()).map(|()| request.remove()) {

@@ -5,7 +5,7 @@
 //! surviving node. `etcd` does the same with etcd's files, when a node starts on them. `losses`
 //! lists what a recovery cannot save of a damaged state.
 //! [`downgrade`] prepares a directory for an earlier release.
-//! [`reset_root`] is the one command for a running node.
+//! [`reset`] has the two commands for a running node.
 //!
 //! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
@@ -17,7 +17,7 @@ mod files;
 pub mod log;
 mod losses;
 pub mod recover;
-pub mod reset_root;
+pub mod reset;
 pub mod resolve;
 pub mod restore;
 pub(crate) mod set_aside;

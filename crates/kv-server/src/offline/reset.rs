@@ -1,4 +1,5 @@
-//! `reset-root-password`: asks the running node in a data directory to set a new password for root.
+//! `reset-root-password` and `reset-authority`: ask the running node in a data directory to let an
+//! operator back in.
 
 use std::io::Write;
 use std::path::Path;
@@ -6,37 +7,75 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kv_node::auth::hash;
+use kv_proto::auth::Secret;
 use raft_storage::META_FILE;
 
 use super::OfflineError;
+use crate::config::CREDENTIALS_DIR;
+use crate::secure::newest_authority;
 use crate::secure::reset::Request;
 use crate::system::random_key;
 
-/// How long the node may take. It looks for a request every two seconds.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the node may take. It looks for a request every few seconds.
+const PASSWORD_TIMEOUT: Duration = Duration::from_secs(15);
+const AUTHORITY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Sets a random password, and prints it.
 ///
 /// # Errors
 ///
 /// If `dir` is no data directory or cannot be written, or its node does not take the request.
-pub fn run(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    let meta = dir.join(META_FILE);
-    meta.metadata().map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
+pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
+    expect_node(dir)?;
     let password = random_key().map_err(|error| OfflineError::Refused(error.to_string()))?;
     let hash = hash(&password).map_err(|error| OfflineError::Refused(error.to_string()))?;
-    let request = Request::of(dir);
-    request.write(&hash).map_err(|error| OfflineError::io("write", request.path(), error))?;
+    if !is_done(&Request::for_root_password(dir), &hash, PASSWORD_TIMEOUT)? {
+        return Err(OfflineError::Refused(format!(
+            "the node in {} did not change the password: check that it is running, that its \
+             cluster has a leader, and that the user root exists",
+            dir.display()
+        )));
+    }
+    Ok(writeln!(out, "{}", password.expose())?)
+}
+
+/// Replaces the authorities of a secure cluster, in one rotation that waits for no client.
+///
+/// # Errors
+///
+/// If `dir` is not that of a secure node or cannot be written, or the rotation does not finish.
+pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
+    expect_node(dir)?;
+    let old = newest_authority(dir).map_err(OfflineError::Refused)?;
+    if !is_done(&Request::for_authority(dir), &old.into(), AUTHORITY_TIMEOUT)? {
+        return Err(OfflineError::Refused(format!(
+            "the node in {} did not finish replacing the authorities: check that every member is \
+             running, and run this command again",
+            dir.display()
+        )));
+    }
+    Ok(writeln!(
+        out,
+        "replaced the authorities; connect with: kv-cli --credentials {}\n\
+         Every other client needs new credentials from 'kv-cli cert client'.",
+        dir.join(CREDENTIALS_DIR).display()
+    )?)
+}
+
+fn expect_node(dir: &Path) -> Result<(), OfflineError> {
+    let found = dir.join(META_FILE).metadata();
+    found.map(drop).map_err(|error| OfflineError::io("find a data directory at", dir, error))
+}
+
+/// Makes a request, and withdraws it unless the node has carried it out in time.
+fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
+    request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;
     let started = Instant::now();
     while request.path().exists() {
-        if started.elapsed() > TIMEOUT && request.remove().is_ok() {
-            return Err(OfflineError::Refused(format!(
-                "the node in {} did not change the password: check that it is running, that its \
-                 cluster has a leader, and that the user root exists",
-                dir.display()
-            )));
+        if started.elapsed() > timeout && request.remove().is_ok() {
+            return Ok(false);
         }
         sleep(Duration::from_millis(100));
     }
-    Ok(writeln!(out, "{}", password.expose())?)
+    Ok(true)
 }

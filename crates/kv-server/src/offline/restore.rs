@@ -7,6 +7,7 @@
 //! 3. All files are created in a separate directory, `RESTORING`, and move up when they are
 //!    complete. The `meta` file, without which there is no log, comes last. If the power fails
 //!    before, no server starts on the incomplete files.
+//! 4. The backup of a secure cluster makes a secure one, unless the operator says otherwise.
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -20,10 +21,21 @@ use raft_storage::FileDisk;
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files, snapshot};
 use crate::config::{MemberSettings, RestoreOptions};
+use crate::secure::FirstKeyring;
 use crate::timeline::Bump;
 
 /// The directory of the files until all of them are complete.
 const RESTORING: &str = "restoring";
+
+const NEW_AUTHORITIES: &str = "It is secure, with new authorities: every client needs new \
+    credentials from 'kv-cli cert client'. To keep the old ones, restore with --keyring instead.";
+
+const PLAINTEXT: &str = "Warning: the backup is of a secure cluster, but this one uses no TLS. \
+    Anyone who reaches its Raft port can join it and become root.";
+
+const NEEDS_KEYRING: &str = "this is the backup of a secure cluster, whose nodes need the same \
+    authorities: add --keyring with the file tls/keyring of an old node; or restore one node, and \
+    add the others with join tokens; or give up TLS with --plaintext";
 
 /// Returns true if a restore into `dir` was interrupted. Then no server may start on it.
 pub(crate) fn is_unfinished(dir: &Path) -> bool {
@@ -37,10 +49,19 @@ pub(crate) fn is_unfinished(dir: &Path) -> bool {
 /// If the flags contradict each other, the directory is not empty, the snapshot is damaged, or the
 /// directory cannot be written.
 pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineError> {
-    let RestoreOptions { snapshot: file, member, token, revision, config: _ } = options;
+    let RestoreOptions { snapshot: file, member, token, keyring, plaintext, revision, config: _ } =
+        options;
     let MemberSettings { node_id, members, data_dir: dir, .. } = MemberSettings::try_from(member)?;
     refuse_used(&dir)?;
     let (summary, _) = snapshot::check(&file)?;
+    let (first_keyring, protection) = match keyring {
+        Some(file) => (Some(FirstKeyring::read(&file)), "It is secure, with the old authorities."),
+        None if !summary.is_secure => (None, ""),
+        None if plaintext => (None, PLAINTEXT),
+        None if members.iter().count() == 1 => (Some(FirstKeyring::create()), NEW_AUTHORITIES),
+        None => return Err(OfflineError::Refused(NEEDS_KEYRING.into())),
+    };
+    let first_keyring = first_keyring.transpose().map_err(OfflineError::Refused)?;
     let origin = ClusterOrigin {
         at: summary.position,
         state_digest: summary.state_digest,
@@ -58,6 +79,10 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let bump = revision.bump_revision.map(Bump::By).or(summary.time.map(Bump::Since));
     record_bump(&partial, bump, Revision::new(summary.revision))?;
     origin.create_log(&partial, node_id, &members, cluster_id)?;
+    if let Some(keyring) = &first_keyring {
+        // With this file, the node is secure whatever its flags say.
+        keyring.write(&dir).map_err(OfflineError::Refused)?;
+    }
     // An emptied node may have waited here. What it has learned is about the old cluster.
     let cleared = Markers::new(&dir).store(&Marks::default());
     cleared.map_err(|error| OfflineError::io("write to", &dir, error))?;
@@ -70,6 +95,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         dir.display(),
         snapshot::describe(&summary)
     )?;
+    if !protection.is_empty() {
+        writeln!(out, "{protection}")?;
+    }
     let others: Vec<String> =
         members.iter().filter(|(id, _)| *id != node_id).map(|(id, _)| id.to_string()).collect();
     if !others.is_empty() {
@@ -82,8 +110,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     }
     writeln!(
         out,
-        "start it with: kv-server --node-id {node_id} --cluster {members} --data-dir {}",
-        dir.display()
+        "start it with: kv-server --node-id {node_id} --cluster {members} --data-dir {}{}",
+        dir.display(),
+        if first_keyring.is_some() { " --secure" } else { "" }
     )?;
     Ok(())
 }

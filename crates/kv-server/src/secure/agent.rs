@@ -18,6 +18,7 @@ use kv_node::admission::inspect;
 use kv_node::auth::hash;
 use kv_node::replica::Event;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
+use kv_proto::certificates::IssuedCertificate;
 use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
 use kv_proto::{Caller, ClusterCommand, Member, Rpc, RpcReply};
 use kv_store::{Auth, SharedAuth};
@@ -26,11 +27,11 @@ use raft_net_tcp::Security;
 use wire_tls::{ServerTls, Step};
 
 use super::enrol::{self, Failure, GREETING, Holder};
-use super::files::{Facts, Files};
+use super::files::{Facts, Files, has_credentials};
 use super::saved::{Saved, keyring_file};
-use super::{issue, join_token};
+use super::{expiry, issue, join_token, reset};
 use crate::cluster::node_calls::NodeCalls;
-use crate::config::{Automatic, Settings, host_name, is_anywhere};
+use crate::config::{Automatic, ClientPortTls, Settings, host_name, is_anywhere};
 use crate::system::random_key;
 
 /// The pause between two looks at the keyring, and the one while a founder waits for its cluster.
@@ -48,6 +49,12 @@ const FOUNDING_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long rounds must fail before a warning, and the time between two warnings.
 const WARNING_PAUSE: Duration = Duration::from_secs(30);
 
+/// The maximum number of certificates that wait to be recorded.
+const MAX_UNRECORDED: usize = 1024;
+
+/// The maximum number of the machine's addresses in a certificate. Some have thousands.
+const MAX_ADDRESSES: usize = 32;
+
 #[derive(Debug)]
 pub(crate) struct Agent {
     node_id: u64,
@@ -56,6 +63,10 @@ pub(crate) struct Agent {
     founds: bool,
     /// The hosts that follow from the flags.
     hosts: BTreeSet<String>,
+    /// Clients may use any address of this machine.
+    listens_everywhere: bool,
+    /// The certificates that clients have presented, and the cluster has no record of.
+    unrecorded: (Sender<IssuedCertificate>, Receiver<IssuedCertificate>),
     saved: Saved,
     facts: Facts,
     files: Files,
@@ -83,8 +94,9 @@ struct Node {
 impl Agent {
     /// Issues the certificate for the client port. Returns `None` unless the node is secure.
     pub(crate) fn new(settings: &Settings, stored: &Keyring) -> Result<Option<Self>, String> {
-        // In plaintext, this node would hand the keys in its state to anyone who asks.
-        if !stored.authorities.is_empty()
+        // In plaintext, this node would hand the keys in its state or its log to anyone who asks.
+        // A damaged state does not show them, but root's credentials do.
+        if (!stored.authorities.is_empty() || has_credentials(&settings.data_dir))
             && (settings.tls.automatic()?.is_none() || settings.tls.step == Step::Accept)
         {
             return Err(format!(
@@ -111,13 +123,16 @@ impl Agent {
             step: settings.tls.step,
             founds: *founds,
             saved: Saved::read(&settings.data_dir)?,
-            facts: Facts { hosts: hosts.clone(), ..Facts::default() },
+            facts: Facts::default(),
             hosts,
+            listens_everywhere: settings.client_ports().any(|it| it.ip().is_unspecified()),
+            unrecorded: bounded(MAX_UNRECORDED),
             files: Files::new(&settings.data_dir),
             ports: peers.chain([enrolment_tls.clone()]).collect(),
             enrolment_tls: enrolment_tls.clone(),
             node: Arc::default(),
         };
+        agent.facts.hosts = agent.own_hosts().collect();
         // A node must start on a full disk too, with the files of its last run.
         if let Err(why) = agent.update_files() {
             warn!("{why}");
@@ -126,8 +141,9 @@ impl Agent {
     }
 
     /// Adds the client port to the users of the files.
-    pub(crate) fn manage(&mut self, port: &ServerTls) {
-        self.ports.push(port.clone());
+    pub(crate) fn manage(&mut self, port: &mut ClientPortTls) {
+        self.ports.push(port.server.clone());
+        port.unrecorded = Some(self.unrecorded.0.clone());
     }
 
     /// Lets the Raft port serve nodes that bring a join token.
@@ -164,6 +180,7 @@ impl Agent {
         // The state that the last round has completely dealt with, and when.
         let mut done: Option<(Arc<Auth>, Instant)> = None;
         let (mut warn_at, mut was_open) = (Instant::now() + WARNING_PAUSE, false);
+        let mut warnings = expiry::Warnings::default();
         loop {
             let is_current = |(auth, at): &(Arc<Auth>, Instant)| {
                 Arc::ptr_eq(auth, &node.auth.get()) && at.elapsed() < MAX_PAUSE
@@ -174,6 +191,7 @@ impl Agent {
                         warn_at = Instant::now() + WARNING_PAUSE;
                         founding.take_if(|_| self.saved.is_founded() && auth.token_key().is_some());
                         was_open = self.warn_if_open(&auth, was_open);
+                        warnings.log(&auth, &self.data_dir, issue::now());
                         done = Some((auth, Instant::now()));
                     }
                     Err(why) if Instant::now() < warn_at => debug!("no new keyring: {why}"),
@@ -224,8 +242,30 @@ impl Agent {
         self.update_files()?;
         if let Some(command) = self.due_command(keyring, &members)? {
             node.propose(command).map_err(|why| why.to_string())?;
+        } else if let Some(command) = reset::next_step(&self.data_dir, keyring) {
+            node.propose(command).map_err(|why| why.to_string())?;
+        } else {
+            self.record_presented(node);
         }
         Ok(auth)
+    }
+
+    /// Records certificates that an earlier release has issued, so that they too are listed.
+    fn record_presented(&self, node: &Node) {
+        let all: Vec<_> = self.unrecorded.1.try_iter().collect();
+        let mut new = all.into_iter().filter(|it| !node.auth.get().has_record_of(it.id.serial));
+        // It fails while such a release is a member. The client's next connection tries again.
+        if let Err(why) = new.try_for_each(|it| node.propose(KeyringCommand::Record(it))) {
+            debug!("cannot record a certificate: {why}");
+        }
+    }
+
+    /// Returns the hosts that this node knows without the others.
+    fn own_hosts(&self) -> impl Iterator<Item = String> {
+        let interfaces = self.listens_everywhere.then(if_addrs::get_if_addrs);
+        let interfaces = interfaces.into_iter().flatten().flatten();
+        let usable = interfaces.filter(|it| it.is_oper_up() && !it.is_link_local());
+        self.hosts.iter().cloned().chain(usable.take(MAX_ADDRESSES).map(|it| it.ip().to_string()))
     }
 
     fn facts(&self, auth: &Auth, members: &[Member]) -> Facts {
@@ -237,8 +277,8 @@ impl Agent {
             None => format!("localhost:{}", it.port()),
         };
         Facts {
-            hosts: self.hosts.iter().cloned().chain(own.filter_map(|it| host_of(&it))).collect(),
-            root_id: auth.user(ROOT).and_then(|(root, _)| root.user_id()),
+            hosts: self.own_hosts().chain(own.filter_map(|it| host_of(&it))).collect(),
+            root: issue::Holder::of(auth, ROOT),
             endpoints: members.iter().filter_map(address).map(reachable).collect(),
         }
     }

@@ -85,6 +85,7 @@ pub(super) fn request(
     write_private(&trusted, authority.as_bytes(), false).map_err(Failure::Final)?;
     let mut options = Options::default();
     (options.trusted_ca_file, options.server_name) = (Some(trusted), Some(NODE_HOST.into()));
+    options.ignores_authority_dates = true;
     let stream = ClientTls::load(options).map_err(io::Error::from)?;
     let stream = stream.connect(socket, &address, TIMEOUT)?;
     let (mut frame, holder) = (Vec::new(), holder(data_dir).map_err(Failure::Final)?);

@@ -13,12 +13,14 @@ use super::issue;
 use super::saved::{Saved, write_private};
 use crate::config::{CREDENTIALS_DIR, TLS_DIR, automatic_files as names};
 
+const IDENTITY_FILE: &str = "client.pem";
+
 /// What the files depend on besides the keyring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Facts {
     /// The names under which clients reach this node.
     pub(super) hosts: BTreeSet<String>,
-    pub(super) root_id: Option<u32>,
+    pub(super) root: Option<issue::Holder>,
     pub(super) endpoints: Vec<String>,
 }
 
@@ -55,6 +57,11 @@ impl Files {
     }
 }
 
+/// Returns true if a node has been in a secure cluster with this data directory.
+pub(super) fn has_credentials(data_dir: &Path) -> bool {
+    data_dir.join(CREDENTIALS_DIR).join(IDENTITY_FILE).exists()
+}
+
 /// Returns the parts of a keyring that the files show. Join tokens and confirmations are not.
 fn gist(saved: &Saved) -> impl PartialEq + '_ {
     let keyring = &saved.keyring;
@@ -83,14 +90,14 @@ fn contents(
     if !hosts.is_empty() {
         files.push((tls.join(names::SERVER), issue::for_client_port(signer, &hosts, now)?));
     }
-    if let Some(id) = facts.root_id
-        && let Some(root) = issue::for_user(&saved.keyring, (ROOT, id), now)?
+    if let Some(holder) = facts.root
+        && let Some((root, _)) = issue::for_user(&saved.keyring, ROOT, holder, now)?
     {
         let endpoints: Vec<_> = facts.endpoints.iter().map(|it| format!("https://{it}")).collect();
         files.extend([
             (credentials.join("endpoints"), endpoints.join(",") + "\n"),
             (credentials.join("ca.crt"), root.authorities),
-            (credentials.join("client.pem"), root.identity.expose().to_owned()),
+            (credentials.join(IDENTITY_FILE), root.identity.expose().to_owned()),
         ]);
     }
     Ok(files)

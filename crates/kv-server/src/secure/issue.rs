@@ -4,12 +4,14 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use kv_proto::auth::Secret;
+use kv_proto::certificates::{CertificateId, IssuedCertificate};
 use kv_proto::keyring::{Authority, Keyring, UserCertificate};
-use wire_tls::{Error, Subject};
+use kv_store::Auth;
+use wire_tls::{Error, Stream, Subject};
 
 use crate::config::NODE_HOST;
 
-const DAY: u64 = 86_400;
+pub(super) const DAY: u64 = 86_400;
 
 /// How far the validity begins in the past, for machines whose clocks are behind.
 const BACKDATED_SECONDS: u64 = 3600;
@@ -22,7 +24,7 @@ const NODE_SECONDS: u64 = 90 * DAY;
 const RENEWAL_SECONDS: u64 = 60 * DAY;
 
 /// Returns the time in seconds since 1970.
-pub(super) fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
@@ -41,7 +43,8 @@ pub(super) fn authority(now: u64) -> Result<Authority, String> {
     let id = format!("{:08x}", getrandom::u32().map_err(|why| why.to_string())?);
     let create = |kind: &str| {
         let name = format!("Quorate {kind} {id}");
-        let created = wire_tls::Authority::create(&name, validity(now, AUTHORITY_SECONDS));
+        // Valid from the beginning, so that nothing is lost if this clock turns out to be ahead.
+        let created = wire_tls::Authority::create(&name, 0..now.saturating_add(AUTHORITY_SECONDS));
         let (certificate, key) = created.map_err(|why| why.to_string())?.to_pem();
         Ok::<_, String>((certificate, Secret::from(key)))
     };
@@ -70,19 +73,67 @@ pub(super) fn for_client_port(
     Ok(open(&signer.clients)?.issue(subject, validity(now, NODE_SECONDS))?.1)
 }
 
-/// Issues a certificate for a user, if the keyring has an authority. It holds the user's number, so
-/// that it is worthless for a later user of the same name.
+/// What a certificate says of its user besides the name, in its Organizational Unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Holder {
+    /// Makes the certificate worthless for a later user of the same name.
+    id: u32,
+    series: u32,
+}
+
+impl Holder {
+    pub(super) fn of(auth: &Auth, user: &str) -> Option<Self> {
+        let id = auth.user(user)?.0.user_id()?;
+        Some(Self { id, series: auth.series_of(id) })
+    }
+
+    /// The first series is left out, because earlier releases know no other.
+    fn to_text(self) -> String {
+        let Self { id, series } = self;
+        if series == 0 { id.to_string() } else { format!("{id}.{series}") }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (id, series) = text.split_once('.').unwrap_or((text, "0"));
+        Some(Self { id: id.parse().ok()?, series: series.parse().ok()? })
+    }
+
+    fn record(self, authority: u32, serial: u64, expires_at: u64) -> IssuedCertificate {
+        let id = CertificateId { authority, series: self.series, serial };
+        IssuedCertificate { id, user_id: self.id, expires_at }
+    }
+}
+
+/// Issues a certificate for a user, if the keyring has an authority.
 pub(super) fn for_user(
     keyring: &Keyring,
-    (name, id): (&str, u32),
+    name: &str,
+    holder: Holder,
     now: u64,
-) -> Result<Option<UserCertificate>, Error> {
+) -> Result<Option<(UserCertificate, IssuedCertificate)>, Error> {
     let Some(signer) = keyring.signer_of_users() else { return Ok(None) };
-    let (mut subject, id) = (Subject::default(), id.to_string());
-    (subject.name, subject.unit, subject.is_client) = (name, Some(&*id), true);
+    let (mut subject, unit) = (Subject::default(), holder.to_text());
+    (subject.name, subject.unit, subject.is_client) = (name, Some(&*unit), true);
     let (serial, identity) = open(&signer.clients)?.issue(subject, validity(now, USER_SECONDS))?;
     let authorities = keyring.authorities.iter().map(|it| &*it.clients.0).collect();
-    Ok(Some(UserCertificate { identity: identity.into(), authorities, serial }))
+    let record = holder.record(signer.number().unwrap_or(0), serial, now + USER_SECONDS);
+    Ok(Some((UserCertificate { identity: identity.into(), authorities, serial }, record)))
+}
+
+/// Reads the certificate that [`for_user`] has issued to the other side of a connection.
+pub(crate) fn presented(stream: &Stream) -> Option<IssuedCertificate> {
+    let found = stream.peer_certificate()?;
+    let authority = u32::from_str_radix(found.issuer?.rsplit(' ').next()?, 16).ok()?;
+    let serial = u64::from_be_bytes(found.serial.try_into().ok()?);
+    let holder = Holder::parse(&stream.peer_unit()?)?;
+    Some(holder.record(authority, serial, found.validity.end))
+}
+
+/// Returns the time in which clients accept all the authorities of a keyring, if it has any.
+pub(crate) fn validity_of(keyring: &Keyring) -> Option<Range<u64>> {
+    let all = keyring.authorities.iter().filter_map(|it| wire_tls::summary(&it.clients.0));
+    all.map(|it| it.validity)
+        .reduce(|one, other| one.start.max(other.start)..one.end.min(other.end))
 }
 
 /// Returns the list of the users' certificates that an authority has revoked.

@@ -9,6 +9,7 @@
 //! and `files` writes the certificates that follow from it, where `wire-tls` reads them. `prepare`
 //! obtains the first copy when a node starts, if necessary through the protocol in `enrol`, with a
 //! `join_token`. `agent` is the thread that follows the keyring, and `calls` responds to operators.
+//! `expiry` warns them, and `reset` lets them back in.
 //!
 //! What it does not do: it does not protect members from each other. Each of them can issue any
 //! certificate, so a node's certificate says only that its holder is a member.
@@ -16,6 +17,7 @@
 mod agent;
 pub(crate) mod calls;
 mod enrol;
+mod expiry;
 mod files;
 mod issue;
 mod join_token;
@@ -24,5 +26,8 @@ pub(crate) mod reset;
 mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};
+pub(crate) use self::issue::{now, presented, validity_of};
 pub(crate) use self::prepare::{await_member, prepare};
-pub(crate) use self::saved::{copy_keyring, has_only_own_authority, keyring_file};
+pub(crate) use self::saved::{
+    FirstKeyring, copy_keyring, has_only_own_authority, keyring_file, newest_authority,
+};

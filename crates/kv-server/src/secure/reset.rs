@@ -1,8 +1,8 @@
-//! The way back in for an operator who has lost root's password.
+//! The ways back in for an operator who has lost root's password, or whose authority has expired.
 //!
 //! Anyone who may write a node's data directory is trusted anyway. `kv-server reset-root-password`
-//! leaves a hash there, and the running node sends it through the log like any other change, so
-//! that the replicas stay equal.
+//! and `reset-authority` leave a request there, and the running node sends it through the log like
+//! any other change, so that the replicas stay equal.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -10,14 +10,22 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use kv_proto::auth::Secret;
+use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
+use log::{error, warn};
 
-/// The file with the new hash, in a data directory.
+/// The file of a request, in a data directory. The node removes it when it is done.
 #[derive(Debug)]
 pub(crate) struct Request(PathBuf);
 
 impl Request {
-    pub(crate) fn of(data_dir: &Path) -> Self {
+    /// Holds the hash of the new password.
+    pub(crate) fn for_root_password(data_dir: &Path) -> Self {
         Self(data_dir.join("reset-root-password"))
+    }
+
+    /// Holds the id of the authority to replace.
+    pub(crate) fn for_authority(data_dir: &Path) -> Self {
+        Self(data_dir.join("reset-authority"))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -25,7 +33,7 @@ impl Request {
     }
 
     /// Creates the file, readable only by the owner of the directory.
-    pub(crate) fn write(&self, hash: &Secret) -> io::Result<()> {
+    pub(crate) fn write(&self, content: &Secret) -> io::Result<()> {
         let partial = self.0.with_extension("partial");
         // Never through a link that someone has left in its place.
         let _ = fs::remove_file(&partial);
@@ -34,16 +42,36 @@ impl Request {
         // The operator may be the superuser, and the node a service account.
         let owner = fs::metadata(partial.parent().unwrap_or(Path::new(".")))?.uid();
         fchown(&file, Some(owner), None)?;
-        file.write_all(hash.expose().as_bytes())?;
+        file.write_all(content.expose().as_bytes())?;
         fs::rename(partial, &self.0)
     }
 
-    /// Returns the hash, if there is a request.
+    /// Returns the content, if there is a request.
     pub(crate) fn read(&self) -> Option<Secret> {
         fs::read_to_string(&self.0).ok().map(Secret::from)
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
         fs::remove_file(&self.0)
+    }
+}
+
+/// Returns the next step of the rotation that an operator has asked for, if one is due.
+pub(super) fn next_step(data_dir: &Path, keyring: &Keyring) -> Option<KeyringCommand> {
+    let request = Request::for_authority(data_dir);
+    let old = request.read()?;
+    match keyring.stage {
+        Stage::Trusted => Some(KeyringCommand::FinishRotation),
+        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old.expose()) => {
+            Some(KeyringCommand::Rotate)
+        }
+        Stage::Settled => {
+            match request.remove() {
+                Ok(()) => warn!("the authorities were replaced through the data directory"),
+                Err(why) => error!("cannot remove {}: {why}", request.path().display()),
+            }
+            None
+        }
+        _ => None,
     }
 }

@@ -5,10 +5,11 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use kv_proto::keyring::{Authority, Keyring};
+use kv_proto::keyring::{Authority, Keyring, Stage};
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
+use super::issue;
 use crate::config::TLS_DIR;
 
 /// The first bytes of the file. One frame follows.
@@ -33,6 +34,44 @@ pub(crate) fn keyring_file(data_dir: &Path) -> PathBuf {
 pub(crate) fn copy_keyring(from: &Path, to: &Path) -> Result<(), String> {
     let saved = Saved::read(from)?;
     if saved == Saved::default() { Ok(()) } else { saved.write(to) }
+}
+
+/// Returns the id of the last authority that the node in a data directory knows of.
+pub(crate) fn newest_authority(data_dir: &Path) -> Result<String, String> {
+    let newest = Saved::read(data_dir)?.keyring.authority_ids().pop();
+    newest.ok_or_else(|| format!("the node in {} is not in a secure cluster", data_dir.display()))
+}
+
+/// The keyring with which a restored node starts, and founds the authority of its cluster.
+#[derive(Debug)]
+pub(crate) struct FirstKeyring(Saved);
+
+impl FirstKeyring {
+    /// Creates new authorities. They do for a cluster of one node only.
+    pub(crate) fn create() -> Result<Self, String> {
+        Ok(Self(Saved { own: Some(issue::authority(issue::now())?), ..Saved::default() }))
+    }
+
+    /// Reads a copy of another node's file.
+    pub(crate) fn read(file: &Path) -> Result<Self, String> {
+        let shown = file.display();
+        let bytes = fs::read(file).map_err(|why| format!("cannot read {shown}: {why}"))?;
+        let saved = Saved::decode(&bytes).filter(Saved::is_founded).ok_or_else(|| {
+            format!("{shown} is not the file tls/keyring of a member of a secure cluster")
+        })?;
+        // The new cluster would keep one of the two, and lock out the clients of the other.
+        if saved.keyring.stage != Stage::Settled && saved.keyring.authorities.len() > 1 {
+            return Err(format!(
+                "{shown} is from the middle of a rotation: use a copy from before or after it, or \
+                 restore one node without --keyring"
+            ));
+        }
+        Ok(Self(saved))
+    }
+
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), String> {
+        self.0.write(data_dir)
+    }
 }
 
 impl Saved {

@@ -18,6 +18,7 @@ use kv_console::Steps;
 use kv_gateway::Gateway;
 use kv_node::admission::{inspect, searcher};
 use kv_node::apply::{ReportTask, version};
+use kv_node::auth::Tokens;
 use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
 use kv_node::replica::{Event, KvApplication, Notice, Replica, RequestId};
@@ -149,7 +150,10 @@ impl Server {
         let in_force = SettingsInForce::new(&settings.flags.or(&defaults));
         let bounds = bounds(&in_force, settings);
         let memory = http.response_memory().clone();
-        let shared = Shared::new(Arc::new(SystemClock(clock)), in_force, memory);
+        let shared = Shared {
+            tokens: Tokens::with_max_age(settings.token_max_age),
+            ..Shared::new(Arc::new(SystemClock(clock)), in_force, memory)
+        };
         let completeness = completeness(&settings.data_dir, &store, &mut replica);
         let watch_thread = WatchThread::start(
             &store,
@@ -409,9 +413,9 @@ fn secure_ports(
     let mut agent =
         Agent::new(settings, store.auth().keyring()).map_err(StartError::Certificate)?;
     let tls = settings.tls.client_port(&settings.data_dir, settings.client_address.host());
-    let tls = tls.map_err(StartError::Certificate)?;
-    if let Some((agent, tls)) = agent.as_mut().zip(tls.as_ref()) {
-        agent.manage(&tls.server);
+    let mut tls = tls.map_err(StartError::Certificate)?;
+    if let Some((agent, tls)) = agent.as_mut().zip(tls.as_mut()) {
+        agent.manage(tls);
     }
     let ports = Ports::examine(settings, tls.as_ref());
     ports.warnings.iter().for_each(|warning| warn!("{warning}"));

@@ -19,7 +19,8 @@ use kv_node::reply::Replies;
 use kv_node::shared::Shared;
 use kv_node::snapshots::Received;
 use kv_proto::auth::Secret;
-use kv_proto::keyring::{KeyringCall, KeyringReply};
+use kv_proto::certificates::IssuedCertificate;
+use kv_proto::keyring::{TokenHash, UserCertificate};
 use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending, Setting};
 use kv_store::{Auth, Store, StoreError};
 use log::warn;
@@ -153,8 +154,16 @@ impl Host for ServerHost {
         sync_marker(&self.data_dir, fs::remove_file(self.data_dir.join(INCOMPLETE_FILE)));
     }
 
-    fn keyring(&self, auth: &Auth, call: KeyringCall) -> Result<KeyringReply, RpcError> {
-        calls::respond(auth, call)
+    fn join_token(&self, auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {
+        calls::join_token(auth)
+    }
+
+    fn issue_certificate(
+        &self,
+        auth: &Auth,
+        user: &str,
+    ) -> Result<(UserCertificate, IssuedCertificate), RpcError> {
+        calls::issue_certificate(auth, user)
     }
 
     fn sync_time(&self, index: Index) -> Option<Duration> {

@@ -3,6 +3,7 @@
 mod addresses;
 mod audit;
 mod backups;
+mod certificates;
 mod changed_members;
 mod cli;
 mod compaction;

@@ -15,7 +15,7 @@ use crate::cli::kv_cli;
 use crate::node::{Cluster, TIMEOUT, refused, run, server, wait_for};
 
 /// Returns the command for node `id`, without `--cluster`.
-fn node(cluster: &Cluster, id: usize, flags: &[&str]) -> Command {
+pub(crate) fn node(cluster: &Cluster, id: usize, flags: &[&str]) -> Command {
     let mut command = server();
     command.args([
         "--bind",
@@ -33,7 +33,7 @@ fn log(cluster: &Cluster, id: usize) -> PathBuf {
     cluster.folder().join(format!("{id}.stderr"))
 }
 
-fn credentials(cluster: &Cluster, id: usize) -> PathBuf {
+pub(crate) fn credentials(cluster: &Cluster, id: usize) -> PathBuf {
     cluster.data(id).join("credentials")
 }
 
@@ -190,6 +190,12 @@ fn a_token_admits_one_node_and_a_member_that_lost_its_data_needs_one_too() {
     let (_, said) = refused(server().arg("resolve").arg(cluster.data(1)).arg("--rejoin"));
     assert!(said.contains("--join-token"), "{said}");
     cluster.kill(1);
+    // Without the flag, it does not found a cluster in plaintext either.
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.spawn_as(1, node(&cluster, 1, &["--debug-mode"]));
+    wait_for("the wait", || cluster.said(1).contains("put its volume back, or").then_some(()));
+    assert!(!cluster.data(1).join("meta").exists());
+    cluster.kill(1);
     root(&cluster, 2).put(b"key", b"value").unwrap();
     join(&mut cluster, 1, 2);
     assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());
@@ -272,6 +278,11 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let mut cluster = found(2);
     let (mut client, keys) = (root(&cluster, 1), authority_keys(&cluster));
     client.put(b"key", b"value").unwrap();
+    // An operator has saved the keyring before the revocation.
+    let keyring = cluster.folder().join("keyring");
+    fs::copy(cluster.data(1).join("tls/keyring"), &keyring).unwrap();
+    let (revoked, serial) = issue(&cluster, &mut client, ROOT);
+    client.change_keyring(KeyringCommand::Revoke { serial }).unwrap();
     let (file, pieces) = (cluster.folder().join("backup"), client.backup(BackupOptions::default()));
     let backup: Vec<u8> = pieces.unwrap().flat_map(|it| it.unwrap().bytes.to_vec()).collect();
     fs::write(&file, &backup).unwrap();
@@ -283,7 +294,8 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let mut restore = server();
     restore.args(["restore", "--bind", &cluster.raft_address(2), "--snapshot"]).arg(&file);
     assert_eq!(run(restore.arg("--data-dir").arg(cluster.data(2))).0, Some(0));
-    cluster.restart_as(2, node(&cluster, 2, &["--secure"]));
+    // Even without the flag.
+    cluster.restart_as(2, node(&cluster, 2, &[]));
     assert!(root(&cluster, 2).get(b"key").unwrap().reply.is_some());
     let dirs = [1, 2].map(|id| credentials(&cluster, id));
     let authority = |id: usize| fs::read(dirs[id - 1].join("ca.crt")).unwrap();
@@ -291,14 +303,26 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
 
     // With a copy of the keyring, the old credentials work in a restored cluster.
     let mut copy = Cluster::unstarted(2).with_flags(&["--verbose"]);
+    let restore = |id: usize, dir: &Path, flags: &[&str]| {
+        let mut command = server();
+        command.args(["restore", "--cluster", &copy.flag(), "--node-id", &id.to_string()]);
+        run(command.args(flags).arg("--snapshot").arg(&file).arg("--data-dir").arg(dir))
+    };
+    let (code, _, err) = restore(1, &copy.data(1), &[]);
+    assert!(code == Some(1) && err.contains("--keyring") && !copy.data(1).exists(), "{err}");
+    let (_, _, err) = restore(1, &copy.data(1), &["--keyring", file.to_str().unwrap()]);
+    assert!(err.contains("is not the file tls/keyring"), "{err}");
+    let open = copy.folder().join("open");
+    let (code, out, _) = restore(1, &open, &["--plaintext"]);
+    assert!(code == Some(0) && out.contains("no TLS") && !open.join("tls").exists(), "{out}");
     for id in 1..=2 {
-        assert_eq!(crate::restore::restore(&copy, id, &file).0, Some(0));
-        fs::create_dir(copy.data(id).join("tls")).unwrap();
-        fs::copy(cluster.data(1).join("tls/keyring"), copy.data(id).join("tls/keyring")).unwrap();
+        let (code, out, _) = restore(id, &copy.data(id), &["--keyring", keyring.to_str().unwrap()]);
+        assert!(code == Some(0) && out.trim_end().ends_with("--secure"), "{out}");
     }
     copy.start_all();
     let old = config(&dirs[0], Some(&dirs[0].join("client.pem")));
     wait_for("the restored cluster", || read(&copy, &old).ok());
+    assert!(read(&copy, &config(&dirs[0], Some(&revoked))).unwrap_err().contains("revoked"));
 
     let before = authority(1);
     let recovered = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
@@ -340,6 +364,17 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
         wait_for_stage(&mut plain, stage);
     }
     plain.put(b"key", b"value").unwrap();
+    // Authentication is still disabled, but the keys and root's place are not for everyone.
+    plain.add_user("eve", None).unwrap();
+    let denied = [
+        plain.issue_certificate("eve").err(),
+        plain.join_token().err(),
+        plain.change_keyring(KeyringCommand::Rotate).err(),
+        plain.set_password(ROOT, "mine".into()).err(),
+        plain.change_auth(AuthCommand::GrantRole { user: "eve".into(), role: ROOT.into() }).err(),
+    ];
+    assert_eq!(denied.map(|it| it?.rpc_error()), [const { Some(RpcError::NotPermitted) }; 5]);
+    root(&cluster, 1).issue_certificate("eve").unwrap();
     for id in 1..=2 {
         cluster.stop(id);
         cluster.restart_with(id, &["--secure"]);
@@ -382,6 +417,7 @@ fn kv_cli_needs_only_a_directory_and_does_not_lock_its_user_out() {
     let serial = revoked.split([' ', ';']).nth(3).unwrap();
     says(bob, "cert revoke spare", 0, serial);
     says(bob, "cert status", 0, "revoked: ");
+    says(bob, "cert list", 0, &format!("{serial}\tbob\t"));
     let has_both = |log: String| log.contains("cert-revoke") && log.matches(serial).count() == 2;
     wait_for("the audit records", || has_both(cli(bob, "audit").1).then_some(()));
 }

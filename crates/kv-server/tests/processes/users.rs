@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
 use kv_gateway::etcd::messages::{
@@ -246,6 +247,43 @@ fn watches_end_with_their_right_before_any_further_event() {
     assert!(!stream.receive::<WatchResponse>().unwrap().unwrap().canceled);
     root.set_password("ann", "another".into()).unwrap();
     assert_eq!(stream.receive::<WatchResponse>().unwrap_err().code, 14);
+
+    // So it does with the key that has signed its token.
+    let of_root = token(&mut etcd, ROOT);
+    let mut stream = etcd.open("/etcdserverpb.Watch/Watch", &[("token", &of_root)]).unwrap();
+    stream.send(&create);
+    assert!(stream.receive::<WatchResponse>().unwrap().unwrap().created);
+    for change in [AuthCommand::Disable, AuthCommand::Enable] {
+        despite_elections(|| root.change_auth(change.clone()));
+    }
+    root.put(b"ann/k", b"secret").unwrap();
+    assert_eq!(stream.receive::<WatchResponse>().unwrap_err().code, 14);
+}
+
+#[test]
+fn renewals_on_a_stream_keep_its_token_valid() {
+    const TTL: Duration = Duration::from_secs(8);
+    let (cluster, mut root) = secured(1);
+    let grant = LeaseCommand::Grant { id: Some(LeaseId::new(1)), ttl_millis: 600_000 };
+    root.change_leases(&grant).unwrap();
+    let millis = TTL.as_millis().try_into().ok();
+    root.change_settings([(Setting::AuthTokenTtl, millis)].into_iter().collect()).unwrap();
+    let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
+    let [idle, used] = ["ann", ROOT].map(|user| token(&mut etcd, user));
+    let mut stream = etcd.open("/etcdserverpb.Lease/LeaseKeepAlive", &[("token", &used)]).unwrap();
+    let mut renew = || {
+        stream.send(&LeaseKeepAliveRequest { id: 1 });
+        stream.receive::<LeaseKeepAliveResponse>().unwrap().unwrap();
+    };
+    renew();
+    let opened = Instant::now();
+    while opened.elapsed() < TTL + TTL / 16 {
+        thread::sleep(TTL / 32);
+        renew();
+    }
+    let status = "/etcdserverpb.Maintenance/Status";
+    let codes = [used, idle].map(|it| code(&mut etcd, status, Some(&it), &StatusRequest {}));
+    assert_eq!(codes, [0, 16]);
 }
 
 #[test]

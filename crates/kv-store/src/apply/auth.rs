@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use kv_proto::auth::{AuthCommand, AuthError, Secret};
 use kv_proto::keyring::Keyring;
+use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{
     KeyValue, LogCommand, OperationReply, Principal, RpcError, RpcReply, TransactionReply, WriteId,
 };
 
 use super::identified::without_pairs;
-use crate::auth::{Auth, Need, Table};
+use crate::auth::{Auth, Certificates, Need, Table};
 use crate::error::Failure;
 use crate::store::Store;
 use crate::tables::outcomes::Known;
 use crate::tables::timed::TableChange;
-use crate::tables::{AUTH, KEYRING, TOKEN_KEY};
+use crate::tables::{AUTH, CERTIFICATES, KEYRING, TOKEN_KEY};
 
 /// The maximum size of the table. Every commit of the state file writes all of it.
 const MAX_TABLE_BYTES: usize = 512 << 10;
@@ -29,7 +30,9 @@ impl Store {
         let key = str::from_utf8(self.tables.get(TOKEN_KEY)).ok()?;
         let key = (!key.is_empty()).then(|| Secret::from(key));
         let keyring = Keyring::decode(self.tables.get(KEYRING))?;
-        self.auth = Arc::new(Auth::new(Table::decode(self.tables.get(AUTH))?, key, keyring));
+        let certificates = Certificates::decode(self.tables.get(CERTIFICATES))?;
+        let table = Table::decode(self.tables.get(AUTH))?;
+        self.auth = Arc::new(Auth::new(table, key, keyring, certificates));
         // Within the entry, so that a watch sees the change before any later event.
         self.shared_auth.set(Arc::clone(&self.auth));
         Some(())
@@ -38,6 +41,9 @@ impl Store {
     pub(super) fn change_auth(&mut self, command: &AuthCommand) -> Result<(), RpcError> {
         if let AuthCommand::Keyring(change) = command {
             return self.change_keyring(change);
+        }
+        if self.cluster.feature_level >= PROOF_LEVEL {
+            self.auth.check_effect(command)?;
         }
         let mut table = self.auth.table().after(command)?;
         let mut key = self.auth.token_key().filter(|_| table.is_enabled).cloned();
@@ -113,7 +119,7 @@ impl Store {
     /// Gives a client number to the first user that writes with it. There must be room for it.
     #[inline]
     pub(super) fn claim(&mut self, principal: Principal, id: &WriteId) {
-        if let Principal::User { id: user, .. } = principal
+        if let Some(user) = principal.user_id()
             && self.auth.is_enabled()
             && self.timed.outcomes.owner(id.client).is_none()
         {

@@ -174,7 +174,9 @@ impl Store {
                 }
             }
         }
-        changes.into_iter().for_each(|change| self.change_table(change));
+        for change in changes {
+            self.change_table(change);
+        }
     }
 
     fn encode_answer(&self, revision: Revision, result: &Result<RpcReply, RpcError>) -> Box<[u8]> {

@@ -1,18 +1,18 @@
 //! Changes of the certificate authorities, and what they mean for users and tokens.
 
 use kv_proto::RpcError;
-use kv_proto::auth::{AuthCommand, ROOT};
+use kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use kv_proto::keyring::{KeyringCommand, Stage};
 
 use crate::store::Store;
-use crate::tables::{KEYRING, TOKEN_KEY};
+use crate::tables::{CERTIFICATES, KEYRING, TOKEN_KEY};
 
 impl Store {
     pub(super) fn change_keyring(&mut self, command: &KeyringCommand) -> Result<(), RpcError> {
         let before = self.auth.keyring();
         let keyring = before.after(command)?;
         if keyring == *before {
-            return Ok(());
+            return self.change_certificates(command);
         }
         let has_dropped = (before.stage, keyring.stage) == (Stage::Issuing, Stage::Settled);
         // In the same entry, so that no client finds a secure cluster without authentication.
@@ -31,6 +31,26 @@ impl Store {
             self.set_table(TOKEN_KEY, Vec::new());
         }
         self.set_table(KEYRING, keyring.encode());
+        self.load_auth();
+        Ok(())
+    }
+
+    fn change_certificates(&mut self, command: &KeyringCommand) -> Result<(), RpcError> {
+        let mut certificates = self.auth.certificates().clone();
+        match command {
+            KeyringCommand::Record(certificate) => certificates.record(*certificate),
+            KeyringCommand::RevokeUser { name } => {
+                let user = self.auth.user(name).and_then(|(user, _)| user.user_id());
+                // Not a counter: after a restore, it would return to a series that was in use.
+                let entry = [self.cluster.timeline.id().unwrap_or(0), self.applied_index()];
+                let series = crc32c::crc32c(entry.map(u64::to_le_bytes).as_flattened()).max(1);
+                certificates.series.insert(user.ok_or(AuthError::UserNotFound)?, series);
+            }
+            _ => return Ok(()),
+        }
+        let bytes = certificates.encode();
+        self.digest.bytes(&bytes);
+        self.set_table(CERTIFICATES, bytes);
         self.load_auth();
         Ok(())
     }

@@ -19,6 +19,7 @@ mod lease;
 mod memory;
 mod transaction;
 
+use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{
     Command, LeaseCommand, LogCommand, LogCommandError, Part, Principal, RpcError, RpcReply, Write,
     WriteId,
@@ -46,8 +47,10 @@ impl Store {
             return Err(too_large(Part::Request, unwrapped.len(), limit_bytes).into());
         }
         let command = LogCommand::decode(command);
-        if self.auth.is_enabled()
-            && let Ok(command) = &command
+        if let Ok(command) = &command
+            && (self.auth.is_enabled()
+                || matches!(command, LogCommand::Cluster(_))
+                    && self.cluster.feature_level >= PROOF_LEVEL)
         {
             self.authorize_command(principal, command)?;
         }

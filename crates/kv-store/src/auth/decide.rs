@@ -5,7 +5,8 @@
 //! Whatever this code does not know is denied.
 
 use kv_proto::audit::AuditFilter;
-use kv_proto::auth::{AuthCall, AuthCommand, AuthError};
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError, ROOT};
+use kv_proto::keyring::KeyringCall;
 use kv_proto::{
     ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LogCommand,
     Operation, Principal, Put, RpcError, Span, Transaction, Write,
@@ -40,7 +41,51 @@ impl Auth {
     /// See [`Store::authorize`].
     #[inline]
     pub fn authorize(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
-        if self.is_enabled() { self.decide(principal, need, None) } else { Ok(()) }
+        if self.is_enabled() {
+            self.decide(principal, need, None)
+        } else {
+            self.decide_while_disabled(principal, need)
+        }
+    }
+
+    /// Without authentication, anyone may do anything but obtain the keys of a secure cluster, or
+    /// become root, who can. Both would outlast the time without authentication.
+    #[inline]
+    fn decide_while_disabled(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
+        let is_reserved = match need {
+            Need::Auth(AuthCall::Keyring(call)) => {
+                !matches!(call, KeyringCall::Status | KeyringCall::List)
+            }
+            Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) => {
+                self.concerns_root(command)
+            }
+            _ => false,
+        };
+        if !is_reserved || self.keyring.authorities.is_empty() {
+            return Ok(());
+        }
+        // Not an error that asks for a login, because nobody can log in.
+        self.decide(principal, need, None).map_err(|_| RpcError::NotPermitted)
+    }
+
+    fn concerns_root(&self, command: &AuthCommand) -> bool {
+        match command {
+            AuthCommand::SetPassword { name, .. } | AuthCommand::DeleteUser { name } => {
+                self.table.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
+            }
+            AuthCommand::GrantRole { role, .. }
+            | AuthCommand::RevokeRole { role, .. }
+            | AuthCommand::DeleteRole { name: role } => role == ROOT,
+            AuthCommand::ProvideTokenKey(_)
+            | AuthCommand::ResetRoot { .. }
+            | AuthCommand::Keyring(_) => true,
+            AuthCommand::Enable
+            | AuthCommand::Disable
+            | AuthCommand::AddUser { .. }
+            | AuthCommand::AddRole { .. }
+            | AuthCommand::GrantPermission { .. }
+            | AuthCommand::RevokePermission { .. } => false,
+        }
     }
 
     #[inline(never)]
@@ -55,7 +100,7 @@ impl Auth {
             Principal::Node => return Ok(()),
             Principal::Anonymous => return Err(AuthError::NoCredentials.into()),
             Principal::Invalid => return Err(AuthError::InvalidToken.into()),
-            Principal::User { id, .. } => {
+            Principal::User { id, .. } | Principal::Proven { id, .. } => {
                 (id, self.rights_of(principal).ok_or(AuthError::InvalidToken)?)
             }
         };
@@ -69,14 +114,18 @@ impl Auth {
 }
 
 impl Store {
-    /// Decides whether `principal` may do something now. Without authentication, anyone may.
+    /// Decides whether `principal` may do something now.
     ///
     /// # Errors
     ///
     /// [`RpcError::NotPermitted`], or [`RpcError::Auth`] if the principal is no valid user.
     #[inline]
     pub fn authorize(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
-        if self.auth.is_enabled() { self.auth.decide(principal, need, Some(self)) } else { Ok(()) }
+        if self.auth.is_enabled() {
+            self.auth.decide(principal, need, Some(self))
+        } else {
+            self.auth.decide_while_disabled(principal, need)
+        }
     }
 }
 

@@ -1,19 +1,22 @@
 //! [`Auth`]: the users and roles of a cluster, and what each of them may do.
 //!
 //! `table` is the replicated part, with the commands that change it. `decide` has the one function
-//! that permits or denies an operation, on the merged key ranges of `ranges`.
+//! that permits or denies an operation, on the merged key ranges of `ranges`. `certificates` knows
+//! which certificates are revoked.
 
+mod certificates;
 mod decide;
 mod ranges;
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use kv_proto::Principal;
-use kv_proto::auth::{AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
-use kv_proto::keyring::Keyring;
+use kv_proto::auth::{AuthCommand, AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
+use kv_proto::keyring::{Authority, Keyring};
+use kv_proto::{Principal, Proof, RpcError};
 
+pub(crate) use self::certificates::Certificates;
 pub use self::decide::Need;
 pub(crate) use self::ranges::Ranges;
 pub(crate) use self::table::Table;
@@ -28,6 +31,11 @@ pub struct Auth {
     keyring: Keyring,
     /// Derived from the table, by the numbers of the users.
     rights: BTreeMap<u32, Rights>,
+    certificates: Certificates,
+    /// Derived from the keys and the certificates, because every request is checked against them.
+    token_proof: Option<Proof>,
+    authorities: Vec<u32>,
+    revoked: BTreeSet<u64>,
 }
 
 /// Everything that the roles of one user allow.
@@ -41,7 +49,12 @@ struct Rights {
 }
 
 impl Auth {
-    pub(crate) fn new(table: Table, token_key: Option<Secret>, keyring: Keyring) -> Self {
+    pub(crate) fn new(
+        table: Table,
+        token_key: Option<Secret>,
+        keyring: Keyring,
+        certificates: Certificates,
+    ) -> Self {
         let rights = table.users.iter().map(|(name, user)| {
             let permissions = user.roles.iter().filter_map(|role| table.roles.get(role)).flatten();
             let except = |right| permissions.clone().filter(|it| it.right != right).collect();
@@ -54,7 +67,18 @@ impl Auth {
             };
             (user.id, rights)
         });
-        Self { rights: rights.collect(), table, token_key, keyring }
+        let key_id = token_key.as_ref().map(|key| crc32c::crc32c(key.expose().as_bytes()));
+        let revoked = keyring.authorities.iter().flat_map(|it| &it.revoked);
+        Self {
+            rights: rights.collect(),
+            token_proof: key_id.map(|key_id| Proof::Token { key_id }),
+            authorities: keyring.authorities.iter().filter_map(Authority::number).collect(),
+            revoked: revoked.chain(&certificates.revoked).copied().collect(),
+            table,
+            token_key,
+            keyring,
+            certificates,
+        }
     }
 
     pub(crate) fn table(&self) -> &Table {
@@ -83,14 +107,34 @@ impl Auth {
         self.token_key.as_ref()
     }
 
+    /// Returns the proof of everyone who logs in while this key signs the tokens.
+    pub fn token_proof(&self) -> Option<Proof> {
+        self.token_proof
+    }
+
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }
 
-    /// Returns the user that a certificate stands for, if it exists.
+    /// Returns the user that a certificate stands for, if it exists. A revoked certificate stands
+    /// for its user too, but has no rights.
     pub fn certified(&self, certified: &CertifiedUser) -> Option<Principal> {
         let (user, _) = self.user(&certified.name)?;
+        let user = user.with_proof(certified.certificate.map(Proof::Certificate));
         certified.id.is_none_or(|id| user.user_id() == Some(id)).then_some(user)
+    }
+
+    /// Rejects a command that would succeed without the effect that its sender expects.
+    pub fn check_effect(&self, command: &AuthCommand) -> Result<(), RpcError> {
+        match command {
+            AuthCommand::SetPassword { name, .. } if matches!(self.user(name), Some((_, None))) => {
+                Err(RpcError::invalid(
+                    "this user was added without a password, and cannot get one: delete it and \
+                     add it again or, for root, run 'kv-server reset-root-password'",
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns a user, and the hash of its password if it has one.
@@ -110,8 +154,18 @@ impl Auth {
     }
 
     fn rights_of(&self, principal: Principal) -> Option<&Rights> {
-        let Principal::User { id, generation } = principal else { return None };
-        self.rights.get(&id).filter(|rights| rights.generation == generation)
+        let (Principal::User { id, generation } | Principal::Proven { id, generation, .. }) =
+            principal
+        else {
+            return None;
+        };
+        let is_valid = |rights: &&Rights| match principal.proof() {
+            // It does not depend on the password.
+            Some(Proof::Certificate(it)) => self.has_authority(it) && !self.is_revoked(id, it),
+            token @ Some(Proof::Token { .. }) if token != self.token_proof => false,
+            _ => rights.generation == generation,
+        };
+        self.rights.get(&id).filter(is_valid)
     }
 
     /// Returns the names of all users, in order.

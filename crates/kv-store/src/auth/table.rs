@@ -194,7 +194,7 @@ fn text(cursor: &mut Cursor<'_>) -> Option<String> {
 }
 
 /// Reads a count, and that many items.
-fn list<T, C: FromIterator<T>>(
+pub(super) fn list<T, C: FromIterator<T>>(
     cursor: &mut Cursor<'_>,
     item: impl Fn(&mut Cursor<'_>) -> Option<T>,
 ) -> Option<C> {

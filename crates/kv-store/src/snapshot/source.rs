@@ -8,11 +8,13 @@ use kv_proto::Revision;
 use kv_proto::keyring::Keyring;
 
 use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
-use crate::auth::{Auth, Table};
+use crate::auth::{Auth, Certificates, Table};
 use crate::codec::put_number;
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{AUTH, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY};
+use crate::tables::{
+    AUTH, CERTIFICATES, IS_SECURE, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY,
+};
 use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
@@ -129,6 +131,7 @@ impl Snapshot {
             table.ok_or_else(|| self.damaged("its users cannot be read"))?,
             None,
             Keyring::default(),
+            Certificates::default(),
         ))
     }
 
@@ -154,10 +157,18 @@ impl Snapshot {
     }
 
     /// Leaves out the keys that sign tokens and certificates, with which the reader of a backup
-    /// could become root. Call this before the first piece is made.
+    /// could become root. It keeps that there were some, and what they have revoked. Call this
+    /// before the first piece is made.
     pub fn remove_secrets(&mut self) {
-        self.state.tables.set(TOKEN_KEY, Vec::new());
-        self.state.tables.set(KEYRING, Vec::new());
+        let tables = &mut self.state.tables;
+        // Both were decoded when the store was opened, or written by it.
+        let authorities = Keyring::decode(tables.get(KEYRING)).unwrap_or_default().authorities;
+        let mut certificates = Certificates::decode(tables.get(CERTIFICATES)).unwrap_or_default();
+        certificates.revoked.extend(authorities.iter().flat_map(|it| &it.revoked));
+        tables.set(CERTIFICATES, certificates.encode());
+        tables.set(IS_SECURE, if authorities.is_empty() { Vec::new() } else { vec![1] });
+        tables.set(TOKEN_KEY, Vec::new());
+        tables.set(KEYRING, Vec::new());
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

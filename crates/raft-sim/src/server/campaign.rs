@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// What a campaign has to reach: a simulation that does not get there proves nothing.
-pub const PATHS: [&str; 79] = [
+pub const PATHS: [&str; 81] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -20,6 +20,7 @@ pub const PATHS: [&str; 79] = [
     "applied writes repeated after ten minutes",
     "applied writes repeated after their time",
     "applied writes repeated in time",
+    "authorities replaced",
     "changes of members accepted",
     "commands proposed without room",
     "compactions by age",
@@ -88,6 +89,7 @@ pub const PATHS: [&str; 79] = [
     "writes refused for room",
     "writes rejected by an alarm",
     "writes rejected for their feature level",
+    "writes with a revoked certificate in the log",
     "writes settled unapplied",
     "writes too late",
     "writes unknown: leadership lost",

@@ -15,7 +15,7 @@ use super::entrance::{CONNECTION, Relayed};
 use super::plan::Plan;
 use super::read::{Read, Selection};
 use super::schedule::ScheduledEvent;
-use super::users::Sender;
+use super::users::{Sender, UserChange};
 use super::world::World;
 use crate::node::seat;
 use crate::rng::Rng;
@@ -50,7 +50,7 @@ pub(super) struct Asked {
     client: Option<usize>,
     /// The process that has it.
     pub(super) at: usize,
-    start: u64,
+    pub(super) start: u64,
     relayed: Option<Relayed>,
     /// The step at which the node must have begun to keep its revision, if it continues a list.
     pub(super) pinned_since: Option<u64>,
@@ -163,7 +163,12 @@ impl World {
             return Ok(None);
         }
         let user = what.owner().unwrap_or(0);
-        let (caller, sender) = self.logged_in(user);
+        let (caller, sender) = match what {
+            What::Users(UserChange::Keyring(change)) if change.is_for_nodes() => {
+                (Caller::Local, None)
+            }
+            _ => self.logged_in(user),
+        };
         let number = self.open(at, (user, sender), what, timeout);
         self.send_as(at, caller, number, false).map(|()| Some(number))
     }
@@ -280,10 +285,12 @@ impl World {
             self.sessions.hear(&write.identity, &result);
         }
         match (asked.what, result, asked.client) {
-            (_, Err(error), _) if error.needs_login() => self.users.log_out(asked.user),
+            (_, Err(error), _) if error.needs_login() => {
+                self.users.log_out(asked.user, asked.sender);
+            }
             (What::Login { user, password }, Ok(RpcReply::Admin(reply)), _) => {
-                if let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = *reply {
-                    self.users.log_in(asked, (user, password), token, self.now);
+                if let AdminReply::Auth(AuthReply::LoggedIn { token, principal }) = *reply {
+                    self.users.log_in(asked, (user, password), (token, principal), self.now);
                 }
             }
             (What::Time, Ok(RpcReply::Time(time)), Some(client)) => {

@@ -74,8 +74,9 @@ impl World {
         number: usize,
         Relayed { origin, body }: &Relayed,
     ) -> Checked {
-        let (member, origin) = (Caller::Member(self.nodes[from].id.get()), origin.to_bytes());
-        self.submit(to, member, number, Rpc::Forward(Forward::on_behalf_of(&origin, body)))
+        let (member, mut sender) = (Caller::Member(self.nodes[from].id.get()), Vec::new());
+        origin.encode(&mut sender);
+        self.submit(to, member, number, Rpc::Forward(Forward::on_behalf_of(&sender, body)))
     }
 
     fn submit(&mut self, at: usize, caller: Caller, number: usize, call: Rpc<'_>) -> Checked {

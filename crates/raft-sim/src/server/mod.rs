@@ -57,6 +57,7 @@ mod aftermath;
 mod applying;
 mod asked;
 pub mod campaign;
+mod certificates;
 mod clients;
 mod damage;
 mod driver_mutations;

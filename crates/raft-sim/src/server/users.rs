@@ -1,15 +1,19 @@
-//! The users: an administrator who adds them and keeps changing their rights and passwords, and
-//! their logins. `ledger::rights` judges what they are allowed.
+//! The users: an administrator who adds them and keeps changing their rights, passwords and
+//! certificates, and their logins. `ledger::rights` judges what they are allowed.
 
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right, Secret};
 use kv_proto::{Caller, Principal, Revision};
 use raft_core::Time;
 
 use super::asked::What;
+use super::certificates::{Certificate, KeyringChange, MAX_SERIAL};
 use super::clients::Asked;
 use super::entrance::client;
+use super::ledger::Needs;
 use super::plan::Plan;
 use super::schedule::ScheduledEvent;
 use super::world::World;
@@ -26,7 +30,20 @@ pub(super) const NARROW_END: u8 = 3;
 pub(super) type Password = u64;
 
 /// Who has sent a request, as the client knows it. `None` without a valid login.
-pub(super) type Sender = Option<(u8, Password)>;
+pub(super) type Sender = Option<(u8, Credential)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Credential {
+    Password(Password),
+    /// A login with a password, after this many changes of the users.
+    Token(Password, u64),
+    /// It was issued after this many `revocations` of all certificates of its user.
+    Certificate {
+        authority: u32,
+        revocations: u32,
+        serial: u64,
+    },
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UserChange {
@@ -41,6 +58,7 @@ pub(super) enum UserChange {
         right: Option<Right>,
     },
     Enable(bool),
+    Keyring(KeyringChange),
 }
 
 #[derive(Debug)]
@@ -48,12 +66,16 @@ pub(super) struct Users {
     rng: Rng,
     last_password: Password,
     tokens: [Option<Token>; NAMES.len()],
+    certificates: [Option<Certificate>; NAMES.len()],
+    last_serial: u64,
 }
 
 #[derive(Debug)]
 struct Token {
     secret: Secret,
-    password: Password,
+    credential: Credential,
+    /// The node and its start, and whom the connection of the login acts as there.
+    session: ((usize, u64), Principal),
     /// When it was issued, or last accepted by any node.
     used_at: Time,
     /// The time of the request for it, and the revision of its node then.
@@ -62,7 +84,8 @@ struct Token {
 
 impl Users {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self { rng: Rng::new(plan.seed, "users"), last_password: 0, tokens: Default::default() }
+        let (last_password, tokens, certificates, last_serial) = Default::default();
+        Self { rng: Rng::new(plan.seed, "users"), last_password, tokens, certificates, last_serial }
     }
 
     pub(super) fn any(&mut self) -> u8 {
@@ -73,15 +96,27 @@ impl Users {
         &mut self,
         asked: &Asked,
         (user, password): (u8, Password),
-        secret: Secret,
+        (secret, principal): (Secret, Principal),
         now: Time,
     ) {
-        let asked = (asked.since, asked.base);
-        self.tokens[usize::from(user)] = Some(Token { secret, password, used_at: now, asked });
+        let claims = BASE64_URL_SAFE_NO_PAD.decode(secret.expose()).expect("a node has made it");
+        let changes = u64::from_le_bytes(*claims[9..].first_chunk().expect("a node has made it"));
+        self.tokens[usize::from(user)] = Some(Token {
+            secret,
+            credential: Credential::Token(password, changes),
+            session: ((asked.at, asked.start), principal),
+            used_at: now,
+            asked: (asked.since, asked.base),
+        });
     }
 
-    pub(super) fn log_out(&mut self, user: u8) {
-        self.tokens[usize::from(user)] = None;
+    /// Gives up what a node has rejected. A certificate is often tried again.
+    pub(super) fn log_out(&mut self, user: u8, sender: Sender) {
+        if !matches!(sender, Some((_, Credential::Certificate { .. }))) {
+            self.tokens[usize::from(user)] = None;
+        } else if self.rng.chance(200) {
+            self.certificates[usize::from(user)] = None;
+        }
     }
 }
 
@@ -91,15 +126,26 @@ impl World {
         if self.recovery.is_some() {
             return Ok(());
         }
-        let Users { rng, last_password, .. } = &mut self.users;
+        let Users { rng, last_password, certificates, last_serial, .. } = &mut self.users;
         *last_password += 1;
         let (rights, user) = (self.ledger.rights().current(), rng.pick(&[1, 2]));
+        let (auth, certificate) = (self.ledger.copy().auth(), &mut certificates[usize::from(user)]);
+        if certificate.is_none() && *last_serial < MAX_SERIAL {
+            *certificate =
+                Certificate::issue(auth, user, *last_serial + 1, rights.revocations(user));
+            *last_serial += u64::from(certificate.is_some());
+        }
         let missing = rights.missing(*last_password);
         let pause = rng.around(Duration::from_millis(if missing.is_some() { 40 } else { 200 }));
-        let change = missing.unwrap_or_else(|| match rng.below(20) {
+        let change = missing.unwrap_or_else(|| match rng.below(30) {
             _ if !rights.is_enabled => UserChange::Enable(true),
             0 => UserChange::Enable(false),
             1..4 => UserChange::SetPassword(rng.pick(&[0, 1, 2]), *last_password),
+            4..14 => UserChange::Keyring(match (certificate, rng.below(5)) {
+                (Some(it), 0) => KeyringChange::Revoke { serial: it.serial },
+                (Some(_), 1) => KeyringChange::RevokeUser(user),
+                _ => KeyringChange::next_step(auth.keyring()),
+            }),
             _ => {
                 let all = [Right::Read, Right::Write, Right::ReadWrite, Right::ReadWrite];
                 let right = rng.chance(750).then(|| rng.pick(&all));
@@ -120,17 +166,26 @@ impl World {
         rng.chance(800).then_some(What::Login { user, password })
     }
 
-    /// Presents a user's token to a node, as every call of etcd's API does. Returns `None` if the
-    /// node is down, or too far behind to tell.
+    /// Presents a user's certificate or token to a node, or uses the connection of its login.
+    /// Returns `None` if the node is down, or too far behind to tell.
     pub(super) fn identify(
         &mut self,
         at: usize,
         user: u8,
     ) -> Result<Option<(Caller, Sender)>, Violation> {
         let Some(process) = self.nodes[at].serving() else { return Ok(None) };
-        let Some(token) = &mut self.users.tokens[usize::from(user)] else {
+        let Users { rng, tokens, certificates, .. } = &mut self.users;
+        if let Some(it) = certificates[usize::from(user)].as_ref().filter(|_| rng.chance(400)) {
+            let principal = process.shared.auth.get().certified(&it.user);
+            return Ok(principal.map(|found| (client(user, found), Some((user, it.credential)))));
+        }
+        let Some(token) = &mut tokens[usize::from(user)] else {
             return Ok(Some((client(user, Principal::Anonymous), None)));
         };
+        let (sender, ((node, start), principal)) = (Some((user, token.credential)), token.session);
+        if node == at && self.nodes[at].runs(start) && rng.coin() {
+            return Ok(Some((client(user, principal), sender)));
+        }
         let Some(principal) = process.shared.identify(token.secret.expose().as_bytes()) else {
             return Ok(None);
         };
@@ -138,7 +193,11 @@ impl World {
         let (ttl, rounding) = (self.plan.sizes.token_ttl, Duration::from_millis(1));
         if principal == Principal::Invalid {
             let is_void = self.now.since(token.asked.0) + rounding >= ttl
-                || self.ledger.rights().from(token.asked.1).any(|it| !it.is_enabled);
+                || self
+                    .ledger
+                    .rights()
+                    .from(token.asked.1)
+                    .any(|it| !it.is_enabled || !it.permit(sender, Needs::Login));
             check(is_void, "a new token is accepted", || format!("not by node {}", at + 1))?;
             self.tally.reach("tokens rejected");
             return Ok(Some((client(user, principal), None)));
@@ -148,14 +207,17 @@ impl World {
             format!("node {} accepts one after {idle:?}", at + 1)
         })?;
         token.used_at = self.now;
-        Ok(Some((client(user, principal), Some((user, token.password)))))
+        Ok(Some((client(user, principal), sender)))
     }
 
     /// Returns a user as if it had just logged in, for requests that must not wait for that.
     pub(super) fn logged_in(&self, user: u8) -> (Caller, Sender) {
         let known = self.ledger.copy().auth().user(NAMES[usize::from(user)]);
         let password = self.ledger.rights().passwords(user).next();
-        (client(user, known.map(|it| it.0).unwrap_or_default()), password.map(|it| (user, it)))
+        (
+            client(user, known.map(|it| it.0).unwrap_or_default()),
+            password.map(|it| (user, Credential::Password(it))),
+        )
     }
 }
 
@@ -182,6 +244,7 @@ impl UserChange {
                     None => AuthCommand::RevokePermission { role, key, range_end },
                 }
             }
+            Self::Keyring(change) => change.command(),
             Self::Enable(true) => AuthCommand::Enable,
             Self::Enable(false) => AuthCommand::Disable,
         }

@@ -12,6 +12,7 @@ use super::clients::{Asked, Fate};
 use super::ledger::Needs;
 use super::node::client_address;
 use super::read::{Read, Selection};
+use super::users::Credential;
 use super::world::World;
 use crate::violation::{Checked, Violation, check};
 
@@ -56,7 +57,9 @@ impl World {
             (What::Login { user, password }, Ok(RpcReply::Admin(_))) => {
                 self.tally.reach("logins");
                 let mut states = self.ledger.rights().from(asked.base).filter(|it| it.is_enabled);
-                let is_right = states.any(|it| it.permit(Some((user, password)), Needs::Login));
+                let is_right = states.any(|it| {
+                    it.permit(Some((user, Credential::Password(password))), Needs::Login)
+                });
                 return check(is_right, "only the right password logs in", detail);
             }
             (What::Digests, Ok(RpcReply::Digests(digests))) => {
@@ -120,7 +123,7 @@ impl World {
         let rights = self.ledger.rights();
         let is_true = match (asked.what, Needs::of(asked.what), error) {
             (What::Login { user, password }, _, RpcError::Auth(_)) => {
-                let sender = Some((user, password));
+                let sender = Some((user, Credential::Password(password)));
                 rights.from(asked.base).any(|it| !it.is_enabled || !it.permit(sender, Needs::Login))
             }
             _ if !error.is_denial() => return Ok(()),

@@ -17,7 +17,7 @@ use kv_node::snapshots::{read_members, write_members};
 use kv_proto::levels::OWN_REVISION_LEVEL;
 use kv_proto::{
     ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
-    Revision, RpcReply, Setting, Wanted, Write,
+    Proof, Revision, RpcError, RpcReply, Setting, Wanted, Write,
 };
 use kv_store::{Applied, Position, Retention, Store};
 use raft_core::{ClusterConfig, Command, Entries, Entry, NodeId, Payload, Time};
@@ -142,7 +142,7 @@ impl Ledger {
         }
         self.check_alarm(had_alarm, before, tally)?;
         self.requests.observe(command, &answer, &self.copy)?;
-        let is_denied = answer.result.as_ref().is_err_and(kv_proto::RpcError::is_denial);
+        let is_denied = answer.result.as_ref().is_err_and(RpcError::is_denial);
         self.leases.observe(&self.copy, origin.filter(|_| !is_denied), now, tally)?;
         self.leases.check_keys(self.history.at(revision))?;
         let Some(Origin { what, .. }) = origin else {
@@ -155,8 +155,10 @@ impl Ledger {
         if has_changed || answer.result.is_ok() && what.owner().is_none() {
             self.check_sender(command, what)?;
         }
-        if let (What::Users(change), Ok(RpcReply::Applied)) = (what, &answer.result) {
-            self.rights.push(revision, change);
+        if let (What::Users(change), Ok(RpcReply::Applied)) = (what, &answer.result)
+            && self.rights.push(revision, change, self.copy.auth())
+        {
+            tally.reach("authorities replaced");
         }
         if let (What::Set(..), Ok(_)) = (what, &answer.result) {
             tally.reach("settings changed");
@@ -165,6 +167,12 @@ impl Ledger {
         if is_denied {
             // It is not the outcome of a write with an identity.
             tally.reach("writes denied when they were applied");
+            if let (Some(Proof::Certificate(_)), Err(true)) = (
+                Principal::split(command).0.proof(),
+                answer.result.as_ref().map_err(RpcError::needs_login),
+            ) {
+                tally.reach("writes with a revoked certificate in the log");
+            }
             return check(!has_changed, "a denied write changes nothing", || format!("{what:?}"));
         }
         self.outcomes.observe(what, &answer, has_changed, self.copy.clock().now, tally)

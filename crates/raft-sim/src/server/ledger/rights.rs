@@ -1,6 +1,7 @@
 //! The rules of users. This is a model of its own, which shares no code with the store's decision.
 //!
-//! 1. A write takes effect only if its sender is permitted at its entry.
+//! 1. A write takes effect only if its sender is permitted at its entry. So none does that
+//!    begins after its password, token or certificate was revoked.
 //! 2. A read shows only a state in which its sender was permitted. Unless it is stale, that holds
 //!    at some moment after it was sent.
 //! 3. A watch gets no event that was created after its sender had lost the right for good.
@@ -8,11 +9,14 @@
 //!    stale read, a login or a watch, that may be a moment which its node had not left behind.
 
 use kv_proto::auth::Right;
+use kv_proto::keyring::Authority;
 use kv_proto::{LeaseChange, Revision};
+use kv_store::Auth;
 
 use crate::server::asked::{Change, Identified, What};
+use crate::server::certificates::KeyringChange;
 use crate::server::read::{Read, Selection};
-use crate::server::users::{NAMES, NARROW_END, Password, Sender, UserChange};
+use crate::server::users::{Credential, NAMES, NARROW_END, Password, Sender, UserChange};
 
 /// All states of the users, each with the revision at which it began.
 #[derive(Debug)]
@@ -22,6 +26,12 @@ pub(in crate::server) struct RightsHistory(Vec<(Revision, Rights)>);
 pub(in crate::server) struct Rights {
     pub(in crate::server) is_enabled: bool,
     users: [User; NAMES.len()],
+    /// The first and the last authority; 0 if there is none.
+    authorities: (u32, u32),
+    /// One bit for each revoked serial number.
+    revoked: u128,
+    /// The tokens from before this many changes of the users are void.
+    tokens_from: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,11 +41,15 @@ struct User {
     has_role: bool,
     narrow: Option<Right>,
     wide: Option<Right>,
+    /// How often all its certificates were revoked.
+    revocations: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Needs {
     Root,
+    /// In a cluster with an authority, even while authentication is disabled.
+    AlwaysRoot,
     /// At least a login. The rules of leases may ask for more.
     Login,
     /// Exactly the rights to read up to one key and to write up to another.
@@ -55,8 +69,9 @@ impl Default for RightsHistory {
 }
 
 impl RightsHistory {
-    /// Notes a change that has succeeded at this revision.
-    pub(super) fn push(&mut self, revision: Revision, change: UserChange) {
+    /// Notes a change that has succeeded at this revision, and has led to `auth`. Returns whether
+    /// it has dropped an authority.
+    pub(super) fn push(&mut self, revision: Revision, change: UserChange, auth: &Auth) -> bool {
         let mut rights = self.current();
         let users = &mut rights.users;
         match change {
@@ -70,8 +85,24 @@ impl RightsHistory {
                 *if is_wide { &mut user.wide } else { &mut user.narrow } = right;
             }
             UserChange::Enable(is_enabled) => rights.is_enabled = is_enabled,
+            UserChange::Keyring(KeyringChange::Revoke { serial }) => rights.revoked |= 1 << serial,
+            UserChange::Keyring(KeyringChange::RevokeUser(user)) => {
+                users[usize::from(user)].revocations += 1;
+            }
+            UserChange::Keyring(_) => {}
+        }
+        // The steps of a rotation have tests of their own. Here only their effect matters.
+        let number =
+            |authority: Option<&Authority>| authority.and_then(Authority::number).unwrap_or(0);
+        let all = &auth.keyring().authorities;
+        let before =
+            std::mem::replace(&mut rights.authorities, (number(all.first()), number(all.last())));
+        let has_dropped = before.0 > 0 && rights.authorities.0 > before.0;
+        if has_dropped || change == UserChange::Enable(false) {
+            rights.tokens_from = auth.changes() + 1;
         }
         self.0.push((revision, rights));
+        has_dropped
     }
 
     /// Returns the number of the current state.
@@ -113,24 +144,39 @@ impl RightsHistory {
 
 impl Rights {
     pub(in crate::server) fn permit(&self, sender: Sender, needs: Needs) -> bool {
-        if !self.is_enabled {
+        if !(self.is_enabled || matches!(needs, Needs::AlwaysRoot) && self.authorities.0 > 0) {
             return true;
         }
-        let Some((number, password)) = sender else { return false };
+        let Some((number, credential)) = sender else { return false };
         let user = self.users[usize::from(number)];
         let has = |wanted, last: u8| {
             let grants = |right| right == Some(wanted) || right == Some(Right::ReadWrite);
             grants(user.wide) || last < NARROW_END && grants(user.narrow)
         };
-        user.password == Some(password)
+        let is_valid = match credential {
+            Credential::Password(password) => user.password == Some(password),
+            Credential::Token(password, changes) => {
+                user.password == Some(password) && changes >= self.tokens_from
+            }
+            Credential::Certificate { authority, revocations, serial } => {
+                (self.authorities.0..=self.authorities.1).contains(&authority)
+                    && revocations == user.revocations
+                    && self.revoked >> serial & 1 == 0
+            }
+        };
+        is_valid
             && match needs {
                 _ if number == 0 => true,
-                Needs::Root => false,
+                Needs::Root | Needs::AlwaysRoot => false,
                 Needs::Login => true,
                 Needs::Keys { read, write } => {
                     has(Right::Read, read) && write.is_none_or(|last| has(Right::Write, last))
                 }
             }
+    }
+
+    pub(in crate::server) fn revocations(&self, user: u8) -> u32 {
+        self.users[usize::from(user)].revocations
     }
 
     /// Returns the next change that sets the users up. A new user gets this password.
@@ -170,6 +216,10 @@ impl Needs {
             What::Renew(_) | What::Leases | What::Outcome(_) | What::Time | What::Status => {
                 Self::Login
             }
+            What::Users(UserChange::Keyring(change)) if change.is_for_nodes() => return None,
+            What::Users(
+                UserChange::Keyring(_) | UserChange::SetPassword(0, _) | UserChange::GrantRole(0),
+            ) => Self::AlwaysRoot,
             What::Compact(_)
             | What::AddMember { .. }
             | What::RemoveMember { .. }

@@ -1,0 +1,132 @@
+//! [`Certificates`]: the replicated table of issued certificates, and which of them are revoked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_proto::certificates::{CertificateId, IssuedCertificate, ListedCertificate};
+
+use super::Auth;
+use super::table::list;
+use crate::codec::{Cursor, put_number};
+
+/// The maximum number of records. One more displaces the one that expires first. That is safe,
+/// because no decision depends on a record.
+const MAX_RECORDS: usize = 4096;
+
+/// A certificate counts as renewed if its user has got another one within its last 90 days. All
+/// last a year, so the other one expires at least this much later.
+const RENEWED_BY_SECONDS: u64 = 275 * 86_400;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Certificates {
+    /// By their serial numbers.
+    issued: BTreeMap<u64, IssuedCertificate>,
+    /// The [series](CertificateId::series) of each user for whom it is not 0.
+    pub(crate) series: BTreeMap<u32, u32>,
+    /// The serial numbers that were revoked before a backup, which lacks the keyring.
+    pub(crate) revoked: BTreeSet<u64>,
+}
+
+impl Certificates {
+    pub(crate) fn record(&mut self, certificate: IssuedCertificate) {
+        self.issued.entry(certificate.id.serial).or_insert(certificate);
+        let first = self.issued.values().min_by_key(|it| it.expires_at).map(|it| it.id.serial);
+        if let Some(first) = first.filter(|_| self.issued.len() > MAX_RECORDS) {
+            self.issued.remove(&first);
+        }
+    }
+
+    /// An empty table has no bytes.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if *self == Self::default() {
+            return Vec::new();
+        }
+        let mut numbers = vec![self.issued.len() as u64];
+        for &IssuedCertificate { id, user_id, expires_at } in self.issued.values() {
+            let CertificateId { authority, series, serial } = id;
+            numbers.extend([serial, authority.into(), series.into(), user_id.into(), expires_at]);
+        }
+        numbers.push(self.series.len() as u64);
+        numbers.extend(self.series.iter().flat_map(|(user, it)| [*user, *it].map(u64::from)));
+        numbers.push(self.revoked.len() as u64);
+        numbers.extend(&self.revoked);
+        let mut bytes = Vec::new();
+        for number in numbers {
+            put_number(number, &mut bytes);
+        }
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        let cursor = &mut Cursor(bytes);
+        let record = |it: &mut Cursor<'_>| {
+            let (serial, authority, series) = (it.number()?, it.number_u32()?, it.number_u32()?);
+            let (user_id, expires_at) = (it.number_u32()?, it.number()?);
+            let id = CertificateId { authority, series, serial };
+            Some((serial, IssuedCertificate { id, user_id, expires_at }))
+        };
+        let table = Self {
+            issued: list(cursor, record)?,
+            series: list(cursor, |it| Some((it.number_u32()?, it.number_u32()?)))?,
+            revoked: (0..cursor.number()?).map(|_| cursor.number()).collect::<Option<_>>()?,
+        };
+        cursor.is_empty().then_some(table)
+    }
+}
+
+impl Auth {
+    pub(super) fn has_authority(&self, id: CertificateId) -> bool {
+        self.authorities.contains(&id.authority)
+    }
+
+    pub(super) fn is_revoked(&self, user_id: u32, id: CertificateId) -> bool {
+        id.series != self.series_of(user_id) || self.revoked.contains(&id.serial)
+    }
+
+    /// Returns the [series](CertificateId::series) of the valid certificates of a user.
+    pub fn series_of(&self, user_id: u32) -> u32 {
+        self.certificates.series.get(&user_id).copied().unwrap_or(0)
+    }
+
+    /// Returns the serial numbers that were revoked one by one.
+    pub fn revoked(&self) -> &BTreeSet<u64> {
+        &self.revoked
+    }
+
+    pub fn has_record_of(&self, serial: u64) -> bool {
+        self.certificates.issued.contains_key(&serial)
+    }
+
+    pub(crate) fn certificates(&self) -> &Certificates {
+        &self.certificates
+    }
+
+    /// Returns the recorded certificates of existing users and authorities, by their expiry.
+    pub fn list_certificates(&self) -> Vec<ListedCertificate> {
+        let mut records: Vec<_> = self.certificates.issued.values().collect();
+        records.retain(|it| self.has_authority(it.id));
+        records.sort_by_key(|it| it.expires_at);
+        let valid = records.iter().filter(|it| !self.is_revoked(it.user_id, it.id));
+        let latest: BTreeMap<u32, u64> = valid.map(|it| (it.user_id, it.expires_at)).collect();
+        let listed = |&IssuedCertificate { id, user_id, expires_at }: &IssuedCertificate| {
+            let later_by = latest.get(&user_id).map_or(0, |it| it.saturating_sub(expires_at));
+            Some(ListedCertificate {
+                serial: id.serial,
+                user: self.rights.get(&user_id)?.name.clone(),
+                expires_at,
+                is_revoked: self.is_revoked(user_id, id),
+                is_renewed: later_by >= RENEWED_BY_SECONDS,
+            })
+        };
+        records.into_iter().filter_map(listed).collect()
+    }
+
+    /// Returns the certificates whose users will be locked out when they expire, the next first.
+    pub fn unrenewed_certificates(&self, now: u64) -> Vec<ListedCertificate> {
+        let mut all = self.list_certificates();
+        all.retain(|it| !it.is_revoked && !it.is_renewed && it.expires_at > now);
+        all
+    }
+}
