@@ -31,8 +31,8 @@ impl AuditQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum AuditFilter {
-    /// The records that meet all given conditions, and all gaps. Requires the role `root`. The node
-    /// responds from its local state, so also without a leader.
+    /// The records that meet all given conditions, and their gaps. Requires the role `root`. The
+    /// node responds from its local state, so also without a leader.
     Records {
         /// A key and a range end, which combine as [`Span::parse`](crate::Span::parse) explains.
         keys: Option<(Vec<u8>, Vec<u8>)>,
@@ -101,6 +101,13 @@ pub struct AuditRecord<'a> {
     /// `base64` if the keys are not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_encoding: Option<Cow<'a, str>>,
+    /// Present if `key` or `last_key` is only the first 512 bytes: the first 16 hexadecimal digits
+    /// of the SHA-256 hash of the whole `key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_digest: Option<Cow<'a, str>>,
+    /// For a gap that has made room: the number of records of `user` that it replaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<u64>,
     /// The number of keys or events that the record stands for. For a gap, the number of missing
     /// entries, of which `index` is the last.
     #[serde(skip_serializing_if = "Option::is_none")]

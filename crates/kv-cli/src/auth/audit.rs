@@ -127,7 +127,12 @@ fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
         (Some(missing), _) => !is_filled(missing),
         (None, Some(_)) => true,
         // Not by time: each node dates the cluster's own changes by itself.
-        (None, None) => seen.insert((record.index, record.revision, record.key.clone())),
+        (None, None) => seen.insert((
+            record.index,
+            record.revision,
+            record.key.clone(),
+            record.key_digest.clone(),
+        )),
     });
     // A local event follows the entry with its index.
     all.sort_by_cached_key(|it| (it.index, it.node.map(|_| it.time.clone())));
@@ -144,6 +149,7 @@ fn row(record: &AuditRecord<'_>) -> [String; 7] {
     let notes = [
         record.detail.as_deref().map(cell),
         record.key_encoding.as_deref().map(|encoding| format!("key in {}", cell(encoding))),
+        record.key_digest.as_ref().map(|_| "key cut at 512 bytes".into()),
         record.node.map(|node| format!("on node {node}")),
     ];
     [

@@ -80,7 +80,16 @@ impl EntryRecorder {
                 // The log begins with this entry, so nothing before it is missing.
                 buffer.recorded_index = buffer.recorded_index.max(index - 1);
             }
-            if index <= buffer.recorded_index || !buffer.has_room() {
+            // A flood of writes must not cost the record of a new user.
+            let is_administration = || {
+                command.is_some_and(|(bytes, reply)| {
+                    *reply == RpcReply::Applied
+                        && store.changed_keys().is_empty()
+                        && LogCommand::decode(bytes).ok().as_ref().and_then(describe).is_some()
+                })
+            };
+            let has_room = buffer.has_room() || buffer.has_reserve() && is_administration();
+            if index <= buffer.recorded_index || !has_room {
                 return;
             }
             buffer.skip_to(index - 1);
@@ -117,7 +126,7 @@ impl EntryRecorder {
                 ..AuditRecord::default()
             };
             if let Some((action, detail)) = action {
-                let detail = (!detail.is_empty()).then(|| detail.into());
+                let detail = line::detail(detail);
                 buffer.push(&AuditRecord { action: action.into(), detail, ..author.clone() });
             }
             let cause = command.as_ref().and_then(cause_of_changes).map(Into::into);
@@ -267,7 +276,8 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
             KeyringCommand::RevokeUser { name } => ("cert-revoke", format!("all of {name}")),
             KeyringCommand::Rotate => ("cert-rotate", "begin".to_owned()),
             KeyringCommand::FinishRotation => ("cert-rotate", "finish".to_owned()),
-            // Several nodes may propose one, and only the first has an effect.
+            // Several nodes may propose one, and only the first has an effect. The node that issues
+            // a certificate records that by itself.
             KeyringCommand::Record(_)
             | KeyringCommand::Found { .. }
             | KeyringCommand::Provide { .. }

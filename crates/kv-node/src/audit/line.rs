@@ -7,6 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kv_proto::audit::AuditRecord;
+use sha2::{Digest, Sha256};
+
+/// The recorded part of a key, and of a detail. So no line exceeds 16 KiB, however it is escaped.
+const MAX_KEY_BYTES: usize = 512;
+const MAX_DETAIL_BYTES: usize = 1024;
 
 pub(super) fn write(record: &AuditRecord<'_>, out: &mut Vec<u8>) {
     // Strings and numbers always serialize, and memory does not fail.
@@ -39,13 +44,30 @@ pub(super) fn gap(
 }
 
 pub(super) fn set_keys<'a>(record: &mut AuditRecord<'a>, key: &'a [u8], last: Option<&'a [u8]>) {
-    (record.key, record.last_key, record.key_encoding) =
-        if let (Ok(key), Ok(last)) = (str::from_utf8(key), last.map(str::from_utf8).transpose()) {
-            (Some(key.into()), last.map(Cow::from), None)
-        } else {
-            let encode = |key| Cow::from(STANDARD.encode(key));
-            (Some(encode(key)), last.map(encode), Some("base64".into()))
-        };
+    let is_long = key.len().max(last.map_or(0, <[u8]>::len)) > MAX_KEY_BYTES;
+    record.key_digest = is_long.then(|| digest(key).into());
+    (record.key, record.last_key, record.key_encoding) = if let (Ok(key), Ok(last)) =
+        (str::from_utf8(key), last.map(str::from_utf8).transpose())
+    {
+        let cut = |key: &'a str| Cow::from(&key[..key.floor_char_boundary(MAX_KEY_BYTES)]);
+        (Some(cut(key)), last.map(cut), None)
+    } else {
+        let encode = |key: &[u8]| Cow::from(STANDARD.encode(&key[..key.len().min(MAX_KEY_BYTES)]));
+        (Some(encode(key)), last.map(encode), Some("base64".into()))
+    };
+}
+
+/// Tells long keys apart that begin alike.
+pub(super) fn digest(key: &[u8]) -> String {
+    let hash = Sha256::digest(key);
+    format!("{:016x}", hash.first_chunk().copied().map_or(0, u64::from_be_bytes))
+}
+
+pub(super) fn detail(mut text: String) -> Option<Cow<'static, str>> {
+    if text.len() > MAX_DETAIL_BYTES {
+        text.replace_range(text.floor_char_boundary(MAX_DETAIL_BYTES).., "...");
+    }
+    (!text.is_empty()).then(|| text.into())
 }
 
 pub(super) fn keys<'a>(record: &'a AuditRecord<'_>) -> Option<[Cow<'a, [u8]>; 2]> {

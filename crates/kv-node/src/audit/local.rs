@@ -1,8 +1,10 @@
 //! Events that only one node knows: logins, denials, and administration outside the Raft log.
 //!
-//! Anyone can cause the first two, so each kind has a budget. Otherwise a stranger could push the
-//! changes out of the bounded files.
+//! Anyone can cause the first two, so they have budgets. Each user has its own, and so has each
+//! address, or a stranger could hide one event among many.
 
+use core::net::IpAddr;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_proto::audit::AuditRecord;
@@ -10,10 +12,13 @@ use kv_proto::{RpcError, Source};
 use raft_core::Time;
 
 use super::{AuditLog, Buffer, entries, line};
+use crate::client_source::source;
 use crate::replica::{Denied, Query};
 
-/// The number of events of each kind that are recorded in a [`PERIOD`]. The rest are counted.
-const EVENTS_PER_PERIOD: u64 = 100;
+/// The number of events of each kind and user that are recorded in a [`PERIOD`]: from one address,
+/// and from all together. The rest are counted.
+const EVENTS_PER_ADDRESS: u64 = 100;
+const EVENTS_PER_USER: u64 = 1000;
 const PERIOD: Duration = Duration::from_mins(1);
 
 /// The part of a denied key that is recorded.
@@ -40,14 +45,37 @@ pub struct Client<'a> {
     pub source: Source,
 }
 
-/// The number of events of each kind in the current period, and when that began.
+/// The events in the current period, and when that began.
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
-    used: [u64; ACTIONS.len()],
+    /// By the number of the kind, and the user.
+    used: BTreeMap<(usize, Option<String>), Used>,
     began_at: Option<Time>,
 }
 
+#[derive(Debug, Default)]
+struct Used {
+    recorded: u64,
+    by_address: BTreeMap<Option<IpAddr>, u64>,
+    skipped: u64,
+}
+
 impl Budgets {
+    /// Counts an event, and returns whether it is to be recorded.
+    fn spend(&mut self, kind: Kind, client: Client<'_>) -> bool {
+        let used = self.used.entry((kind as usize, client.name.map(Into::into))).or_default();
+        let address = client.source.address().map(|it| source(it.ip()));
+        let is_within = used.recorded < EVENTS_PER_USER
+            && used.by_address.get(&address).is_none_or(|count| *count < EVENTS_PER_ADDRESS);
+        if is_within {
+            used.recorded += 1;
+            *used.by_address.entry(address).or_default() += 1;
+        } else {
+            used.skipped += 1;
+        }
+        is_within
+    }
+
     /// Returns when the events beyond the budgets are due to be reported, if any period is open.
     pub(super) fn ends_at(&self) -> Option<Time> {
         self.began_at.map(|began_at| began_at + PERIOD)
@@ -125,12 +153,12 @@ impl AuditLog {
     /// Completes and appends a record, or counts it if there are too many of its kind.
     fn note(&self, kind: Kind, client: Client<'_>, mut record: AuditRecord<'_>) {
         self.with_buffer(|buffer| {
-            if !buffer.has_room() {
+            let is_of_root = matches!(kind, Kind::Administration | Kind::Certificate);
+            if !(buffer.has_room() || is_of_root && buffer.has_reserve()) {
                 return;
             }
             buffer.budgets.began_at.get_or_insert(buffer.clock.now());
-            buffer.budgets.used[kind as usize] += u64::from(!matches!(kind, Kind::Certificate));
-            if buffer.budgets.used[kind as usize] > EVENTS_PER_PERIOD {
+            if !matches!(kind, Kind::Certificate) && !buffer.budgets.spend(kind, client) {
                 return;
             }
             let AuditRecord { time, index, node, action, .. } =
@@ -153,11 +181,11 @@ impl Buffer {
 
     /// Records how many events were beyond the budgets, and renews them.
     pub(super) fn end_period(&mut self) {
-        for (action, used) in ACTIONS.into_iter().zip(std::mem::take(&mut self.budgets).used) {
-            if used > EVENTS_PER_PERIOD && self.has_room() {
-                let count = used - EVENTS_PER_PERIOD;
-                let detail = Some(format!("{count} more within a minute").into());
-                self.push(&AuditRecord { count: Some(count), detail, ..self.local_record(action) });
+        for ((kind, user), Used { skipped, .. }) in std::mem::take(&mut self.budgets).used {
+            if skipped > 0 && self.has_room() {
+                let (user, count) = (user.map(Into::into), Some(skipped));
+                let detail = Some(format!("{skipped} more within a minute").into());
+                self.push(&AuditRecord { user, count, detail, ..self.local_record(ACTIONS[kind]) });
             }
         }
     }

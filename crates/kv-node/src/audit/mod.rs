@@ -2,17 +2,18 @@
 //!
 //! Changes are derived from the applied entries (`entries`), so all nodes record the same ones.
 //! Logins, denials and backups are known only to their node (`local`). Both append to a buffer,
-//! which `writer` moves to the files and `search`es.
+//! which `writer` moves to the files and `search`es. `retention` says which old records stay.
 //!
 //! Invariants:
 //! 1. Nothing waits for the disk, and no failure here affects a request.
 //! 2. Every entry is recorded at most once, although a node applies some again after a restart.
-//! 3. Entries that cannot be recorded are marked as a gap.
+//! 3. Entries that cannot be recorded, and records that are dropped, are marked as a gap.
 //! 4. Lines are in the order of their indexes.
 
 mod entries;
 mod line;
 mod local;
+mod retention;
 mod search;
 mod writer;
 
@@ -26,11 +27,15 @@ use kv_proto::audit::AuditRecord;
 pub(crate) use self::entries::EntryRecorder;
 use self::local::Budgets;
 pub use self::local::Client;
+pub use self::retention::thin_out;
 pub use self::writer::{AuditFiles, AuditWriter, Slice};
 use crate::clock::SharedClock;
 
 /// Beyond this size the disk is not keeping up, and records are dropped.
 const MAX_BUFFER_BYTES: usize = 16 << 20;
+
+/// Administrative records may exceed that size by this much.
+const RESERVE_BYTES: usize = 4 << 20;
 
 /// A handle to a node's audit log. Clones share it. It records nothing until the apply thread has
 /// seen a user.
@@ -96,6 +101,12 @@ impl AuditLog {
 impl Buffer {
     fn has_room(&self) -> bool {
         self.is_active && self.max_file_bytes > 0 && self.lines.len() < MAX_BUFFER_BYTES
+    }
+
+    fn has_reserve(&self) -> bool {
+        self.is_active
+            && self.max_file_bytes > 0
+            && self.lines.len() < MAX_BUFFER_BYTES + RESERVE_BYTES
     }
 
     fn time(&self) -> Cow<'static, str> {

@@ -25,9 +25,13 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
         page.oldest_index = Some(record.index);
         let found = match &query.filter {
             AuditFilter::Records { keys, user, .. } => {
-                let is_wanted = record.action == AuditRecord::GAP
-                    || keys.as_ref().is_none_or(|(key, end)| concerns(&record, key, end))
-                        && (user.is_none() || user.as_deref() == record.user.as_deref());
+                // The gap of a node may hide anyone's records, that of a user only its own.
+                let is_gap = record.action == AuditRecord::GAP;
+                let is_wanted = (is_gap
+                    || keys.as_ref().is_none_or(|(key, end)| concerns(&record, key, end)))
+                    && (user.is_none()
+                        || user.as_deref() == record.user.as_deref()
+                        || is_gap && record.user.is_none());
                 (is_wanted && *record.time >= *since).then_some(record)
             }
             AuditFilter::Writers { key, since } => match record.revision {
@@ -53,7 +57,11 @@ fn concerns(record: &AuditRecord<'_>, key: &[u8], range_end: &[u8]) -> bool {
     let (Some([first, last]), Ok(span)) = (line::keys(record), Span::parse(key, range_end)) else {
         return false;
     };
-    *key <= *last
+    let is_cut = record.key_digest.is_some();
+    if is_cut && record.last_key.is_none() && range_end.is_empty() {
+        return record.key_digest.as_deref() == Some(&*line::digest(key));
+    }
+    (*key <= *last || is_cut && key.starts_with(&last))
         && match span.bounds().1 {
             Bound::Included(end) => *first <= *end,
             Bound::Excluded(end) => *first < *end,

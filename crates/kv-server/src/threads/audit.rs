@@ -33,7 +33,7 @@ impl AuditThread {
         data_dir: &Path,
         node: u64,
     ) -> io::Result<Self> {
-        let files = Files::new(data_dir.join("audit"));
+        let files = Files::new(data_dir.join("audit"), node);
         let writer = AuditWriter::new(shared.audit.clone(), files, node);
         let (clock, (sender, searches)) = (Arc::clone(&shared.clock), bounded(MAX_SEARCHES));
         let run = move || run(writer, &*clock, &searches, &replies);

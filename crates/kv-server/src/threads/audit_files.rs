@@ -1,13 +1,15 @@
 //! [`Files`]: the files of the audit log, named `NUMBER-TIMELINE.jsonl`.
 //!
 //! They are not synced. A power failure may take the last lines, and the next start marks the gap.
+//! The file with the number 0 has what [stays](thin_out) of the deleted ones.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-use kv_node::audit::{AuditFiles, Slice};
+use kv_node::audit::{AuditFiles, Slice, thin_out};
 use kv_proto::audit::{AuditCursor, AuditRecord};
 
 /// The oldest file is deleted as a whole, so this many keep most of the allowed size in use.
@@ -21,6 +23,7 @@ const SLICE_BYTES: u64 = 2 << 20;
 #[derive(Debug)]
 pub(super) struct Files {
     dir: PathBuf,
+    node: u64,
     open: Option<(Name, File)>,
 }
 
@@ -32,8 +35,8 @@ struct Name {
 
 impl Files {
     /// Touches nothing before the first line is appended.
-    pub(super) const fn new(dir: PathBuf) -> Self {
-        Self { dir, open: None }
+    pub(super) const fn new(dir: PathBuf, node: u64) -> Self {
+        Self { dir, node, open: None }
     }
 
     fn path(&self, Name { number, timeline }: Name) -> PathBuf {
@@ -54,18 +57,69 @@ impl Files {
         names
     }
 
-    /// Creates the next file, and deletes the oldest ones until the rest fit in `kept_bytes`. Each
-    /// start of a node begins a file, because the last one may end within a line.
-    fn begin_file(&self, timeline: u64, kept_bytes: u64) -> io::Result<(Name, File)> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let names = self.list();
-        let mut total_bytes = 0;
-        for path in names.iter().rev().map(|name| self.path(*name)) {
-            total_bytes += fs::metadata(&path).map_or(0, |it| it.len());
-            if total_bytes > kept_bytes {
-                fs::remove_file(path)?;
+    fn size_of<'a>(&self, names: impl IntoIterator<Item = &'a Name>) -> u64 {
+        names.into_iter().map(|it| fs::metadata(self.path(*it)).map_or(0, |it| it.len())).sum()
+    }
+
+    /// Deletes the oldest files until the rest leave `wanted_bytes` of `max_bytes`.
+    fn make_room(&self, timeline: u64, wanted_bytes: u64, max_bytes: u64) -> io::Result<()> {
+        loop {
+            let (kept, whole): (Vec<_>, Vec<_>) =
+                self.list().into_iter().partition(|it| it.number == 0);
+            let kept_bytes = self.size_of(&kept);
+            let earlier = kept.iter().filter(|it| it.timeline != timeline).map(|it| self.path(*it));
+            let oldest =
+                earlier.min_by_key(|it| fs::metadata(it).and_then(|it| it.modified()).ok());
+            match (oldest, whole.first()) {
+                // Each restore or recovery leaves one behind.
+                (Some(oldest), _) if kept_bytes > max_bytes / 2 => fs::remove_file(oldest)?,
+                (_, Some(first))
+                    if kept_bytes + self.size_of(&whole) + wanted_bytes > max_bytes =>
+                {
+                    self.retire(*first, max_bytes)?;
+                }
+                _ => return Ok(()),
             }
         }
+    }
+
+    /// Deletes a file, and adds what stays of it to the file with the number 0.
+    fn retire(&self, name: Name, max_bytes: u64) -> io::Result<()> {
+        let (old, kept) = (self.path(name), self.path(Name { number: 0, ..name }));
+        let mut lines = match fs::read(&kept) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        File::open(&old)?.read_to_end(&mut lines)?;
+        let (lines, partial) = (thin_out(&lines, max_bytes, self.node), self.dir.join("partial"));
+        let write = || {
+            let mut options = OpenOptions::new();
+            let mut file =
+                options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+            // Unlike the last lines of the other files, these may be years old.
+            file.write_all(&lines).and_then(|()| file.sync_data())?;
+            durable_fs::rename(&partial, &kept)
+        };
+        match write() {
+            // To free space must not need any.
+            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+                fs::remove_file(old).and_then(|()| write())
+            }
+            written => written.and_then(|()| fs::remove_file(old)),
+        }
+    }
+
+    /// Creates the next file. Each start of a node begins one, because the last may end within a
+    /// line.
+    fn begin_file(
+        &self,
+        timeline: u64,
+        file_bytes: u64,
+        max_bytes: u64,
+    ) -> io::Result<(Name, File)> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        let names = self.list();
+        self.make_room(timeline, file_bytes, max_bytes)?;
         let name = Name { number: names.last().map_or(1, |last| last.number + 1), timeline };
         let file =
             OpenOptions::new().append(true).create(true).mode(0o600).open(self.path(name))?;
@@ -95,7 +149,7 @@ impl AuditFiles for Files {
         let length = length.map(|it| it.len()).filter(|length| *length < file_bytes);
         let (name, mut file) = match self.open.take().filter(|_| length.is_some()) {
             Some(open) => open,
-            None => self.begin_file(timeline, max_bytes.saturating_sub(file_bytes))?,
+            None => self.begin_file(timeline, file_bytes, max_bytes)?,
         };
         let written = file.write_all(lines);
         if written.is_err() {
@@ -151,7 +205,7 @@ mod tests {
     #[test]
     fn the_newest_lines_are_kept_within_the_size_and_read_back_whole() {
         let (dir, max_bytes) = (tempfile::tempdir().unwrap(), 24 << 20);
-        let mut files = Files::new(dir.path().join("audit"));
+        let mut files = Files::new(dir.path().join("audit"), 1);
         let mut all = String::new();
         for batch in 0..400 {
             let lines: String = (0..100).map(|it| line(batch * 100 + it)).collect();
@@ -159,7 +213,9 @@ mod tests {
             all += &lines;
         }
         let kept = read_all(&files, 7);
-        assert!(all.ends_with(&kept) && kept.starts_with('{'));
+        let (gap, rest) = kept.split_once('\n').unwrap();
+        let dropped = serde_json::from_str::<AuditRecord<'_>>(gap).unwrap().dropped.unwrap();
+        assert!(all.ends_with(rest) && dropped + rest.lines().count() as u64 == 40_000);
         assert!((max_bytes / 2..=max_bytes).contains(&(kept.len() as u64)), "{}", kept.len());
         assert_eq!(files.last_recorded(), Some((7, 39_999)));
     }
@@ -167,9 +223,9 @@ mod tests {
     #[test]
     fn a_torn_end_and_a_deleted_file_are_survived() {
         let dir = tempfile::tempdir().unwrap();
-        let mut files = Files::new(dir.path().into());
+        let mut files = Files::new(dir.path().into(), 1);
         files.append(7, (line(1) + &line(2)[..50] + "\0\0\0").as_bytes(), 1 << 20).unwrap();
-        let mut files = Files::new(dir.path().into());
+        let mut files = Files::new(dir.path().into(), 1);
         assert_eq!(files.last_recorded(), Some((7, 1)));
         files.append(8, line(2).as_bytes(), 1 << 20).unwrap();
         assert_eq!(read_all(&files, 8), line(2));

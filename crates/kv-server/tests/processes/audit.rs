@@ -140,13 +140,39 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
     for _ in 0..250 {
         assert_eq!(code(&mut etcd, PUT, None, &put), 3);
     }
+    // The flood does not hide the denial of a user.
+    let put = PutRequest { key: "real".into(), ..PutRequest::default() };
+    assert_eq!(code(&mut etcd, PUT, Some(&as_ann), &put), 7);
     drop(etcd);
     cluster.stop(1);
     cluster.restart(1);
     let found = records(&cluster, &mut root, 1);
     let denied: Vec<_> = found.iter().filter(|it| it["action"] == "denied").collect();
-    assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 255);
-    assert!(denied.len() < 255);
+    assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 256);
+    assert!(denied.len() < 256 && denied.iter().any(|it| it["key"] == "real"));
+}
+
+#[test]
+fn a_user_who_floods_the_log_displaces_only_its_own_records_and_leaves_a_gap() {
+    let (cluster, mut root) = secured(1);
+    root.change_settings([(Setting::AuditSize, Some(1 << 20))].into_iter().collect()).unwrap();
+    root.put(b"billing", b"").unwrap();
+    let mut ann = Client::with_config(endpoints(&cluster, 1), config("ann")).unwrap();
+    let keys: Vec<_> = (0..100).map(|it| format!("ann/{}{it}", "\x01".repeat(4000))).collect();
+    let puts: Vec<_> = keys.iter().map(|key| Put::new(key.as_bytes(), b"").into()).collect();
+    let puts = Transaction::new([], puts);
+    let revision = wait_for("records to be dropped", || {
+        let revision = ann.transaction(&puts).unwrap().header.revision;
+        let found = records(&cluster, &mut root, 1);
+        found.iter().any(|it| it["dropped"].is_u64()).then_some(revision)
+    });
+    let found = records(&cluster, &mut root, 1);
+    let kept = select(&found, &["user-add", "put", "gap"]);
+    assert_eq!(kept[..3], ["user-add root", "user-add ann", "root put billing"]);
+    assert!(kept[3].starts_with("ann gap") && found.iter().all(|it| it.to_string().len() < 4096));
+    // Keys that differ only behind the recorded part are still told apart.
+    let writers = AuditFilter::Writers { key: keys[7].clone().into(), since: revision };
+    assert_eq!(ann.audit(&cluster.client_address(1), &writers, 10).unwrap().lines.len(), 1);
 }
 
 #[test]
