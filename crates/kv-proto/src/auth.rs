@@ -282,7 +282,7 @@ errors! {
     NotEnabled => "authentication is not enabled",
     NoRootUser => "the user root does not exist: add it before you enable authentication",
     RootWithoutRole => "the user root lacks the role root: grant it first",
-    RootRequired => "the user root and its role root must stay while authentication is enabled",
+    RootRequired => "the user root and its role must stay with authentication or --secure",
     UserExists => "a user with this name already exists",
     UserNotFound => "no user has this name",
     RoleExists => "a role with this name already exists",

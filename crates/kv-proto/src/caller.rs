@@ -80,6 +80,9 @@ pub enum Proof {
     Token {
         /// Tells that key from earlier and later ones.
         key_id: u32,
+        /// When the token is too old, in milliseconds since 1970; `u64::MAX` for never. Only the
+        /// node that receives a request has a clock to check it with.
+        ends_at: u64,
     },
     /// A certificate that the cluster has issued.
     Certificate(CertificateId),
@@ -91,7 +94,7 @@ impl Proof {
 
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let (kind, issuer, series, serial) = match self {
-            Self::Token { key_id } => (1, key_id, 0, 0),
+            Self::Token { key_id, ends_at } => (1, key_id, 0, ends_at),
             Self::Certificate(it) => (2, it.authority, it.series, it.serial),
         };
         let mut bytes = [kind; Self::BYTES];
@@ -107,7 +110,7 @@ impl Proof {
         let (issuer, serial) = (u32::from_le_bytes([i0, i1, i2, i3]), u64::from_le_bytes(serial));
         let series = u32::from_le_bytes([s0, s1, s2, s3]);
         match kind {
-            1 => Some(Self::Token { key_id: issuer }),
+            1 => Some(Self::Token { key_id: issuer, ends_at: serial }),
             2 => Some(Self::Certificate(CertificateId { authority: issuer, series, serial })),
             _ => None,
         }

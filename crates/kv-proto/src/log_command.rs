@@ -495,7 +495,7 @@ mod tests {
     fn a_proof_needs_its_level_in_the_log_and_is_optional_in_a_forwarded_request() {
         let user = Principal::User { id: 7, generation: 1 };
         let id = crate::certificates::CertificateId { authority: 1, series: 2, serial: u64::MAX };
-        for proof in [Proof::Token { key_id: 9 }, Proof::Certificate(id)] {
+        for proof in [Proof::Token { key_id: 9, ends_at: 8 }, Proof::Certificate(id)] {
             let origin = Origin::new(user.with_proof(Some(proof)), Source::default(), 5);
             let (mut command, mut forwarded) = (Vec::new(), Vec::new());
             origin.enclose(&mut command);

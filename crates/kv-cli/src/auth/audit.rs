@@ -110,8 +110,10 @@ fn gap(record: &AuditRecord<'_>) -> Option<RangeInclusive<u64>> {
 
 /// Returns each record once, oldest first, and only the gaps that no other node fills.
 fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
+    // A node that has dropped records may lack any of those before.
+    let lacks = |it: AuditRecord<'_>| gap(&it).or(it.dropped.map(|_| 0..=it.index));
     let gaps: Vec<Vec<_>> =
-        pages.iter().map(|page| records(page).filter_map(|it| gap(&it)).collect()).collect();
+        pages.iter().map(|page| records(page).filter_map(lacks).collect()).collect();
     let is_filled = |missing: RangeInclusive<u64>| {
         let (first, last) = missing.into_inner();
         pages.iter().zip(&gaps).any(|(page, gaps)| {
@@ -188,5 +190,14 @@ mod tests {
         let merged = merge(&pages);
         let merged: Vec<_> = merged.iter().map(|it| format!("{}{}", it.action, it.index)).collect();
         assert_eq!(merged, ["put1", "put2", "login2", "put3", "put4", "gap6", "gap7"]);
+    }
+
+    #[test]
+    fn dropped_records_are_always_shown_and_fill_no_gap() {
+        let dropped = json!({"time": "", "index": 5, "node": 1, "action": "gap", "dropped": 9});
+        let missed = json!({"time": "", "index": 2, "node": 2, "action": "gap", "count": 1});
+        let put = json!({"time": "", "index": 1, "action": "put"});
+        let pages = [page(&[put.clone(), dropped]), page(&[put, missed])];
+        assert_eq!(merge(&pages).iter().map(|it| it.index).collect::<Vec<_>>(), [1, 2, 5]);
     }
 }

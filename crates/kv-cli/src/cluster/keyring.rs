@@ -2,12 +2,15 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use kv_client::kv_proto::certificates::{ListedCertificate, RENEWAL_WARNING_SECONDS};
+use kv_client::kv_proto::certificates::{
+    CertificateList, ListedCertificate, RENEWAL_WARNING_SECONDS,
+};
 use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStatus, Stage};
 use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
@@ -69,7 +72,14 @@ pub(super) fn client(
     // Its own addresses come first: they work from here, and the advertised ones may not.
     let mut addresses = client.endpoints().all().to_vec();
     let advertised = members(client)?.into_iter().filter_map(|it| it.client_address);
-    addresses.extend(advertised.filter(|it| !addresses.contains(it)).collect::<Vec<_>>());
+    let is_anywhere = |it: &String| it.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
+    let (unknown, advertised): (Vec<_>, Vec<_>) =
+        advertised.filter(|it| !addresses.contains(it)).partition(is_anywhere);
+    addresses.extend(advertised);
+    if !unknown.is_empty() {
+        let file = dir.join(ENDPOINTS_FILE);
+        output::warn(&format!("a node does not know its address: add it to {}", file.display()));
+    }
     let endpoints: Vec<_> = addresses.iter().map(|it| format!("https://{it}")).collect();
     let files = [
         (ENDPOINTS_FILE, &*(endpoints.join(",") + "\n")),
@@ -120,6 +130,11 @@ pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failur
         Failure::Usage(format!("{} {why}", which.display()))
     })?;
     client.change_keyring(KeyringCommand::Revoke { serial }).map_err(Failure::Write)?;
+    // Not an error, because some certificates are never listed.
+    let lacks = |list: CertificateList| list.certificates.iter().all(|it| it.serial != serial);
+    if !which.exists() && client.certificates().is_ok_and(lacks) {
+        output::warn("no listed certificate has this serial number: check it for a typing error");
+    }
     let serial = serial_text(serial);
     Ok(Report(format!("revoked the certificate {serial}"), json!({ "revoked": serial })))
 }

@@ -25,7 +25,7 @@ use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Origin,
-    Part, Principal, Rpc, RpcError, RpcRequest, Source, Write, WriteId,
+    Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Write, WriteId,
 };
 use kv_store::{Auth, Need};
 use log::debug;
@@ -107,6 +107,13 @@ pub fn admit(
     auth: &Auth,
     unix_millis: &dyn Fn() -> u64,
 ) -> Result<Admitted, RpcError> {
+    let caller = match caller.principal().proof() {
+        // A stream or a connection keeps its principal, but must not prolong a token's life.
+        Some(Proof::Token { ends_at, .. }) if ends_at < u64::MAX && ends_at <= unix_millis() => {
+            caller.identified_as(Principal::Invalid)
+        }
+        _ => caller,
+    };
     let (principal, source) = (caller.principal(), caller.source());
     admit_as(&Context { caller, principal, source, limits, auth, unix_millis }, operation)
 }

@@ -210,7 +210,8 @@ impl<H: Host> Applier<H> {
             // The leader is about to provide the key. Every client retries this error.
             AuthCall::Login(_) if auth.token_key().is_none() => return Err(RpcError::NoLeader),
             AuthCall::Login(Credentials::Password { user, password }) => {
-                return self.spawn(slow(PasswordWork::Login { auth, user, password }));
+                let tokens = self.shared.tokens.clone();
+                return self.spawn(slow(PasswordWork::Login { auth, tokens, user, password }));
             }
             AuthCall::Login(Credentials::Token(token)) => self.log_in_again(token)?,
             AuthCall::Hash(password) => return self.spawn(slow(PasswordWork::Hash(password))),

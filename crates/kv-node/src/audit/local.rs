@@ -21,9 +21,6 @@ const EVENTS_PER_ADDRESS: u64 = 100;
 const EVENTS_PER_USER: u64 = 1000;
 const PERIOD: Duration = Duration::from_mins(1);
 
-/// The part of a denied key that is recorded.
-const MAX_KEY_BYTES: usize = 128;
-
 /// The kinds of events, each with a budget of its own.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -61,8 +58,8 @@ struct Used {
 }
 
 impl Budgets {
-    /// Counts an event, and returns whether it is to be recorded.
-    fn spend(&mut self, kind: Kind, client: Client<'_>) -> bool {
+    /// Counts an event, and returns how many were skipped if it is one of them, otherwise 0.
+    fn spend(&mut self, kind: Kind, client: Client<'_>) -> u64 {
         let used = self.used.entry((kind as usize, client.name.map(Into::into))).or_default();
         let address = client.source.address().map(|it| source(it.ip()));
         let is_within = used.recorded < EVENTS_PER_USER
@@ -73,7 +70,7 @@ impl Budgets {
         } else {
             used.skipped += 1;
         }
-        is_within
+        if is_within { 0 } else { used.skipped }
     }
 
     /// Returns when the events beyond the budgets are due to be reported, if any period is open.
@@ -121,7 +118,7 @@ impl AuditLog {
         let detail = Some(format!("{operation}: {reason}").into());
         let mut record = AuditRecord { detail, ..AuditRecord::default() };
         if let Some(key) = key {
-            line::set_keys(&mut record, &key[..key.len().min(MAX_KEY_BYTES)], None);
+            line::set_keys(&mut record, key, None);
         }
         self.note(Kind::Denial, client, record);
     }
@@ -158,8 +155,19 @@ impl AuditLog {
                 return;
             }
             buffer.budgets.began_at.get_or_insert(buffer.clock.now());
-            if !matches!(kind, Kind::Certificate) && !buffer.budgets.spend(kind, client) {
-                return;
+            let has_budget = !matches!(kind, Kind::Certificate);
+            match if has_budget { buffer.budgets.spend(kind, client) } else { 0 } {
+                0 => {}
+                // Every search shows a gap, and a crash may keep the count from being written.
+                1 => {
+                    let action = ACTIONS[kind as usize];
+                    let detail = format!(
+                        "too many events '{action}': for up to a minute, some are only counted"
+                    );
+                    let (action, detail) = (AuditRecord::GAP.into(), Some(detail.into()));
+                    record = AuditRecord { action, detail, ..AuditRecord::default() };
+                }
+                _ => return,
             }
             let AuditRecord { time, index, node, action, .. } =
                 buffer.local_record(ACTIONS[kind as usize]);

@@ -41,7 +41,6 @@ struct Head<'a> {
     user: Cow<'a, str>,
     #[serde(borrow)]
     action: Cow<'a, str>,
-    count: Option<u64>,
     dropped: Option<u64>,
 }
 
@@ -54,7 +53,6 @@ impl Head<'_> {
 /// The records of one user that were dropped so far.
 struct Dropped<'a> {
     count: u64,
-    first_index: u64,
     last: &'a Head<'a>,
 }
 
@@ -68,21 +66,19 @@ pub fn thin_out(lines: &[u8], max_bytes: u64, node: u64) -> Vec<u8> {
     let mut excess = excess_bytes(&records, max_bytes);
     let (mut kept, mut dropped) = (Vec::new(), BTreeMap::<&str, Dropped<'_>>::new());
     for (head, text) in &records {
-        let (count, first_index) = match (head.dropped, excess.get_mut(&head.group())) {
-            (Some(count), _) => (count, (head.index + 1).saturating_sub(head.count.unwrap_or(1))),
+        let count = match (head.dropped, excess.get_mut(&head.group())) {
+            (Some(count), _) => count,
             (None, Some(bytes @ 1..)) => {
                 *bytes = bytes.saturating_sub(text.len() as u64);
-                (1, head.index)
+                1
             }
             (None, _) => {
                 kept.push((head.index, Cow::Borrowed(*text)));
                 continue;
             }
         };
-        let of_user =
-            dropped.entry(&head.user).or_insert(Dropped { count: 0, first_index, last: head });
+        let of_user = dropped.entry(&head.user).or_insert(Dropped { count: 0, last: head });
         (of_user.count, of_user.last) = (of_user.count.saturating_add(count), head);
-        of_user.first_index = of_user.first_index.min(first_index);
     }
     // In front, so that a gap comes before the rest of an entry that it has cut.
     kept.splice(..0, dropped.values().map(|it| (it.last.index, it.to_line(node).into())));
@@ -116,16 +112,19 @@ fn excess_bytes<'a>(
 
 impl Dropped<'_> {
     fn to_line(&self, node: u64) -> Vec<u8> {
-        let Self { count, first_index, last: Head { time, index, user, .. } } = *self;
-        let detail = format!(
-            "{count} records of log entries {first_index} to {index} were dropped to stay within \
-             audit-size"
-        );
+        let Self { count, last: Head { time, index, user, .. } } = *self;
+        let detail = format!("{count} records up to here were dropped to stay within audit-size");
+        // Without a count of entries, no reader expects another node to fill this gap. None could
+        // have this node's logins and denials.
         let record = AuditRecord {
+            time: time.clone(),
+            index: *index,
+            node: Some(node),
             user: (!user.is_empty()).then(|| user.clone()),
+            action: AuditRecord::GAP.into(),
             dropped: Some(count),
             detail: Some(detail.into()),
-            ..line::gap(time.to_string().into(), node, first_index.min(*index)..=*index)
+            ..AuditRecord::default()
         };
         let mut text = Vec::new();
         line::write(&record, &mut text);
@@ -166,7 +165,7 @@ mod tests {
         let (gap, rest) = records[4..].split_first().unwrap();
         assert_eq!((&*gap.action, gap.user.as_deref()), ("gap", Some("eve")));
         assert_eq!(gap.dropped, Some(15_000 - rest.len() as u64));
-        assert_eq!((gap.count, gap.index + 1), (gap.dropped, rest[0].index));
+        assert_eq!((gap.count, gap.index + 1), (None, rest[0].index));
         assert!(rest.iter().all(|it| it.action == "put") && rest.last().unwrap().index == 15_009);
     }
 

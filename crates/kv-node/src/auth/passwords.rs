@@ -49,7 +49,7 @@ impl PasswordJob {
 
 #[derive(Debug)]
 pub enum PasswordWork {
-    Login { auth: Arc<Auth>, user: String, password: Secret },
+    Login { auth: Arc<Auth>, tokens: Tokens, user: String, password: Secret },
     Hash(Secret),
 }
 
@@ -107,11 +107,11 @@ impl Passwords {
 
     fn execute(&mut self, job: &PasswordJob) -> Result<AuthReply, RpcError> {
         job.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
-        let (auth, user, password) = match &job.work {
+        let (auth, tokens, user, password) = match &job.work {
             PasswordWork::Hash(password) => {
                 return self.timed(|| hash(password)).map(AuthReply::Hash);
             }
-            PasswordWork::Login { auth, user, password } => (auth, user, password),
+            PasswordWork::Login { auth, tokens, user, password } => (auth, tokens, user, password),
         };
         let principal = self.check(auth, user, password.expose());
         let name = auth.user(user).map(|_| &**user);
@@ -126,8 +126,9 @@ impl Passwords {
             }
             return Err(AuthError::LoginFailed.into());
         };
-        let token = Tokens::issue(auth, principal, self.clock.unix_millis());
-        let principal = principal.with_proof(auth.token_proof());
+        let now = self.clock.unix_millis();
+        let token = Tokens::issue(auth, principal, now);
+        let principal = principal.with_proof(auth.token_proof(tokens.end_of(now)));
         Ok(AuthReply::LoggedIn { principal, token: token.ok_or(RpcError::NoLeader)? })
     }
 

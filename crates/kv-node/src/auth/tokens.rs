@@ -62,6 +62,11 @@ impl Tokens {
         Self { used: Arc::default(), max_age_millis }
     }
 
+    /// Returns when a token that was issued at this time is too old.
+    pub(crate) fn end_of(&self, issued_at: u64) -> u64 {
+        issued_at.saturating_add(self.max_age_millis.unwrap_or(u64::MAX))
+    }
+
     /// Returns a new token, or `None` while the cluster has no key.
     pub(crate) fn issue(auth: &Auth, principal: Principal, now: u64) -> Option<Secret> {
         let claims = [&principal.to_bytes()[..], &auth.changes().to_le_bytes(), &now.to_le_bytes()];
@@ -115,12 +120,12 @@ impl Tokens {
         else {
             return Some(Principal::Invalid);
         };
-        let ends_at = issued_at.saturating_add(self.max_age_millis.unwrap_or(u64::MAX));
+        let ends_at = self.end_of(issued_at);
         let has_expired = !is_live(issued_at) || now >= ends_at;
         if mac(key, signed).verify_slice(signature).is_err() || has_expired {
             return Some(Principal::Invalid);
         }
-        let principal = principal.with_proof(auth.token_proof());
+        let principal = principal.with_proof(auth.token_proof(ends_at));
         if used.key != *key {
             *used = Used { key: key.clone(), ..Used::default() };
         }
@@ -183,7 +188,7 @@ mod tests {
         let add = AuthCommand::AddUser { name: ROOT.into(), hash: None };
         apply(&mut store, [add, AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }]);
         let auth = apply(&mut store, enable("first"));
-        let root = auth.user(ROOT).unwrap().0.with_proof(auth.token_proof());
+        let root = auth.user(ROOT).unwrap().0.with_proof(auth.token_proof(u64::MAX));
         (store, root, Tokens::issue(&auth, root, 1000).unwrap().expose().into())
     }
 
@@ -203,6 +208,7 @@ mod tests {
         let (store, root, token) = logged_in();
         let (auth, node) = (store.auth(), Tokens::with_max_age(Some(Duration::from_millis(150))));
         let found = [1080, 1149, 1150].map(|now| node.identify(auth, &token, now, TTL).unwrap());
+        let root = root.with_proof(auth.token_proof(1150));
         assert_eq!(found, [root, root, Principal::Invalid]);
         let token = Secret::from(String::from_utf8(token).unwrap());
         assert!(Tokens::default().renew(auth, &token, 1080, TTL).is_some());

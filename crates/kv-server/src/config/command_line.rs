@@ -228,6 +228,10 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "FILE")]
     pub keyring: Option<PathBuf>,
 
+    /// Accept a --keyring whose authorities have replaced those of the backup in a later rotation
+    #[arg(long, requires = "keyring")]
+    pub newer_keyring: bool,
+
     /// Restore the backup of a secure cluster without TLS, so that anyone who reaches the Raft port
     /// can become root
     #[arg(long, conflicts_with = "keyring")]

@@ -484,18 +484,21 @@ impl<'a> Translator<'a> {
     }
 
     fn tokens(&mut self) -> Result<(), String> {
-        let mut millis = self.number("auth-token-ttl")?.map(|seconds| seconds.saturating_mul(1000));
+        let millis = self.number("auth-token-ttl")?.map(|seconds| seconds.saturating_mul(1000));
         let options: Vec<_> = items(self.given.get("auth-token").unwrap_or("simple")).collect();
         let option = |name| options.iter().find_map(|it| it.strip_prefix(name));
         match options.first() {
             Some(&"simple") => {}
             Some(&"jwt") if option("priv-key=").is_some() => {
                 self.note("auth-token", "selects JWT, but clients get this store's own tokens");
-                // etcd's default. With JWT, it ignores --auth-token-ttl.
-                let ttl = flags::duration(option("ttl=").unwrap_or("5m"));
+                let ttl = option("ttl=").map(flags::duration).transpose();
                 let ttl = ttl.map_err(|why| format!("--auth-token: ttl: {why}"))?;
-                millis = ttl.as_millis().try_into().ok();
+                // etcd's default. With JWT, it ignores --auth-token-ttl.
+                let ttl =
+                    ttl.filter(|it| !it.is_zero()).unwrap_or(std::time::Duration::from_mins(5));
                 self.flag("auth-token-max-age", flags::duration_text(ttl));
+                let millis = ttl.as_millis().try_into().unwrap_or(u64::MAX);
+                return self.set("auth-token", Setting::AuthTokenTtl, millis);
             }
             _ => {
                 return Err("--auth-token cannot be honoured: expected simple, or jwt with a \
@@ -740,7 +743,7 @@ mod tests {
             ("--auto-tls=maybe", "true or false"),
             ("--discovery-srv example.org", "--discovery-srv cannot"),
             ("--enable-v2", "--enable-v2 cannot"),
-            ("--auth-token jwt,priv-key=k,ttl=5ms", "--auth-token-ttl cannot"),
+            ("--auth-token jwt,priv-key=k,ttl=5ms", "--auth-token cannot"),
             ("--auto-compaction-mode revision --auto-compaction-retention 9ns", "a number"),
             ("--auth-token jwt,pub-key=k", "--auth-token cannot"),
             ("--listen-peer-urls unix://a:1", "only clients"),

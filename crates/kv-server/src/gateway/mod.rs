@@ -143,10 +143,14 @@ impl Node for GatewayEntrance {
         };
         let operation = Operation::Rpc(RequestId::GATEWAY, RpcRequest::new(id, 0, call));
         let auth = self.shared.auth.get();
-        let Admitted::Watch(call) = admit(caller, operation, &self.limits, &auth, &unix_millis)?
-        else {
+        let call = match admit(caller, operation, &self.limits, &auth, &unix_millis)? {
+            Admitted::Watch(call) => call,
             // It is denied. The gateway lets the node catch up by itself, and tries again.
-            return auth.authorize(caller.principal(), Need::Root).and(Err(RpcError::NotPermitted));
+            Admitted::Request(denied) => {
+                let why = auth.authorize(denied.waiter.principal, Need::Root);
+                return why.and(Err(RpcError::NotPermitted));
+            }
+            Admitted::Forward(_) | Admitted::InPlace => return Err(RpcError::NotPermitted),
         };
         hub.call(client, id, call, outlet);
         Ok(())

@@ -27,6 +27,8 @@ use crate::timeline::Bump;
 /// The directory of the files until all of them are complete.
 const RESTORING: &str = "restoring";
 
+const OLD_AUTHORITIES: &str = "It is secure, with the old authorities.";
+
 const NEW_AUTHORITIES: &str = "It is secure, with new authorities: every client needs new \
     credentials from 'kv-cli cert client'. To keep the old ones, restore with --keyring instead.";
 
@@ -49,14 +51,23 @@ pub(crate) fn is_unfinished(dir: &Path) -> bool {
 /// If the flags contradict each other, the directory is not empty, the snapshot is damaged, or the
 /// directory cannot be written.
 pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineError> {
-    let RestoreOptions { snapshot: file, member, token, keyring, plaintext, revision, config: _ } =
-        options;
+    let RestoreOptions {
+        snapshot: file,
+        member,
+        token,
+        keyring,
+        newer_keyring,
+        plaintext,
+        revision,
+        config: _,
+    } = options;
     let MemberSettings { node_id, members, data_dir: dir, .. } = MemberSettings::try_from(member)?;
     refuse_used(&dir)?;
     let (summary, _) = snapshot::check(&file)?;
+    let expected = if newer_keyring { &[] } else { summary.authorities.as_slice() };
     let (first_keyring, protection) = match keyring {
-        Some(file) => (Some(FirstKeyring::read(&file)), "It is secure, with the old authorities."),
-        None if !summary.is_secure => (None, ""),
+        Some(file) => (Some(FirstKeyring::read(&file, expected)), OLD_AUTHORITIES),
+        None if summary.authorities.is_empty() => (None, ""),
         None if plaintext => (None, PLAINTEXT),
         None if members.iter().count() == 1 => (Some(FirstKeyring::create()), NEW_AUTHORITIES),
         None => return Err(OfflineError::Refused(NEEDS_KEYRING.into())),

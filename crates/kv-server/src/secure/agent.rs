@@ -225,6 +225,8 @@ impl Agent {
         self.update_files()?;
         let (auth, members) = (node.read()?, node.members()?);
         let keyring = auth.keyring();
+        // Before the keyring is saved, which fails on a full disk.
+        self.facts = self.facts(&auth, &members);
         // A keyring from before a restore is not replaced by an empty one: it founds the cluster.
         if !keyring.authorities.is_empty() || !self.saved.is_founded() {
             let own = self.saved.own.clone().filter(|_| keyring.authorities.is_empty());
@@ -238,7 +240,6 @@ impl Agent {
                 self.saved = saved;
             }
         }
-        self.facts = self.facts(&auth, &members);
         self.update_files()?;
         if let Some(command) = self.due_command(keyring, &members)? {
             node.propose(command).map_err(|why| why.to_string())?;

@@ -23,7 +23,7 @@ impl Request {
         Self(data_dir.join("reset-root-password"))
     }
 
-    /// Holds the id of the authority to replace.
+    /// Holds the id of the authority to replace, a space, and its deadline in seconds since 1970.
     pub(crate) fn for_authority(data_dir: &Path) -> Self {
         Self(data_dir.join("reset-authority"))
     }
@@ -59,10 +59,16 @@ impl Request {
 /// Returns the next step of the rotation that an operator has asked for, if one is due.
 pub(super) fn next_step(data_dir: &Path, keyring: &Keyring) -> Option<KeyringCommand> {
     let request = Request::for_authority(data_dir);
-    let old = request.read()?;
+    let content = request.read()?;
+    let (old, deadline) = content.expose().split_once(' ')?;
+    // Its command was interrupted. A later start must not lock all clients out by itself.
+    if deadline.parse().is_ok_and(|deadline: u64| deadline < super::now()) {
+        let _ = request.remove();
+        return None;
+    }
     match keyring.stage {
         Stage::Trusted => Some(KeyringCommand::FinishRotation),
-        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old.expose()) => {
+        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old) => {
             Some(KeyringCommand::Rotate)
         }
         Stage::Settled => {

@@ -52,8 +52,8 @@ impl FirstKeyring {
         Ok(Self(Saved { own: Some(issue::authority(issue::now())?), ..Saved::default() }))
     }
 
-    /// Reads a copy of another node's file.
-    pub(crate) fn read(file: &Path) -> Result<Self, String> {
+    /// Reads a copy of another node's file. It must have one of the `expected` authorities, if any.
+    pub(crate) fn read(file: &Path, expected: &[String]) -> Result<Self, String> {
         let shown = file.display();
         let bytes = fs::read(file).map_err(|why| format!("cannot read {shown}: {why}"))?;
         let saved = Saved::decode(&bytes).filter(Saved::is_founded).ok_or_else(|| {
@@ -62,8 +62,19 @@ impl FirstKeyring {
         // The new cluster would keep one of the two, and lock out the clients of the other.
         if saved.keyring.stage != Stage::Settled && saved.keyring.authorities.len() > 1 {
             return Err(format!(
-                "{shown} is from the middle of a rotation: use a copy from before or after it, or \
+                "{shown} is from the middle of a rotation: use a copy from after it, or \
                  restore one node without --keyring"
+            ));
+        }
+        // An earlier one would bring back every certificate that a rotation has ended.
+        let found = saved.keyring.authority_ids();
+        if !expected.is_empty() && !found.iter().any(|id| expected.contains(id)) {
+            return Err(format!(
+                "{shown} has the authority {}, but the backup was taken under {}: use the keyring \
+                 of that time or, if you are sure that this one is from a later rotation of the \
+                 same cluster, add --newer-keyring",
+                found.join(" and "),
+                expected.join(" and ")
             ));
         }
         Ok(Self(saved))
@@ -115,7 +126,8 @@ impl Saved {
     }
 }
 
-/// Replaces a file in one step. Only the owner can read it, or enter its directory.
+/// Replaces a file in one step, unless the disk is full and it need not be durable. Only the owner
+/// can read it, or enter its directory.
 pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Result<(), String> {
     let (dir, partial) = (durable_fs::parent(path), path.with_extension("partial"));
     let write = || -> io::Result<()> {
@@ -134,7 +146,16 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Resu
         durable_fs::rename(&partial, path)?;
         durable_fs::sync_name(dir)
     };
-    write().map_err(|why| format!("cannot write {}: {why}", path.display()))
+    let written = write().or_else(|why| {
+        let _ = fs::remove_file(&partial);
+        if is_durable || !matches!(why.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            return Err(why);
+        }
+        // Without a valid certificate, nobody could free space. The new one fits into the old block.
+        let mut file = OpenOptions::new().write(true).open(path).map_err(|_| why)?;
+        file.write_all(bytes).and_then(|()| file.set_len(bytes.len() as u64))
+    });
+    written.map_err(|why| format!("cannot write {}: {why}", path.display()))
 }
 
 /// Returns true for a secure node that has not received the keyring of a cluster.

@@ -3,11 +3,12 @@
 //! They are not synced. A power failure may take the last lines, and the next start marks the gap.
 //! The file with the number 0 has what [stays](thin_out) of the deleted ones.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use kv_node::audit::{AuditFiles, Slice, thin_out};
 use kv_proto::audit::{AuditCursor, AuditRecord};
@@ -15,6 +16,12 @@ use kv_proto::audit::{AuditCursor, AuditRecord};
 /// The oldest file is deleted as a whole, so this many keep most of the allowed size in use.
 const FILES: u64 = 8;
 const MAX_FILE_BYTES: u64 = 32 << 20;
+
+/// [`thin_out`] leaves at most this part of the allowed size.
+const KEPT_PART: u64 = 4;
+
+/// The pause after a failure to begin a file, because each attempt reads a whole one.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The size of one read. It is longer than any line.
 const SLICE_BYTES: u64 = 2 << 20;
@@ -25,6 +32,8 @@ pub(super) struct Files {
     dir: PathBuf,
     node: u64,
     open: Option<(Name, File)>,
+    /// When and why the next file could not be begun.
+    failure: Option<(Instant, io::ErrorKind)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +45,7 @@ struct Name {
 impl Files {
     /// Touches nothing before the first line is appended.
     pub(super) const fn new(dir: PathBuf, node: u64) -> Self {
-        Self { dir, node, open: None }
+        Self { dir, node, open: None, failure: None }
     }
 
     fn path(&self, Name { number, timeline }: Name) -> PathBuf {
@@ -61,52 +70,46 @@ impl Files {
         names.into_iter().map(|it| fs::metadata(self.path(*it)).map_or(0, |it| it.len())).sum()
     }
 
-    /// Deletes the oldest files until the rest leave `wanted_bytes` of `max_bytes`.
+    /// Retires the oldest files until the rest leave `wanted_bytes` of `max_bytes`.
     fn make_room(&self, timeline: u64, wanted_bytes: u64, max_bytes: u64) -> io::Result<()> {
-        loop {
-            let (kept, whole): (Vec<_>, Vec<_>) =
-                self.list().into_iter().partition(|it| it.number == 0);
-            let kept_bytes = self.size_of(&kept);
-            let earlier = kept.iter().filter(|it| it.timeline != timeline).map(|it| self.path(*it));
-            let oldest =
-                earlier.min_by_key(|it| fs::metadata(it).and_then(|it| it.modified()).ok());
-            match (oldest, whole.first()) {
-                // Each restore or recovery leaves one behind.
-                (Some(oldest), _) if kept_bytes > max_bytes / 2 => fs::remove_file(oldest)?,
-                (_, Some(first))
-                    if kept_bytes + self.size_of(&whole) + wanted_bytes > max_bytes =>
-                {
-                    self.retire(*first, max_bytes)?;
-                }
-                _ => return Ok(()),
+        let (names, is_earlier) = (self.list(), |name: &&Name| name.timeline != timeline);
+        // Each recovery leaves a timeline behind. All of those together keep as much as this one.
+        let earlier: BTreeSet<_> = names.iter().filter(is_earlier).map(|it| it.timeline).collect();
+        let share = |name: &Name| {
+            if is_earlier(&name) { max_bytes / earlier.len() as u64 } else { max_bytes }
+        };
+        for name in &names {
+            let is_due = match name.number {
+                0 => self.size_of([name]) > share(name) / KEPT_PART,
+                _ => self.size_of(&self.list()) + wanted_bytes > max_bytes,
+            };
+            if is_due {
+                self.retire(*name, share(name))?;
             }
         }
+        Ok(())
     }
 
-    /// Deletes a file, and adds what stays of it to the file with the number 0.
+    /// Thins a file out into the one with the number 0. On a full disk it fails, and loses nothing.
     fn retire(&self, name: Name, max_bytes: u64) -> io::Result<()> {
-        let (old, kept) = (self.path(name), self.path(Name { number: 0, ..name }));
+        let kept = self.path(Name { number: 0, ..name });
         let mut lines = match fs::read(&kept) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        File::open(&old)?.read_to_end(&mut lines)?;
-        let (lines, partial) = (thin_out(&lines, max_bytes, self.node), self.dir.join("partial"));
-        let write = || {
-            let mut options = OpenOptions::new();
-            let mut file =
-                options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-            // Unlike the last lines of the other files, these may be years old.
-            file.write_all(&lines).and_then(|()| file.sync_data())?;
-            durable_fs::rename(&partial, &kept)
-        };
-        match write() {
-            // To free space must not need any.
-            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                fs::remove_file(old).and_then(|()| write())
-            }
-            written => written.and_then(|()| fs::remove_file(old)),
+        let old = Some(self.path(name)).filter(|old| *old != kept);
+        if let Some(old) = &old {
+            File::open(old)?.read_to_end(&mut lines)?;
         }
+        let (lines, partial) = (thin_out(&lines, max_bytes, self.node), self.dir.join("partial"));
+        let mut options = OpenOptions::new();
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+        // Unlike the last lines of the other files, these may be years old.
+        let written = file.write_all(&lines).and_then(|()| file.sync_data());
+        written.inspect_err(|_| _ = fs::remove_file(&partial))?;
+        durable_fs::rename(&partial, &kept)?;
+        old.map_or(Ok(()), fs::remove_file)
     }
 
     /// Creates the next file. Each start of a node begins one, because the last may end within a
@@ -149,7 +152,12 @@ impl AuditFiles for Files {
         let length = length.map(|it| it.len()).filter(|length| *length < file_bytes);
         let (name, mut file) = match self.open.take().filter(|_| length.is_some()) {
             Some(open) => open,
-            None => self.begin_file(timeline, file_bytes, max_bytes)?,
+            None => match self.failure {
+                Some((at, why)) if at.elapsed() < RETRY_PAUSE => return Err(why.into()),
+                _ => self
+                    .begin_file(timeline, file_bytes, max_bytes)
+                    .inspect_err(|why| self.failure = Some((Instant::now(), why.kind())))?,
+            },
         };
         let written = file.write_all(lines);
         if written.is_err() {
@@ -218,6 +226,30 @@ mod tests {
         assert!(all.ends_with(rest) && dropped + rest.lines().count() as u64 == 40_000);
         assert!((max_bytes / 2..=max_bytes).contains(&(kept.len() as u64)), "{}", kept.len());
         assert_eq!(files.last_recorded(), Some((7, 39_999)));
+    }
+
+    #[test]
+    fn administration_outlasts_recoveries_a_smaller_size_and_a_failure_to_thin_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = |user, action: &str| {
+            let fields = format!("\"user\":\"{user}\",\"action\":\"{action}\"");
+            format!("{{\"time\":\"{}\",\"index\":1,{fields}}}\n", "x".repeat(1000))
+        };
+        let flood: String = (0..200).map(|user| record(user % 10, "put")).collect();
+        let append = |timeline, lines: &str, max_bytes| {
+            Files::new(dir.path().into(), 1).append(timeline, lines.as_bytes(), max_bytes)
+        };
+        append(7, &record(0, "user-add"), 8 << 20).unwrap();
+        // As on a full disk, the thinned lines cannot be written.
+        fs::create_dir(dir.path().join("partial")).unwrap();
+        assert!((0..50).any(|_| append(7, &flood, 8 << 20).is_err()));
+        fs::remove_dir(dir.path().join("partial")).unwrap();
+        for (timeline, max_bytes, batches) in [(7, 8 << 20, 10), (8, 1 << 20, 9), (9, 1 << 20, 9)] {
+            (0..batches).for_each(|_| append(timeline, &flood, max_bytes).unwrap());
+        }
+        let files = Files::new(dir.path().into(), 1);
+        assert!(read_all(&files, 7).contains(&record(0, "user-add")));
+        assert!(files.size_of(&files.list()) < (1 << 20) + flood.len() as u64);
     }
 
     #[test]

@@ -150,6 +150,7 @@ fn logins_denials_and_backups_are_recorded_once_and_a_flood_is_only_counted() {
     let denied: Vec<_> = found.iter().filter(|it| it["action"] == "denied").collect();
     assert_eq!(denied.iter().map(|it| it["count"].as_u64().unwrap_or(1)).sum::<u64>(), 256);
     assert!(denied.len() < 256 && denied.iter().any(|it| it["key"] == "real"));
+    assert!(select(&found, &["gap"])[0].contains("only counted"));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::cli::kv_cli;
+use crate::full_disk::SmallDisk;
 use crate::node::{Cluster, run, server, wait_for};
 use crate::secure::{credentials, node};
 use crate::skip::skip;
@@ -103,8 +104,9 @@ impl Site {
 
     /// Returns the state of each listed certificate.
     fn states(&self) -> Vec<String> {
-        let list: serde_json::Value =
-            serde_json::from_str(&self.as_root("-o json cert list")).unwrap();
+        // A warning about root's own certificate may follow.
+        let said = self.as_root("-o json cert list");
+        let list: serde_json::Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
         let state =
             |it: &serde_json::Value| format!("{} {}", it["user"], it["state"]).replace('"', "");
         let mut states: Vec<_> = list.as_array().unwrap().iter().map(state).collect();
@@ -142,6 +144,38 @@ fn all_certificates_of_a_user_are_revoked_together_and_root_gets_new_ones() {
         (site.try_as(site.root(), "5s", "user list").0 == 0).then_some(())
     });
     assert!(site.as_root("audit").contains("all of root"));
+}
+
+#[test]
+fn a_full_disk_delays_no_revocation_and_leaves_root_able_to_free_space() {
+    let Some(mut site) = Site::new(1) else { return };
+    let Some(disk) = SmallDisk::mount_with(&site.cluster.data(1), 200) else { return };
+    site.found(1);
+    site.as_user("alice", "put web/key 1");
+    disk.fill();
+    site.as_root("cert revoke alice");
+    assert_eq!(site.try_as("alice", "30s", "delete web/key").0, 6);
+    site.as_root("cert revoke --user root");
+    wait_for("new credentials", || {
+        (site.try_as(site.root(), "5s", "delete web/key").0 == 0).then_some(())
+    });
+}
+
+#[test]
+fn an_interrupted_reset_of_the_authorities_is_not_carried_out_later() {
+    let Some(mut site) = Site::new(1) else { return };
+    site.found(1);
+    site.cluster.kill(1);
+    let request = site.cluster.data(1).join("reset-authority");
+    let mut reset = server().arg("reset-authority").arg(site.cluster.data(1)).spawn().unwrap();
+    let content = wait_for("the request", || fs::read_to_string(&request).ok());
+    reset.kill().unwrap();
+    reset.wait().unwrap();
+    let (authority, _deadline) = content.split_once(' ').unwrap();
+    fs::write(&request, format!("{authority} 1")).unwrap();
+    site.start(1, &["--node-id", "1"]);
+    wait_for("the end of the request", || (!request.exists()).then_some(()));
+    site.as_user("alice", "put web/key 1");
 }
 
 #[test]

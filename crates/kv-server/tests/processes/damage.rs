@@ -134,7 +134,10 @@ fn a_missing_state_is_created_again_from_a_complete_log() {
 
 /// Returns the segment files of the state in a data directory, in the order of their names.
 pub(crate) fn state_segments(dir: &Path) -> Vec<PathBuf> {
-    content(dir).into_keys().filter(|path| path.extension().is_some_and(|it| it == "seg")).collect()
+    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    let mut segments: Vec<_> = files.filter(|it| it.extension() == Some("seg".as_ref())).collect();
+    segments.sort();
+    segments
 }
 
 /// Returns every file of a directory with its content.

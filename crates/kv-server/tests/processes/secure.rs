@@ -312,6 +312,9 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     assert!(code == Some(1) && err.contains("--keyring") && !copy.data(1).exists(), "{err}");
     let (_, _, err) = restore(1, &copy.data(1), &["--keyring", file.to_str().unwrap()]);
     assert!(err.contains("is not the file tls/keyring"), "{err}");
+    let foreign = cluster.data(2).join("tls/keyring");
+    let (_, _, err) = restore(1, &copy.data(1), &["--keyring", foreign.to_str().unwrap()]);
+    assert!(err.contains("the backup was taken under"), "{err}");
     let open = copy.folder().join("open");
     let (code, out, _) = restore(1, &open, &["--plaintext"]);
     assert!(code == Some(0) && out.contains("no TLS") && !open.join("tls").exists(), "{out}");
@@ -375,6 +378,8 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
     ];
     assert_eq!(denied.map(|it| it?.rpc_error()), [const { Some(RpcError::NotPermitted) }; 5]);
     root(&cluster, 1).issue_certificate("eve").unwrap();
+    let deleted = root(&cluster, 1).change_auth(AuthCommand::DeleteUser { name: ROOT.into() });
+    assert_eq!(deleted.unwrap_err().rpc_error(), Some(AuthError::RootRequired.into()));
     for id in 1..=2 {
         cluster.stop(id);
         cluster.restart_with(id, &["--secure"]);

@@ -287,6 +287,31 @@ fn renewals_on_a_stream_keep_its_token_valid() {
 }
 
 #[test]
+fn no_stream_or_connection_prolongs_a_token_beyond_its_maximum_age() {
+    let flags = ["--verbose", "--auth-token-max-age", "6s"];
+    let (cluster, mut root) = add_users(Cluster::start_with(1, &flags), 1);
+    root.change_auth(AuthCommand::Enable).unwrap();
+    let grant = LeaseCommand::Grant { id: Some(LeaseId::new(1)), ttl_millis: 600_000 };
+    root.change_leases(&grant).unwrap();
+    let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
+    let token = token(&mut etcd, ROOT);
+    let mut stream = etcd.open("/etcdserverpb.Lease/LeaseKeepAlive", &[("token", &token)]).unwrap();
+    let mut config = config(ROOT);
+    config.credentials = Some(Credentials::Token(token.into()));
+    let mut native = Client::with_config(endpoints(&cluster, 1), config).unwrap();
+    let ended = wait_for("the end of the renewals", || {
+        _ = native.put(b"key", b"");
+        stream.send(&LeaseKeepAliveRequest { id: 1 });
+        stream.receive::<LeaseKeepAliveResponse>().err()
+    });
+    assert!(ended.to_string().contains("invalid auth token"), "{ended}");
+    let denied = native.put(b"key", b"").unwrap_err();
+    assert_eq!(denied.rpc_error(), Some(AuthError::InvalidToken.into()));
+    // With a password, a client logs in again.
+    root.put(b"key", b"").unwrap();
+}
+
+#[test]
 fn a_forbidden_renewal_does_not_fail_the_others_of_its_batch() {
     let (cluster, mut root) = secured(1);
     let address = cluster.client_address(1);

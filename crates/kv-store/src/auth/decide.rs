@@ -61,7 +61,7 @@ impl Auth {
             }
             _ => false,
         };
-        if !is_reserved || self.keyring.authorities.is_empty() {
+        if !is_reserved || !self.is_secure() {
             return Ok(());
         }
         // Not an error that asks for a login, because nobody can log in.

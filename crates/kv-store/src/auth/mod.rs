@@ -33,7 +33,7 @@ pub struct Auth {
     rights: BTreeMap<u32, Rights>,
     certificates: Certificates,
     /// Derived from the keys and the certificates, because every request is checked against them.
-    token_proof: Option<Proof>,
+    token_key_id: Option<u32>,
     authorities: Vec<u32>,
     revoked: BTreeSet<u64>,
 }
@@ -67,11 +67,11 @@ impl Auth {
             };
             (user.id, rights)
         });
-        let key_id = token_key.as_ref().map(|key| crc32c::crc32c(key.expose().as_bytes()));
+        let token_key_id = token_key.as_ref().map(|key| crc32c::crc32c(key.expose().as_bytes()));
         let revoked = keyring.authorities.iter().flat_map(|it| &it.revoked);
         Self {
             rights: rights.collect(),
-            token_proof: key_id.map(|key_id| Proof::Token { key_id }),
+            token_key_id,
             authorities: keyring.authorities.iter().filter_map(Authority::number).collect(),
             revoked: revoked.chain(&certificates.revoked).copied().collect(),
             table,
@@ -107,9 +107,9 @@ impl Auth {
         self.token_key.as_ref()
     }
 
-    /// Returns the proof of everyone who logs in while this key signs the tokens.
-    pub fn token_proof(&self) -> Option<Proof> {
-        self.token_proof
+    /// Returns the proof of a token that the current key has signed, and that lasts until then.
+    pub fn token_proof(&self, ends_at: u64) -> Option<Proof> {
+        self.token_key_id.map(|key_id| Proof::Token { key_id, ends_at })
     }
 
     pub fn keyring(&self) -> &Keyring {
@@ -124,9 +124,23 @@ impl Auth {
         certified.id.is_none_or(|id| user.user_id() == Some(id)).then_some(user)
     }
 
-    /// Rejects a command that would succeed without the effect that its sender expects.
+    /// Returns true if the cluster has an authority, and a root who could use it. Earlier releases
+    /// let an operator delete root while authentication was disabled.
+    fn is_secure(&self) -> bool {
+        let has_root = self.table.users.get(ROOT).is_some_and(|user| user.roles.contains(ROOT));
+        has_root && !self.keyring.authorities.is_empty()
+    }
+
+    /// Rejects a command that would succeed without the effect that its sender expects, or leave a
+    /// secure cluster without the root that it always needs.
     pub fn check_effect(&self, command: &AuthCommand) -> Result<(), RpcError> {
+        let removes_root = match command {
+            AuthCommand::DeleteUser { name } | AuthCommand::DeleteRole { name } => name == ROOT,
+            AuthCommand::RevokeRole { user, role } => user == ROOT && role == ROOT,
+            _ => false,
+        };
         match command {
+            _ if removes_root && self.is_secure() => Err(AuthError::RootRequired.into()),
             AuthCommand::SetPassword { name, .. } if matches!(self.user(name), Some((_, None))) => {
                 Err(RpcError::invalid(
                     "this user was added without a password, and cannot get one: delete it and \
@@ -162,7 +176,7 @@ impl Auth {
         let is_valid = |rights: &&Rights| match principal.proof() {
             // It does not depend on the password.
             Some(Proof::Certificate(it)) => self.has_authority(it) && !self.is_revoked(id, it),
-            token @ Some(Proof::Token { .. }) if token != self.token_proof => false,
+            Some(Proof::Token { key_id, .. }) if Some(key_id) != self.token_key_id => false,
             _ => rights.generation == generation,
         };
         self.rights.get(&id).filter(is_valid)

@@ -11,7 +11,7 @@ use crate::tables::SNAPSHOT_SIZE;
 use crate::tables::journal::LoadedJournal;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::timed::TableChange;
-use crate::tables::{IS_SECURE, MEMBERS, REVISION_TIME};
+use crate::tables::{AUTHORITY_IDS, MEMBERS, REVISION_TIME};
 use crate::value_log::{Position, Record, State};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub struct Summary {
     pub members: Vec<u8>,
     /// The time of a backup, if it has recorded one.
     pub time: Option<RevisionTime>,
-    /// Whether it is known to be the backup of a cluster that issues its own certificates.
-    pub is_secure: bool,
+    /// The ids of the authorities, if it is known to be the backup of a secure cluster.
+    pub authorities: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -198,7 +198,10 @@ impl Verifier {
             records: content.records,
             members: state.tables.get(MEMBERS).to_vec(),
             time: RevisionTime::decode(state.tables.get(REVISION_TIME)),
-            is_secure: !state.tables.get(IS_SECURE).is_empty(),
+            authorities: String::from_utf8_lossy(state.tables.get(AUTHORITY_IDS))
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
         })
     }
 }

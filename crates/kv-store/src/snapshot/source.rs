@@ -13,7 +13,7 @@ use crate::codec::put_number;
 use crate::error::StoreError;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::{
-    AUTH, CERTIFICATES, IS_SECURE, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY,
+    AUTH, AUTHORITY_IDS, CERTIFICATES, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY,
 };
 use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
 
@@ -157,16 +157,16 @@ impl Snapshot {
     }
 
     /// Leaves out the keys that sign tokens and certificates, with which the reader of a backup
-    /// could become root. It keeps that there were some, and what they have revoked. Call this
+    /// could become root. It keeps their ids, and what they have revoked. Call this
     /// before the first piece is made.
     pub fn remove_secrets(&mut self) {
         let tables = &mut self.state.tables;
         // Both were decoded when the store was opened, or written by it.
-        let authorities = Keyring::decode(tables.get(KEYRING)).unwrap_or_default().authorities;
+        let keyring = Keyring::decode(tables.get(KEYRING)).unwrap_or_default();
         let mut certificates = Certificates::decode(tables.get(CERTIFICATES)).unwrap_or_default();
-        certificates.revoked.extend(authorities.iter().flat_map(|it| &it.revoked));
+        certificates.revoked.extend(keyring.authorities.iter().flat_map(|it| &it.revoked));
         tables.set(CERTIFICATES, certificates.encode());
-        tables.set(IS_SECURE, if authorities.is_empty() { Vec::new() } else { vec![1] });
+        tables.set(AUTHORITY_IDS, keyring.authority_ids().join(" ").into());
         tables.set(TOKEN_KEY, Vec::new());
         tables.set(KEYRING, Vec::new());
     }

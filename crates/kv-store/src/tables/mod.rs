@@ -21,7 +21,7 @@
 //! | 11 | issued certificates: see `auth` | 6; in backups 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //! | 65 | the size of a snapshot for another node; not replicated | 1 |
-//! | 66 | marks the backup of a secure cluster; not replicated | 5 |
+//! | 66 | in a backup, the ids of the authorities; not replicated | 5 |
 //!
 //! Invariants:
 //! 1. An empty table is the same as a missing one.
@@ -84,8 +84,8 @@ pub(crate) const REVISION_TIME: TableId = TableId(64);
 /// and pass it on in their own snapshots, so it counts only at that index.
 pub(crate) const SNAPSHOT_SIZE: TableId = TableId(65);
 
-/// In a backup: its cluster issues its own certificates, whose keys are left out.
-pub(crate) const IS_SECURE: TableId = TableId(66);
+/// In a backup: the ids of the authorities whose keys are left out, with spaces between them.
+pub(crate) const AUTHORITY_IDS: TableId = TableId(66);
 
 /// All tables. A clone is cheap: the writer gets one whenever a table changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -137,7 +137,7 @@ impl Tables {
         self.set(ALARMS, Vec::new());
         self.set(MEMORY_LIMITS, Vec::new());
         self.set(REVISION_TIME, Vec::new());
-        self.set(IS_SECURE, Vec::new());
+        self.set(AUTHORITY_IDS, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);

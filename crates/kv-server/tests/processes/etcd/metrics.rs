@@ -49,7 +49,10 @@ fn every_series_of_the_dashboards_and_alerts_exists() {
         let samples: Vec<_> = page.lines().filter(|line| !line.starts_with('#')).collect();
         wanted = &wanted - &names(&samples.join("\n"));
     }
-    assert_eq!(wanted, BTreeSet::new());
+    // `certificates.rs` shows these two, through `doctor`.
+    let of_secure =
+        "kv_authority_expiry_timestamp_seconds kv_user_certificate_expiry_timestamp_seconds";
+    assert_eq!(wanted, names(of_secure));
 }
 
 #[test]

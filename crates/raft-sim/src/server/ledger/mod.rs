@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use kv_node::snapshots::{read_members, write_members};
 use kv_proto::levels::OWN_REVISION_LEVEL;
+use kv_proto::levels::PROOF_LEVEL;
 use kv_proto::{
     ClusterSettings, Compact, LeaseId, Limits, LogCommand, MemberRecord, MemberRecords, Principal,
     Proof, Revision, RpcError, RpcReply, Setting, Wanted, Write,
@@ -33,7 +34,7 @@ use super::asked::What;
 use super::node::bootstrap_members;
 use super::plan::Plan;
 use super::read::Selection;
-use super::users::Sender;
+use super::users::{Credential, Sender};
 use crate::violation::{Checked, Violation, check};
 
 /// The log as it was applied, and what came of it.
@@ -298,6 +299,15 @@ impl Ledger {
 
     pub(super) fn open(&mut self, number: usize, what: What, sender: Sender, now: Time) {
         let origin = Origin { what, sent: self.leases.real_time(now) };
+        // Below that level, only the node that receives a write knows of the key of its token.
+        let sender = match sender {
+            Some((user, Credential::Token(password, _)))
+                if self.copy.cluster().feature_level < PROOF_LEVEL =>
+            {
+                Some((user, Credential::Password(password)))
+            }
+            sender => sender,
+        };
         self.requests.open(number, origin, sender, &self.copy);
     }
 
