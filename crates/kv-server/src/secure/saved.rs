@@ -151,7 +151,7 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Resu
         if is_durable || !matches!(why.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
             return Err(why);
         }
-        // Without a valid certificate, nobody could free space. The new one fits into the old block.
+        // Without a valid certificate, nobody could free space. The new one fits the old block.
         let mut file = OpenOptions::new().write(true).open(path).map_err(|_| why)?;
         file.write_all(bytes).and_then(|()| file.set_len(bytes.len() as u64))
     });
