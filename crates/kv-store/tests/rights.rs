@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_proto::auth::{AuthCommand, AuthError, Permission, ROOT, Right};
+use kv_proto::keyring::{Authority, KeyringCommand};
 use kv_proto::{
     ClusterCommand, Command, Compact, Compare, Delete, FEATURE_LEVEL, LeaseChange, LeaseCommand,
     LeaseId, LeaseQuery, Operation, Principal, Put, Range, RpcError, RpcReply, SettingsChange,
@@ -325,19 +326,41 @@ fn a_browser_shows_exactly_the_keys_that_may_be_read_one_by_one() {
     }
 }
 
+/// Returns the store of a secure cluster without authentication.
+fn secure_at(level: u32) -> Store {
+    let mut store = Store::new(kv_proto::Limits::default());
+    raise(&mut store, level);
+    let (nodes, clients, revoked) = Default::default();
+    let authority = Box::new(Authority { id: "1".into(), nodes, clients, revoked });
+    let found = KeyringCommand::Found { authority, root_hash: HASH.into(), enables_auth: false };
+    change(&mut store, AuthCommand::Keyring(found)).unwrap();
+    store
+}
+
+fn raise(store: &mut Store, level: u32) {
+    let raise = encoded(&ClusterCommand::RaiseFeatureLevel(level));
+    apply(store, Principal::Anonymous, &raise).unwrap();
+}
+
+#[test]
+fn a_secure_cluster_that_has_lost_root_stays_closed_until_a_node_restores_it() {
+    let mut store = secure_at(5);
+    change(&mut store, AuthCommand::DeleteUser { name: ROOT.into() }).unwrap();
+    raise(&mut store, 6);
+    for _ in 0..2 {
+        let step = store.auth().restoration_of_root().unwrap();
+        let command = encoded(&ClusterCommand::Auth(step.clone()));
+        assert_eq!(apply(&mut store, Principal::Anonymous, &command), Err(RpcError::NotPermitted));
+        change(&mut store, step).unwrap();
+    }
+    assert_eq!(store.auth().restoration_of_root(), None);
+    change(&mut store, AuthCommand::Enable).unwrap();
+}
+
 #[test]
 fn replicas_apply_the_rules_of_level_6_only_from_that_level_on() {
-    use kv_proto::keyring::{Authority, KeyringCommand};
-
     for (level, is_accepted) in [(5, true), (6, false)] {
-        let mut store = Store::new(kv_proto::Limits::default());
-        let raise = encoded(&ClusterCommand::RaiseFeatureLevel(level));
-        apply(&mut store, Principal::Anonymous, &raise).unwrap();
-        let (nodes, clients, revoked) = Default::default();
-        let authority = Box::new(Authority { id: "1".into(), nodes, clients, revoked });
-        let found =
-            KeyringCommand::Found { authority, root_hash: HASH.into(), enables_auth: false };
-        change(&mut store, AuthCommand::Keyring(found)).unwrap();
+        let mut store = secure_at(level);
         change(&mut store, AuthCommand::AddUser { name: "eve".into(), hash: None }).unwrap();
 
         let without_effect = AuthCommand::SetPassword { name: "eve".into(), hash: HASH.into() };

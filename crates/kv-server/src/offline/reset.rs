@@ -12,8 +12,8 @@ use raft_storage::META_FILE;
 
 use super::OfflineError;
 use crate::config::CREDENTIALS_DIR;
+use crate::secure::newest_authority;
 use crate::secure::reset::Request;
-use crate::secure::{newest_authority, now};
 use crate::system::random_key;
 
 /// How long the node may take. It looks for a request every few seconds.
@@ -47,9 +47,7 @@ pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineErro
 pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     expect_node(dir)?;
     let old = newest_authority(dir).map_err(OfflineError::Refused)?;
-    // Behind the end of this command, which withdraws the request by itself.
-    let content = format!("{old} {}", now() + AUTHORITY_TIMEOUT.as_secs() + 5);
-    if !is_done(&Request::for_authority(dir), &content.into(), AUTHORITY_TIMEOUT)? {
+    if !is_done(&Request::for_authority(dir), &old.into(), AUTHORITY_TIMEOUT)? {
         return Err(OfflineError::Refused(format!(
             "the node in {} did not finish replacing the authorities: check that every member is \
              running, and run this command again",
@@ -71,7 +69,8 @@ fn expect_node(dir: &Path) -> Result<(), OfflineError> {
 
 /// Makes a request, and withdraws it unless the node has carried it out in time.
 fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
-    request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;
+    let _lock =
+        request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;
     let started = Instant::now();
     while request.path().exists() {
         if started.elapsed() > timeout && request.remove().is_ok() {

@@ -243,6 +243,8 @@ impl Agent {
         self.update_files()?;
         if let Some(command) = self.due_command(keyring, &members)? {
             node.propose(command).map_err(|why| why.to_string())?;
+        } else if let Some(command) = auth.restoration_of_root() {
+            node.change_auth(command).map_err(|why| why.to_string())?;
         } else if let Some(command) = reset::next_step(&self.data_dir, keyring) {
             node.propose(command).map_err(|why| why.to_string())?;
         } else {
@@ -352,8 +354,11 @@ impl Node {
     }
 
     fn propose(&self, command: KeyringCommand) -> Result<(), ConnectionError> {
-        let (command, mut bytes) =
-            (ClusterCommand::Auth(AuthCommand::Keyring(command)), Vec::new());
+        self.change_auth(AuthCommand::Keyring(command))
+    }
+
+    fn change_auth(&self, command: AuthCommand) -> Result<(), ConnectionError> {
+        let (command, mut bytes) = (ClusterCommand::Auth(command), Vec::new());
         command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
         self.calls.call(&Rpc::Write(&bytes), TIMEOUT).map(drop)
     }

@@ -4,8 +4,8 @@
 //! and `reset-authority` leave a request there, and the running node sends it through the log like
 //! any other change, so that the replicas stay equal.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ impl Request {
         Self(data_dir.join("reset-root-password"))
     }
 
-    /// Holds the id of the authority to replace, a space, and its deadline in seconds since 1970.
+    /// Holds the id of the authority to replace.
     pub(crate) fn for_authority(data_dir: &Path) -> Self {
         Self(data_dir.join("reset-authority"))
     }
@@ -32,8 +32,9 @@ impl Request {
         &self.0
     }
 
-    /// Creates the file, readable only by the owner of the directory.
-    pub(crate) fn write(&self, content: &Secret) -> io::Result<()> {
+    /// Creates the file, readable only by the owner of the directory. The request lasts as long as
+    /// the returned handle, which holds a lock.
+    pub(crate) fn write(&self, content: &Secret) -> io::Result<File> {
         let partial = self.0.with_extension("partial");
         // Never through a link that someone has left in its place.
         let _ = fs::remove_file(&partial);
@@ -43,12 +44,17 @@ impl Request {
         let owner = fs::metadata(partial.parent().unwrap_or(Path::new(".")))?.uid();
         fchown(&file, Some(owner), None)?;
         file.write_all(content.expose().as_bytes())?;
-        fs::rename(partial, &self.0)
+        file.lock()?;
+        fs::rename(partial, &self.0)?;
+        Ok(file)
     }
 
     /// Returns the content, if there is a request.
     pub(crate) fn read(&self) -> Option<Secret> {
-        fs::read_to_string(&self.0).ok().map(Secret::from)
+        let (mut file, mut content) = (File::open(&self.0).ok()?, String::new());
+        // Otherwise its command was interrupted: nobody expects the effect, or learns the password.
+        let is_awaited = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        (is_awaited && file.read_to_string(&mut content).is_ok()).then(|| content.into())
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
@@ -59,16 +65,10 @@ impl Request {
 /// Returns the next step of the rotation that an operator has asked for, if one is due.
 pub(super) fn next_step(data_dir: &Path, keyring: &Keyring) -> Option<KeyringCommand> {
     let request = Request::for_authority(data_dir);
-    let content = request.read()?;
-    let (old, deadline) = content.expose().split_once(' ')?;
-    // Its command was interrupted. A later start must not lock all clients out by itself.
-    if deadline.parse().is_ok_and(|deadline: u64| deadline < super::now()) {
-        let _ = request.remove();
-        return None;
-    }
+    let old = request.read()?;
     match keyring.stage {
         Stage::Trusted => Some(KeyringCommand::FinishRotation),
-        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old) => {
+        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old.expose()) => {
             Some(KeyringCommand::Rotate)
         }
         Stage::Settled => {

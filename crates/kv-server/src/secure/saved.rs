@@ -52,7 +52,7 @@ impl FirstKeyring {
         Ok(Self(Saved { own: Some(issue::authority(issue::now())?), ..Saved::default() }))
     }
 
-    /// Reads a copy of another node's file. It must have one of the `expected` authorities, if any.
+    /// Reads a copy of another node's file. It must have the last of the `expected` authorities.
     pub(crate) fn read(file: &Path, expected: &[String]) -> Result<Self, String> {
         let shown = file.display();
         let bytes = fs::read(file).map_err(|why| format!("cannot read {shown}: {why}"))?;
@@ -68,13 +68,12 @@ impl FirstKeyring {
         }
         // An earlier one would bring back every certificate that a rotation has ended.
         let found = saved.keyring.authority_ids();
-        if !expected.is_empty() && !found.iter().any(|id| expected.contains(id)) {
+        if let Some(newest) = expected.last().filter(|newest| !found.contains(newest)) {
             return Err(format!(
-                "{shown} has the authority {}, but the backup was taken under {}: use the keyring \
-                 of that time or, if you are sure that this one is from a later rotation of the \
-                 same cluster, add --newer-keyring",
+                "{shown} has the authority {}, but the backup's newest is {newest}. If this \
+                 keyring is from a later rotation of the same cluster, add --newer-keyring; an \
+                 older one would revive the certificates that a rotation has ended",
                 found.join(" and "),
-                expected.join(" and ")
             ));
         }
         Ok(Self(saved))

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::cli::kv_cli;
 use crate::full_disk::SmallDisk;
-use crate::node::{Cluster, run, server, wait_for};
+use crate::node::{Cluster, run, server, terminate, wait_for};
 use crate::secure::{credentials, node};
 use crate::skip::skip;
 
@@ -162,20 +162,34 @@ fn a_full_disk_delays_no_revocation_and_leaves_root_able_to_free_space() {
 }
 
 #[test]
-fn an_interrupted_reset_of_the_authorities_is_not_carried_out_later() {
-    let Some(mut site) = Site::new(1) else { return };
+fn a_reset_is_carried_out_only_while_its_command_waits() {
+    let Some(mut site) = Site::with_clock(1, 0) else { return };
     site.found(1);
+    let data = site.cluster.data(1);
+    let ask = |site: &Site, name: &str| {
+        let mut command = site.on_clock(server());
+        let child = command.arg(name).arg(&data).stdout(Stdio::null()).spawn().unwrap();
+        wait_for("the request", || data.join(name).exists().then_some(()));
+        child
+    };
     site.cluster.kill(1);
-    let request = site.cluster.data(1).join("reset-authority");
-    let mut reset = server().arg("reset-authority").arg(site.cluster.data(1)).spawn().unwrap();
-    let content = wait_for("the request", || fs::read_to_string(&request).ok());
-    reset.kill().unwrap();
-    reset.wait().unwrap();
-    let (authority, _deadline) = content.split_once(' ').unwrap();
-    fs::write(&request, format!("{authority} 1")).unwrap();
+    for name in ["reset-authority", "reset-root-password"] {
+        terminate(&mut ask(&site, name), "-KILL");
+    }
     site.start(1, &["--node-id", "1"]);
-    wait_for("the end of the request", || (!request.exists()).then_some(()));
+    // The node has to do its part for each stage, and looks for requests in between.
+    site.as_root("cert rotate");
     site.as_user("alice", "put web/key 1");
+
+    // An operator who corrects the clocks may be late with one.
+    site.cluster.kill(1);
+    fs::remove_file(data.join("reset-authority")).unwrap();
+    let mut reset = ask(&site, "reset-authority");
+    site.set_clock(1);
+    site.start(1, &["--node-id", "1"]);
+    assert!(reset.wait().unwrap().success());
+    assert_ne!(site.try_as("alice", "1s", "put web/key 2").0, 0);
+    assert!(!site.cluster.said(1).contains("the password of root was reset"));
 }
 
 #[test]

@@ -314,7 +314,7 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     assert!(err.contains("is not the file tls/keyring"), "{err}");
     let foreign = cluster.data(2).join("tls/keyring");
     let (_, _, err) = restore(1, &copy.data(1), &["--keyring", foreign.to_str().unwrap()]);
-    assert!(err.contains("the backup was taken under"), "{err}");
+    assert!(err.contains("the backup's newest is"), "{err}");
     let open = copy.folder().join("open");
     let (code, out, _) = restore(1, &open, &["--plaintext"]);
     assert!(code == Some(0) && out.contains("no TLS") && !open.join("tls").exists(), "{out}");

@@ -76,12 +76,12 @@ impl Auth {
             AuthCommand::GrantRole { role, .. }
             | AuthCommand::RevokeRole { role, .. }
             | AuthCommand::DeleteRole { name: role } => role == ROOT,
+            AuthCommand::AddUser { name, .. } => name == ROOT,
             AuthCommand::ProvideTokenKey(_)
             | AuthCommand::ResetRoot { .. }
             | AuthCommand::Keyring(_) => true,
             AuthCommand::Enable
             | AuthCommand::Disable
-            | AuthCommand::AddUser { .. }
             | AuthCommand::AddRole { .. }
             | AuthCommand::GrantPermission { .. }
             | AuthCommand::RevokePermission { .. } => false,

@@ -124,11 +124,19 @@ impl Auth {
         certified.id.is_none_or(|id| user.user_id() == Some(id)).then_some(user)
     }
 
-    /// Returns true if the cluster has an authority, and a root who could use it. Earlier releases
-    /// let an operator delete root while authentication was disabled.
     fn is_secure(&self) -> bool {
-        let has_root = self.table.users.get(ROOT).is_some_and(|user| user.roles.contains(ROOT));
-        has_root && !self.keyring.authorities.is_empty()
+        !self.keyring.authorities.is_empty()
+    }
+
+    /// Returns the next command that gives a secure cluster its root back, without a password.
+    /// Earlier releases let anyone remove root while authentication was disabled.
+    pub fn restoration_of_root(&self) -> Option<AuthCommand> {
+        match self.table.users.get(ROOT) {
+            _ if !self.is_secure() => None,
+            None => Some(AuthCommand::AddUser { name: ROOT.into(), hash: None }),
+            Some(user) if user.roles.contains(ROOT) => None,
+            Some(_) => Some(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }),
+        }
     }
 
     /// Rejects a command that would succeed without the effect that its sender expects, or leave a
