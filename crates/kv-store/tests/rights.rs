@@ -358,6 +358,22 @@ fn a_secure_cluster_that_has_lost_root_stays_closed_until_a_node_restores_it() {
 }
 
 #[test]
+fn a_password_that_anyone_could_set_never_becomes_that_of_root() {
+    let mut store = secure_at(5);
+    change(&mut store, AuthCommand::RevokeRole { user: ROOT.into(), role: ROOT.into() }).unwrap();
+    raise(&mut store, 6);
+    let chosen = AuthCommand::SetPassword { name: ROOT.into(), hash: HASH.into() };
+    let chosen = apply(&mut store, Principal::Anonymous, &encoded(&ClusterCommand::Auth(chosen)));
+    assert_eq!(chosen, Err(RpcError::NotPermitted));
+    for _ in 0..3 {
+        let step = store.auth().restoration_of_root().unwrap();
+        change(&mut store, step).unwrap();
+    }
+    assert_eq!(store.auth().user(ROOT).unwrap().1, None);
+    change(&mut store, AuthCommand::Enable).unwrap();
+}
+
+#[test]
 fn replicas_apply_the_rules_of_level_6_only_from_that_level_on() {
     for (level, is_accepted) in [(5, true), (6, false)] {
         let mut store = secure_at(level);

@@ -205,8 +205,8 @@ impl Maintenance {
     fn reset_root(&self) {
         let request = reset::Request::for_root_password(&self.data_dir);
         let Some(hash) = request.read() else { return };
-        let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash });
-        match self.propose(&command, &[], self.timeout()).map(|()| request.remove()) {
+        let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash: hash.clone() });
+        match self.propose(&command, &[], self.timeout()).map(|()| request.confirm(&hash)) {
             Ok(Ok(())) => warn!("the password of root was reset through the data directory"),
             Ok(Err(why)) => error!("cannot remove {}: {why}", request.path().display()),
             Err(why) => warn!("cannot reset the password of root: {why}"),

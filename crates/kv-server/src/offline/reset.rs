@@ -1,6 +1,7 @@
 //! `reset-root-password` and `reset-authority`: ask the running node in a data directory to let an
 //! operator back in.
 
+use std::fs::{File, TryLockError};
 use std::io::Write;
 use std::path::Path;
 use std::thread::sleep;
@@ -26,13 +27,14 @@ const AUTHORITY_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// If `dir` is no data directory or cannot be written, or its node does not take the request.
 pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    expect_node(dir)?;
+    let _turn = take_turn(dir)?;
     let password = random_key().map_err(|error| OfflineError::Refused(error.to_string()))?;
     let hash = hash(&password).map_err(|error| OfflineError::Refused(error.to_string()))?;
     if !is_done(&Request::for_root_password(dir), &hash, PASSWORD_TIMEOUT)? {
         return Err(OfflineError::Refused(format!(
-            "the node in {} did not change the password: check that it is running, that its \
-             cluster has a leader, and that the user root exists",
+            "the node in {} did not confirm a new password, and the old one may stop working: \
+             check that the node is running, that its cluster has a leader, and that the user \
+             root exists, and run this command again",
             dir.display()
         )));
     }
@@ -45,7 +47,7 @@ pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineErro
 ///
 /// If `dir` is not that of a secure node or cannot be written, or the rotation does not finish.
 pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    expect_node(dir)?;
+    let _turn = take_turn(dir)?;
     let old = newest_authority(dir).map_err(OfflineError::Refused)?;
     if !is_done(&Request::for_authority(dir), &old.into(), AUTHORITY_TIMEOUT)? {
         return Err(OfflineError::Refused(format!(
@@ -62,12 +64,23 @@ pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     )?)
 }
 
-fn expect_node(dir: &Path) -> Result<(), OfflineError> {
-    let found = dir.join(META_FILE).metadata();
-    found.map(drop).map_err(|error| OfflineError::io("find a data directory at", dir, error))
+/// Excludes other resets until the result is dropped. A request counts as done when its file is
+/// gone, so no other command may replace or withdraw it.
+fn take_turn(dir: &Path) -> Result<File, OfflineError> {
+    let path = dir.join(META_FILE);
+    let file = File::options().write(true).open(&path);
+    let file = file.map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(OfflineError::Refused(format!(
+            "another reset is waiting for the node in {}: let it finish, or interrupt it",
+            dir.display()
+        ))),
+        Err(TryLockError::Error(error)) => Err(OfflineError::io("lock", &path, error)),
+    }
 }
 
-/// Makes a request, and withdraws it unless the node has carried it out in time.
+/// Makes a request, and withdraws it unless the node has executed it in time.
 fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
     let _lock =
         request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;

@@ -244,6 +244,7 @@ impl Agent {
         if let Some(command) = self.due_command(keyring, &members)? {
             node.propose(command).map_err(|why| why.to_string())?;
         } else if let Some(command) = auth.restoration_of_root() {
+            warn!("root or its role was removed: restoring the user root, without a password");
             node.change_auth(command).map_err(|why| why.to_string())?;
         } else if let Some(command) = reset::next_step(&self.data_dir, keyring) {
             node.propose(command).map_err(|why| why.to_string())?;

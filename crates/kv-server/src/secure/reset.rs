@@ -57,6 +57,12 @@ impl Request {
         (is_awaited && file.read_to_string(&mut content).is_ok()).then(|| content.into())
     }
 
+    /// Reports success to the command that has written `content`. A later one may have taken its
+    /// place meanwhile.
+    pub(crate) fn confirm(&self, content: &Secret) -> io::Result<()> {
+        if self.read().as_ref() == Some(content) { self.remove() } else { Ok(()) }
+    }
+
     pub(crate) fn remove(&self) -> io::Result<()> {
         fs::remove_file(&self.0)
     }
@@ -72,7 +78,7 @@ pub(super) fn next_step(data_dir: &Path, keyring: &Keyring) -> Option<KeyringCom
             Some(KeyringCommand::Rotate)
         }
         Stage::Settled => {
-            match request.remove() {
+            match request.confirm(&old) {
                 Ok(()) => warn!("the authorities were replaced through the data directory"),
                 Err(why) => error!("cannot remove {}: {why}", request.path().display()),
             }

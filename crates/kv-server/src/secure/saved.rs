@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use kv_proto::keyring::{Authority, Keyring, Stage};
+use log::warn;
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
@@ -56,15 +57,18 @@ impl FirstKeyring {
     pub(crate) fn read(file: &Path, expected: &[String]) -> Result<Self, String> {
         let shown = file.display();
         let bytes = fs::read(file).map_err(|why| format!("cannot read {shown}: {why}"))?;
-        let saved = Saved::decode(&bytes).filter(Saved::is_founded).ok_or_else(|| {
+        let mut saved = Saved::decode(&bytes).filter(Saved::is_founded).ok_or_else(|| {
             format!("{shown} is not the file tls/keyring of a member of a secure cluster")
         })?;
-        // The new cluster would keep one of the two, and lock out the clients of the other.
-        if saved.keyring.stage != Stage::Settled && saved.keyring.authorities.len() > 1 {
-            return Err(format!(
-                "{shown} is from the middle of a rotation: use a copy from after it, or \
-                 restore one node without --keyring"
-            ));
+        // A new cluster has one authority, so a rotation in progress is finished here.
+        let replaced = saved.keyring.authorities.len() - 1;
+        if replaced > 0 {
+            saved.keyring.authorities.drain(..replaced);
+            saved.keyring.stage = Stage::Settled;
+            warn!(
+                "{shown} is from the middle of a rotation: only its new authority is kept, so \
+                 clients that have not renewed their credentials since then need new ones"
+            );
         }
         // An earlier one would bring back every certificate that a rotation has ended.
         let found = saved.keyring.authority_ids();

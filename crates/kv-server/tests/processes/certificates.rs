@@ -162,7 +162,7 @@ fn a_full_disk_delays_no_revocation_and_leaves_root_able_to_free_space() {
 }
 
 #[test]
-fn a_reset_is_carried_out_only_while_its_command_waits() {
+fn a_reset_is_executed_only_while_its_command_waits() {
     let Some(mut site) = Site::with_clock(1, 0) else { return };
     site.found(1);
     let data = site.cluster.data(1);
@@ -185,11 +185,40 @@ fn a_reset_is_carried_out_only_while_its_command_waits() {
     site.cluster.kill(1);
     fs::remove_file(data.join("reset-authority")).unwrap();
     let mut reset = ask(&site, "reset-authority");
+    let (code, _, said) = run(server().arg("reset-authority").arg(&data));
+    assert!(code == Some(1) && said.contains("another reset"), "{said}");
     site.set_clock(1);
     site.start(1, &["--node-id", "1"]);
     assert!(reset.wait().unwrap().success());
     assert_ne!(site.try_as("alice", "1s", "put web/key 2").0, 0);
     assert!(!site.cluster.said(1).contains("the password of root was reset"));
+}
+
+#[test]
+fn a_restore_finishes_the_rotation_during_which_the_cluster_was_lost() {
+    let Some(mut site) = Site::new(1) else { return };
+    site.found(1);
+    site.as_root("cert rotate");
+    let (folder, data) = (site.cluster.folder().to_owned(), site.cluster.data(1));
+    fs::rename(folder.join("alice"), folder.join("before")).unwrap();
+    site.as_root("cert client alice");
+    site.as_root("snapshot save backup");
+    site.cluster.kill(1);
+    fs::rename(&data, folder.join("lost")).unwrap();
+    let mut restore = server();
+    restore.current_dir(&folder).args(["restore", "--snapshot", "backup", "--node-id", "1"]);
+    restore.args([
+        "--keyring",
+        "lost/tls/keyring",
+        "--cluster",
+        &site.cluster.flag(),
+        "--data-dir",
+    ]);
+    let (code, _, said) = run(restore.arg(&data));
+    assert!(code == Some(0) && said.contains("middle of a rotation"), "{said}");
+    site.start(1, &["--node-id", "1"]);
+    site.as_user("alice", "put web/key 1");
+    assert_ne!(site.try_as("before", "1s", "put web/key 2").0, 0);
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Auth {
     fn concerns_root(&self, command: &AuthCommand) -> bool {
         match command {
             AuthCommand::SetPassword { name, .. } | AuthCommand::DeleteUser { name } => {
-                self.table.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
+                name == ROOT || self.is_root(name)
             }
             AuthCommand::GrantRole { role, .. }
             | AuthCommand::RevokeRole { role, .. }

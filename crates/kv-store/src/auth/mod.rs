@@ -128,6 +128,10 @@ impl Auth {
         !self.keyring.authorities.is_empty()
     }
 
+    fn is_root(&self, name: &str) -> bool {
+        self.table.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
+    }
+
     /// Returns the next command that gives a secure cluster its root back, without a password.
     /// Earlier releases let anyone remove root while authentication was disabled.
     pub fn restoration_of_root(&self) -> Option<AuthCommand> {
@@ -135,6 +139,10 @@ impl Auth {
             _ if !self.is_secure() => None,
             None => Some(AuthCommand::AddUser { name: ROOT.into(), hash: None }),
             Some(user) if user.roles.contains(ROOT) => None,
+            // Anyone may have chosen this password.
+            Some(user) if user.hash.is_some() => {
+                Some(AuthCommand::DeleteUser { name: ROOT.into() })
+            }
             Some(_) => Some(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() }),
         }
     }
@@ -143,7 +151,8 @@ impl Auth {
     /// secure cluster without the root that it always needs.
     pub fn check_effect(&self, command: &AuthCommand) -> Result<(), RpcError> {
         let removes_root = match command {
-            AuthCommand::DeleteUser { name } | AuthCommand::DeleteRole { name } => name == ROOT,
+            AuthCommand::DeleteUser { name } => name == ROOT && self.is_root(name),
+            AuthCommand::DeleteRole { name } => name == ROOT,
             AuthCommand::RevokeRole { user, role } => user == ROOT && role == ROOT,
             _ => false,
         };
