@@ -205,6 +205,7 @@ mod role;
 mod rollback;
 mod snapshot;
 mod status;
+mod suspicion;
 mod timer;
 mod transfer;
 mod types;

@@ -66,6 +66,8 @@ pub struct Raft {
     /// When a leader was last heard of: votes are withheld for a while after that, whatever
     /// happens to terms and roles meanwhile.
     pub(crate) leader_heard_at: Option<Time>,
+    /// The latest leader that was suspected to have died, with its term.
+    pub(crate) suspected: Option<(Term, NodeId)>,
     /// The snapshot that the driver was told to install.
     pub(crate) installing: Option<Snapshot>,
     /// The snapshots that are on their way to followers. They outlive the role.
@@ -164,6 +166,7 @@ impl Raft {
             transfer: None,
             // This node may have promised a leader its lease right before it stopped.
             leader_heard_at: config.lease_drift.is_some().then_some(now),
+            suspected: None,
             installing: None,
             sending_snapshots: BTreeMap::new(),
             recovery: Recovery::begin(&hard_state),

@@ -9,6 +9,8 @@ use core::time::Duration;
 use crate::config::Config;
 use crate::types::Time;
 
+const NEVER: Time = Time::from_nanos(u64::MAX);
+
 /// When a node that hears of no leader campaigns: after a time drawn afresh whenever it is set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ElectionTimer {
@@ -16,19 +18,27 @@ pub(crate) struct ElectionTimer {
     origin: u64,
     is_set: bool,
     set_at: Time,
+    /// It is due at this time at the latest, until it is set again.
+    limit: Time,
 }
 
 impl ElectionTimer {
     /// A timer that was never set: it is due at once.
     pub(crate) fn due_at(now: Time, config: &Config) -> Self {
         let origin = scramble(scramble(config.seed) ^ config.id.get());
-        Self { origin, is_set: false, set_at: now }
+        Self { origin, is_set: false, set_at: now, limit: NEVER }
     }
 
     /// It starts to run now.
     pub(crate) fn set(&mut self, now: Time) {
         self.is_set = true;
         self.set_at = now;
+        self.limit = NEVER;
+    }
+
+    /// Makes it due at `limit`, if that is earlier. The campaign delay is still added.
+    pub(crate) fn shorten(&mut self, limit: Time) {
+        self.limit = self.limit.min(limit);
     }
 
     /// When it goes off. The moment at which it was set picks the random number: so groups that
@@ -39,12 +49,12 @@ impl ElectionTimer {
         }
         let number = scramble(self.origin ^ self.set_at.as_nanos());
         let (min, max) = (config.election_timeout_min, config.election_timeout_max);
-        self.set_at + between(min, max, number) + config.campaign_delay
+        (self.set_at + between(min, max, number)).min(self.limit) + config.campaign_delay
     }
 
     /// As it is when it has just been set, at the origin of time.
     pub(crate) fn normalise(&mut self) {
-        (self.is_set, self.set_at) = (true, Time::ZERO);
+        self.set(Time::ZERO);
     }
 }
 

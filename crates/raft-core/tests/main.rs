@@ -22,5 +22,6 @@ mod schedules;
 mod scripts;
 mod snapshots;
 mod status;
+mod suspicion;
 mod thesis;
 mod transfer;

@@ -86,6 +86,11 @@ impl InboundConnections {
         state.identified.retain(|_, it| it.id != id);
     }
 
+    /// Returns true if the peer has a connection on which it sends messages.
+    pub(crate) fn hears_from(&self, peer: NodeId) -> bool {
+        lock(&self.0).identified.contains_key(&(peer, Purpose::Messages))
+    }
+
     /// Shuts the current connections of one peer. It may open new ones.
     pub(crate) fn shut_all_of(&self, peer: NodeId) {
         let state = lock(&self.0);

@@ -47,6 +47,8 @@ pub(crate) struct Shared {
     pub(crate) receiver: OnceLock<Box<SnapshotReceiver>>,
     /// Reports peers with a long round trip, once the owner has set it.
     pub(crate) distant: OnceLock<Distant>,
+    /// Reports peers whose process is gone, once the owner has set it.
+    pub(crate) on_dead_peer: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     /// Takes the connections for requests, once the owner has set it.
     pub(crate) acceptor: OnceLock<Box<Acceptor>>,
     pub(crate) discoverer: Option<Discoverer>,
@@ -93,6 +95,7 @@ impl Shared {
             snapshot_rate: config.snapshots.max_bytes_per_second.map_or(0, NonZeroU64::get).into(),
             receiver: OnceLock::new(),
             distant: OnceLock::new(),
+            on_dead_peer: OnceLock::new(),
             acceptor: OnceLock::new(),
             discoverer,
             links: Links::default(),

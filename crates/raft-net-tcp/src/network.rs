@@ -335,6 +335,14 @@ impl Network {
         let _ = self.shared.distant.set(Distant { longest, tell: Box::new(tell) });
     }
 
+    /// Sets a callback for peers whose process has probably died: their host refuses connections,
+    /// and they have none to this node. It is called for each refused attempt, and is meant for
+    /// [`Raft::suspect`](raft_core::Raft::suspect). Only the first call has an effect.
+    pub fn on_dead_peer(&self, tell: impl Fn(NodeId) + Send + Sync + 'static) {
+        // A second one is dropped.
+        let _ = self.shared.on_dead_peer.set(Box::new(tell));
+    }
+
     /// Returns the peer's client address as of its latest connection, or `None` if it has never
     /// connected or has no such address.
     pub fn client_address(&self, peer: NodeId) -> Option<String> {

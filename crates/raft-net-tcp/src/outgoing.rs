@@ -293,6 +293,14 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
     if discarded > 0 || matches!(end, AttemptEnd::Lost { .. }) {
         shared.emit_of(link, NetEvent::Unreachable(peer));
     }
+    // A peer that still sends runs behind a firewall, or at another address.
+    if let (AttemptEnd::NotReached(HandshakeError::Io(error)), Some(tell)) =
+        (end, shared.on_dead_peer.get())
+        && error.kind() == io::ErrorKind::ConnectionRefused
+        && !shared.inbound_connections.hears_from(peer)
+    {
+        tell(peer);
+    }
 }
 
 fn report_refusal(shared: &Shared, link: &Link, address: &str, refusal: &Refusal) {

@@ -102,3 +102,24 @@ fn a_peer_that_answers_a_ping_with_something_else_is_disconnected() {
     one.wait_unreachable(id(2));
     assert_eq!(one.network.stats().peers[&id(2)].received_messages, 0);
 }
+
+#[test]
+fn a_peer_whose_port_is_closed_is_reported_as_dead_once_it_stops_sending() {
+    let (played, address) = listener();
+    let one = Node::start(config(1, &[(2, address)]));
+    let (dead, reports) = std::sync::mpsc::channel();
+    one.network.on_dead_peer(move |peer| _ = dead.send(peer));
+    let called = Stranger::accept(&played);
+    one.wait_connected(id(2));
+    let mut calling = Stranger::call_as(2, &one);
+    drop((played, called));
+    // Each of these messages is dropped at the end of a refused attempt.
+    for round in 1..=3 {
+        calling.send(&[heartbeat(2, 1, round)]);
+        one.network.send(heartbeat(1, 2, round));
+        one.wait_unreachable(id(2));
+    }
+    assert_eq!(reports.try_recv().ok(), None);
+    drop(calling);
+    assert_eq!(reports.recv_timeout(PATIENCE), Ok(id(2)));
+}
