@@ -1,0 +1,153 @@
+//! [`FairQueue`]: a queue in which senders take turns by bytes.
+
+use std::collections::BTreeMap;
+
+/// A queue in which each *flow*, such as a connection, gets an equal share of the bytes that leave.
+/// The items of one flow keep their order, and a small item does not wait for the backlog of others.
+///
+/// This is self-clocked fair queueing: an item's *turn* is the number of bytes that each busy flow
+/// has been served when the item is complete. The order is deterministic.
+///
+/// ```
+/// let mut queue = pacing::FairQueue::default();
+/// queue.push(1, 1000, "large");
+/// queue.push(1, 10, "behind it");
+/// queue.push(2, 10, "small");
+/// let order: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+/// assert_eq!(order, ["small", "large", "behind it"]);
+/// ```
+#[derive(Debug)]
+pub struct FairQueue<T> {
+    items: BTreeMap<Place, Item<T>>,
+    /// The flows that have items.
+    flows: BTreeMap<u64, Flow>,
+    /// The turn of the item that left last.
+    turn: u64,
+    pushed: u64,
+    bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    turn: u64,
+    arrival: u64,
+}
+
+#[derive(Debug)]
+struct Item<T> {
+    flow: u64,
+    bytes: usize,
+    value: T,
+}
+
+#[derive(Debug, Default)]
+struct Flow {
+    items: usize,
+    last_turn: u64,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { items: BTreeMap::new(), flows: BTreeMap::new(), turn: 0, pushed: 0, bytes: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    /// Adds an item of this size behind the others of its flow.
+    pub fn push(&mut self, flow: u64, bytes: usize, value: T) {
+        let own = self.flows.entry(flow).or_default();
+        own.items += 1;
+        own.last_turn = own.last_turn.max(self.turn) + bytes as u64;
+        self.pushed += 1;
+        self.bytes += bytes;
+        let place = Place { turn: own.last_turn, arrival: self.pushed };
+        self.items.insert(place, Item { flow, bytes, value });
+    }
+
+    /// Removes the item whose turn it is.
+    pub fn pop(&mut self) -> Option<T> {
+        let (place, item) = self.items.pop_first()?;
+        self.turn = place.turn;
+        Some(self.release(place, item))
+    }
+
+    /// Removes the item that would leave last: the newest one of the flow with the largest backlog.
+    pub fn pop_last(&mut self) -> Option<T> {
+        let (place, item) = self.items.pop_last()?;
+        Some(self.release(place, item))
+    }
+
+    /// Removes and returns the items for which `is_taken` returns true.
+    pub fn take_if(&mut self, mut is_taken: impl FnMut(&T) -> bool) -> Vec<T> {
+        let taken: Vec<_> = self.items.extract_if(.., |_, item| is_taken(&item.value)).collect();
+        taken.into_iter().map(|(place, item)| self.release(place, item)).collect()
+    }
+
+    /// Returns the number of items.
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns true if there is no item.
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Returns the total size of the items.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn release(&mut self, place: Place, Item { flow, bytes, value }: Item<T>) -> T {
+        self.bytes -= bytes;
+        match self.flows.get_mut(&flow) {
+            Some(own) if own.items > 1 => {
+                own.items -= 1;
+                // A flow does not pay for an item that was dropped from its end.
+                if own.last_turn == place.turn && place.turn > self.turn {
+                    own.last_turn -= bytes as u64;
+                }
+            }
+            _ => _ = self.flows.remove(&flow),
+        }
+        value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drain(queue: &mut FairQueue<u64>) -> Vec<u64> {
+        std::iter::from_fn(|| queue.pop()).collect()
+    }
+
+    #[test]
+    fn flows_get_equal_bytes_whatever_the_size_of_their_items() {
+        let mut queue = FairQueue::default();
+        (0..2).for_each(|_| queue.push(1, 300, 1));
+        (0..6).for_each(|_| queue.push(2, 100, 2));
+        assert_eq!(drain(&mut queue), [2, 2, 1, 2, 2, 2, 1, 2]);
+        assert_eq!((queue.bytes(), queue.flows.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_flow_that_was_idle_has_no_credit_and_starves_nobody() {
+        let mut queue = FairQueue::default();
+        (0..12).for_each(|_| queue.push(1, 100, 1));
+        (0..10).for_each(|_| _ = queue.pop());
+        (0..3).for_each(|_| queue.push(2, 100, 2));
+        assert_eq!(drain(&mut queue), [1, 2, 1, 2, 2]);
+    }
+
+    #[test]
+    fn the_largest_backlog_loses_its_newest_items_and_does_not_pay_for_them() {
+        let mut queue = FairQueue::default();
+        (10..15).for_each(|value| queue.push(1, 100, value));
+        (20..23).for_each(|value| queue.push(2, 90, value));
+        assert_eq!([(); 3].map(|()| queue.pop_last()), [Some(14), Some(13), Some(12)]);
+        queue.push(1, 10, 15);
+        assert_eq!(queue.take_if(|value| *value == 20), [20]);
+        assert_eq!(drain(&mut queue), [10, 21, 11, 15, 22]);
+    }
+}
