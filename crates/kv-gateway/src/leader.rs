@@ -6,23 +6,24 @@ use std::future::poll_fn;
 use std::io::{self, Read};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kv_node::replica::{RequestId, flow};
 use kv_proto::{
-    Caller, Forward, FrameReader, HEADER_BYTES, Origin, Outcome, Rpc, RpcError, RpcRequest,
-    RpcResponse,
+    Caller, Forward, FrameReader, HEADER_BYTES, LeaseCommand, Origin, Outcome, Rpc, RpcError,
+    RpcRequest, RpcResponse, RpcResult, Welcome, Write,
 };
 use log::debug;
+use pacing::FairQueue;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::{Answer, MemberConnection, Node};
 use crate::socket::Socket;
-use kv_proto::RpcResult;
 
 /// The first protocol version with [`Forward`].
 const FORWARD_SINCE_VERSION: u16 = 6;
@@ -30,8 +31,12 @@ const FORWARD_SINCE_VERSION: u16 = 6;
 /// How long an answer may come after the deadline of its request.
 const ANSWER_GRACE: Duration = Duration::from_millis(250);
 
-/// The most requests that are written at once, and that wait for it.
-const WRITTEN_TOGETHER: usize = 256;
+/// The most requests that are taken from the channel at once, and that wait in it.
+const RECEIVED_TOGETHER: usize = 256;
+
+/// The size of the requests in flight from which further ones wait on this node, where clients can
+/// take turns. It is twice the leader's own window, so that the leader never runs idle.
+const WINDOW_BYTES: usize = 4 << 20;
 
 /// Another node that leads.
 #[derive(Clone, Debug)]
@@ -63,8 +68,8 @@ struct Queue {
 #[derive(Debug)]
 struct Asked {
     id: u64,
-    timeout_millis: u32,
     origin: Origin,
+    flow: u64,
     frame: Vec<u8>,
     waiter: Waiter,
 }
@@ -73,10 +78,35 @@ struct Asked {
 struct Waiter {
     answer: oneshot::Sender<RpcResult>,
     deadline: Instant,
+    bytes: usize,
 }
 
-/// The requests that were written.
-type Waiting = Mutex<HashMap<u64, Waiter>>;
+/// The requests that were written, and are not answered.
+#[derive(Debug, Default)]
+struct InFlight {
+    written: Mutex<Written>,
+    has_shrunk: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Written {
+    waiters: HashMap<u64, Waiter>,
+    bytes: usize,
+}
+
+impl InFlight {
+    fn written(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, id: u64) -> Option<Waiter> {
+        let mut written = self.written();
+        let waiter = written.waiters.remove(&id)?;
+        written.bytes -= waiter.bytes;
+        self.has_shrunk.notify_one();
+        Some(waiter)
+    }
+}
 
 impl Leader {
     /// Asks the leader to execute an operation. Gives up when `superseded` completes.
@@ -91,14 +121,15 @@ impl Leader {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let (answer, answered) = oneshot::channel();
         let (id, Queue { requests, is_connected }) = self.connection_to(node, leader);
+        let flow = flow(caller.source(), RequestId::GATEWAY, is_renewal(&call));
         let mut frame = Vec::new();
         RpcRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
         // The leader adds the time, so that times follow the order of the log.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
         let asked = async {
-            let asked =
-                Asked { id, timeout_millis, origin, frame, waiter: Waiter { answer, deadline } };
+            let waiter = Waiter { answer, deadline, bytes: frame.len() };
+            let asked = Asked { id, origin, flow, frame, waiter };
             requests.send(asked).await.map_err(|_| RpcError::NoLeader)?;
             drop(requests);
             // Without an answer, the request may have arrived or not.
@@ -123,7 +154,7 @@ impl Leader {
         link.next_id += 1;
         link.queue.take_if(|queue| queue.requests.is_closed() || link.leader != leader.id);
         let queue = link.queue.get_or_insert_with(|| {
-            let (requests, asked) = channel(WRITTEN_TOGETHER);
+            let (requests, asked) = channel(RECEIVED_TOGETHER);
             link.leader = leader.id;
             let is_connected = Arc::default();
             tokio::spawn(serve(Arc::clone(node), leader.clone(), asked, Arc::clone(&is_connected)));
@@ -131,6 +162,13 @@ impl Leader {
         });
         (link.next_id, queue.clone())
     }
+}
+
+fn is_renewal(call: &Rpc<'_>) -> bool {
+    let Rpc::Write(bytes) = call else { return false };
+    // Large writes are not decoded once more: a renewal that large can take its turn with them.
+    bytes.len() < 1 << 16
+        && matches!(Write::decode(bytes), Ok(Write::Lease(LeaseCommand::Renew { .. })))
 }
 
 async fn serve(
@@ -141,37 +179,36 @@ async fn serve(
 ) {
     let Target { id, client_address } = leader;
     let client_address = client_address.as_deref().map(str::to_owned);
-    let connected = Answer::to(|answer| node.connect(id, client_address, answer)).await;
-    let Some((stream, welcome)) = connected.and_then(|MemberConnection { stream, welcome }| {
-        Some((Socket::new(stream).ok()?, welcome))
-    }) else {
-        asked.close();
-        while let Some(Asked { waiter, .. }) = asked.recv().await {
-            // Nothing was sent, so that another attempt is safe.
-            let _ = waiter.answer.send(Err(RpcError::NoLeader));
-        }
-        return;
-    };
-    is_connected.store(true, Ordering::Relaxed);
-    let (reader, writer) = split(stream);
-    let frames = FrameReader::new(welcome.limits.max_response_frame_bytes());
-    let waiting = Waiting::default();
-    let ended = tokio::select! {
-        ended = read(reader, frames, &waiting) => ended,
-        ended = write(writer, welcome.version, asked, &waiting) => ended,
-        () = overdue(&waiting) => Err(io::ErrorKind::TimedOut.into()),
-    };
-    debug!("the connection to the leader, node {id}, was closed: {ended:?}");
+    let mut queue = FairQueue::default();
+    if let Some(MemberConnection { stream, welcome }) =
+        Answer::to(|answer| node.connect(id, client_address, answer)).await
+        && let Ok(stream) = Socket::new(stream)
+    {
+        is_connected.store(true, Ordering::Relaxed);
+        let (reader, writer) = split(stream);
+        let frames = FrameReader::new(welcome.limits.max_response_frame_bytes());
+        let in_flight = InFlight::default();
+        let ended = tokio::select! {
+            ended = read(reader, frames, &in_flight) => ended,
+            ended = write(writer, &welcome, &mut asked, &mut queue, &in_flight) => ended,
+            () = overdue(&in_flight) => Err(io::ErrorKind::TimedOut.into()),
+        };
+        debug!("the connection to the leader, node {id}, was closed: {ended:?}");
+    }
+    asked.close();
+    while let Some(Asked { waiter, .. }) = asked.recv().await.or_else(|| queue.pop()) {
+        // It was not sent, so that another attempt is safe.
+        let _ = waiter.answer.send(Err(RpcError::NoLeader));
+    }
 }
 
 /// Waits until an answer is overdue. The leader answers every request by its deadline, so the
 /// connection leads nowhere then.
-async fn overdue(waiting: &Waiting) {
+async fn overdue(in_flight: &InFlight) {
     loop {
         let before = Instant::now();
         sleep(ANSWER_GRACE).await;
-        let waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.values().any(|waiter| waiter.deadline < before) {
+        if in_flight.written().waiters.values().any(|waiter| waiter.deadline < before) {
             return;
         }
     }
@@ -180,7 +217,7 @@ async fn overdue(waiting: &Waiting) {
 async fn read(
     mut reader: ReadHalf<Socket>,
     mut frames: FrameReader,
-    waiting: &Waiting,
+    in_flight: &InFlight,
 ) -> io::Result<()> {
     loop {
         while let Some(body) = frames.next_frame().map_err(io::Error::other)? {
@@ -188,8 +225,7 @@ async fn read(
             let Some(id) = response.id() else {
                 return response.into_result().map(|_| ()).map_err(io::Error::other);
             };
-            let waiter = waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-            if let Some(Waiter { answer, .. }) = waiter {
+            if let Some(Waiter { answer, .. }) = in_flight.take(id) {
                 // The client may have left.
                 let _ = answer.send(answered(response));
             }
@@ -208,45 +244,61 @@ fn answered(response: RpcResponse) -> RpcResult {
 
 async fn write(
     mut writer: WriteHalf<Socket>,
-    version: u16,
-    mut asked: Receiver<Asked>,
-    waiting: &Waiting,
+    welcome: &Welcome,
+    asked: &mut Receiver<Asked>,
+    queue: &mut FairQueue<Asked>,
+    in_flight: &InFlight,
 ) -> io::Result<()> {
-    let (mut batch, mut frames) = (Vec::new(), Vec::new());
-    while asked.recv_many(&mut batch, WRITTEN_TOGETHER).await > 0 {
-        frames.clear();
-        {
-            let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            for Asked { id, timeout_millis, origin, frame, waiter } in batch.drain(..) {
-                if waiter.answer.is_closed() {
-                    // Its client has left.
-                    continue;
-                }
-                if version < FORWARD_SINCE_VERSION {
-                    frames.extend_from_slice(&frame);
-                } else {
-                    let mut caller = Vec::new();
-                    origin.encode(&mut caller);
-                    let call = Rpc::Forward(Forward::on_behalf_of(&caller, &frame[HEADER_BYTES..]));
-                    let request = RpcRequest::new(id, timeout_millis, call);
-                    request.write(&mut frames).map_err(io::Error::other)?;
-                }
-                waiting.insert(id, waiter);
-            }
+    let (mut batch, mut frames, mut is_open) = (Vec::new(), Vec::new(), true);
+    while is_open || !queue.is_empty() {
+        tokio::select! {
+            biased;
+            count = asked.recv_many(&mut batch, RECEIVED_TOGETHER), if is_open => is_open = count > 0,
+            () = in_flight.has_shrunk.notified(), if !queue.is_empty() => {}
         }
+        batch.drain(..).for_each(|asked| queue.push(asked.flow, asked.frame.len(), asked));
+        frames.clear();
+        fill_window(queue, &mut in_flight.written(), welcome, &mut frames)?;
         writer.write_all(&frames).await?;
     }
     // Another connection has taken the place of this one. Its last answers are still to come.
-    loop {
-        {
-            let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.retain(|_, waiter| !waiter.answer.is_closed());
-            if waiting.is_empty() {
-                return Ok(());
-            }
-        }
+    while in_flight.written().waiters.values().any(|waiter| !waiter.answer.is_closed()) {
         sleep(Duration::from_millis(10)).await;
     }
+    Ok(())
+}
+
+/// Encodes the requests whose turn it is, as long as the leader would read them without delay.
+fn fill_window(
+    queue: &mut FairQueue<Asked>,
+    written: &mut Written,
+    welcome: &Welcome,
+    frames: &mut Vec<u8>,
+) -> io::Result<()> {
+    let now = Instant::now();
+    while written.bytes < WINDOW_BYTES
+        && written.waiters.len() < welcome.limits.max_in_flight.max(1) as usize
+        && let Some(Asked { id, origin, frame, waiter, .. }) = queue.pop()
+    {
+        if waiter.answer.is_closed() {
+            // Its client has left.
+            continue;
+        }
+        // The time in the queue counts, or the leader's response could seem overdue.
+        let left = waiter.deadline.saturating_duration_since(now).as_millis();
+        let timeout_millis = u32::try_from(left).unwrap_or(u32::MAX).max(1);
+        let (body, mut caller) = (&frame[HEADER_BYTES..], Vec::new());
+        let call = if welcome.version < FORWARD_SINCE_VERSION {
+            RpcRequest::decode(body).map_err(io::Error::other)?.call
+        } else {
+            origin.encode(&mut caller);
+            Rpc::Forward(Forward::on_behalf_of(&caller, body))
+        };
+        RpcRequest::new(id, timeout_millis, call).write(frames).map_err(io::Error::other)?;
+        written.bytes += waiter.bytes;
+        written.waiters.insert(id, waiter);
+    }
+    Ok(())
 }
 
 /// Reads once from the connection.

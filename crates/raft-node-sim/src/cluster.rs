@@ -300,6 +300,9 @@ where
         let gone = self.nodes[at].id;
         for other in 0..self.nodes.len() {
             if self.rng.coin() {
+                if let Some(process) = &mut self.nodes[other].process {
+                    process.replica.suspect(self.now, gone);
+                }
                 self.turn(other, vec![Event::Unreachable(gone)])?;
             }
         }

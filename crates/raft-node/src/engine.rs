@@ -238,6 +238,8 @@ impl<B: Backend> Engine<B> {
             Arc::clone(&known),
             &problems,
         )?;
+        let dead_peers = inbox.dead_peers();
+        network.on_dead_peer(move |peer| _ = dead_peers.send(peer));
         let to_loop = inside.clone();
         // An error means that the loop has stopped; then the event is not needed.
         let notify = move |event| _ = to_loop.send(event);

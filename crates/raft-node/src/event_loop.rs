@@ -68,6 +68,8 @@ pub struct Inbox<A: Application> {
     inside: Receiver<Event<A>>,
     clients: Receiver<Event<A>>,
     peers: Receiver<Event<A>>,
+    /// Peers whose process has probably died. [`Event`] is exhaustive and has no variant for them.
+    dead_peers: (Sender<NodeId>, Receiver<NodeId>),
     idle_wait: Duration,
     /// In a paced loop: the time between two iterations that handle messages of peers.
     pace: Option<Duration>,
@@ -95,6 +97,7 @@ fn queues_with<A: Application>(
         if do_clients_wait { parker.bounded(MAX_WAITING) } else { parker.unbounded() };
     let (peers_in, peers) = parker.bounded(MAX_WAITING);
     let inbox = Inbox {
+        dead_peers: parker.unbounded(),
         parker,
         inside,
         clients,
@@ -111,6 +114,11 @@ impl<A: Application> Inbox<A> {
     /// Shows `observer` every iteration of the loop that will take events from this inbox.
     pub fn observe(&mut self, observer: impl Observer<A> + 'static) {
         self.observer = Some(Box::new(observer));
+    }
+
+    /// Returns the queue for [`Replica::suspect`].
+    pub(crate) fn dead_peers(&self) -> Sender<NodeId> {
+        self.dead_peers.0.clone()
     }
 
     /// Moves waiting events to `events`.
@@ -131,7 +139,7 @@ impl<A: Application> Inbox<A> {
 
     /// Sleeps until an event arrives, or until `deadline`.
     fn wait(&self, deadline: Instant) {
-        if !self.inside.is_empty() || !self.clients.is_empty() {
+        if !(self.inside.is_empty() && self.clients.is_empty() && self.dead_peers.1.is_empty()) {
             return;
         }
         let mut until = deadline.min(Instant::now() + self.idle_wait);
@@ -201,6 +209,10 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
             let now = self.clock.now();
             for event in events.drain(..) {
                 self.replica.handle(now, event, &mut self.effects);
+            }
+            // After the messages, because the last ones from a leader would cancel the suspicion.
+            for peer in self.inbox.dead_peers.1.try_iter() {
+                self.replica.suspect(now, peer);
             }
             if let Some(applied_bytes) = self.runtime.applied_bytes() {
                 self.replica.note_applied(now, applied_bytes, &mut self.effects);

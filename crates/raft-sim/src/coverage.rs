@@ -21,6 +21,7 @@ macro_rules! marks {
 marks! {
     Elected => "elections won",
     QuorumLost => "leaders that lost their quorum",
+    LeaderSuspected => "leaders suspected to have died",
     AlreadyVoted => "votes refused: voted for another",
     LogBehind => "votes refused: log behind",
     LeaderAlive => "votes refused: leader alive",

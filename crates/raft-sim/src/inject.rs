@@ -112,6 +112,10 @@ impl World {
         self.coverage.reach(Mark::LeaderIsolated);
         let (out, back) = (|node| node == at, |node| node != at);
         self.cut(Links::between(out, back).union(Links::between(back, out)), lasts);
+        if self.scenario.faults.has(Fault::Disconnects) {
+            // The firewall rejects connections, so that all others take a live leader for dead.
+            (0..self.nodes.len()).for_each(|other| self.suspect(other, at));
+        }
         self.pull_clocks_apart(at);
         self.strand_somebody(at);
         let restart = restart.filter(|_| self.scenario.faults.has(Fault::Kills));
@@ -209,7 +213,25 @@ impl World {
         let (name, peer) = (node::id(from), node::id(to));
         self.trace.note(self.now, || format!("{name} -> {peer} loses what is under way"));
         self.network.lose_under_way((from, to), self.now);
-        if is_told { self.input(from, Input::Unreachable(peer)) } else { Ok(()) }
+        if !is_told {
+            return Ok(());
+        }
+        // A firewall that rejects the next connection makes a live peer look dead.
+        self.suspect(from, to);
+        self.input(from, Input::Unreachable(peer))
+    }
+
+    /// Tells a node that the process of another one has probably died.
+    fn suspect(&mut self, at: usize, peer: usize) {
+        let node = &mut self.nodes[at];
+        let Some(raft) = node.raft.as_mut().filter(|_| !node.is_paused) else { return };
+        let deadline = raft.deadline();
+        raft.suspect(node.clock.read(self.now), node::id(peer));
+        if raft.deadline() < deadline {
+            self.coverage.reach(Mark::LeaderSuspected);
+            self.trace.note(self.now, || format!("{} suspects {}", node.id, node::id(peer)));
+            self.set_timer(at);
+        }
     }
 
     pub(crate) fn heal(&mut self, links: Links) {
@@ -250,6 +272,10 @@ impl World {
         }
         for client in free {
             self.think(client);
+        }
+        if end == End::Kill {
+            // Its host is up, and refuses connections.
+            (0..self.nodes.len()).for_each(|other| self.suspect(other, at));
         }
         if self.nodes.iter().all(|node| node.raft.is_none()) {
             self.coverage.reach(Mark::EveryoneDown);

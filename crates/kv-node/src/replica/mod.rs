@@ -8,11 +8,13 @@
 //! responses that are not results; `divergence` restricts a node with a corrupt state;
 //! `cluster_commands` raises the feature level; `members` changes the members, and
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases, and
-//! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts.
+//! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts,
+//! and `flows` which writes share a turn.
 
 mod answers;
 mod cluster_commands;
 mod divergence;
+mod flows;
 mod full_disk;
 mod lease_commands;
 mod member_addresses;
@@ -42,6 +44,7 @@ use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 pub use answers::read_error;
 pub use cluster_commands::ClusterCommands;
 use divergence::Divergence;
+pub use flows::flow;
 use lease_commands::LeaseCommands;
 pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
@@ -423,6 +426,10 @@ impl Application for KvApplication {
             }
             _ => Ok(()),
         }
+    }
+
+    fn flow(&self, waiter: &RequestId, command: &[u8]) -> Option<u64> {
+        flows::of_write(waiter, command)
     }
 
     fn complete(&self, query: &mut Query, status: &dyn Fn() -> NodeStatus) {

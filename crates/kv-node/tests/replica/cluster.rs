@@ -48,7 +48,13 @@ struct Node {
     log: MemoryLog,
     /// Writes that become durable when the test releases the disk.
     held: Option<Vec<PersistId>>,
+    /// How long a sync takes, and when the running one makes which write durable.
+    sync_time: Duration,
+    sync: Option<(Time, PersistId)>,
+    /// The last write for the next sync.
+    unsynced: Option<PersistId>,
     log_writes: usize,
+    applied_requests: Vec<u64>,
     /// How often the log was ordered to free disk space.
     log_rooms_freed: usize,
     /// The index up to which the log was compacted.
@@ -177,6 +183,18 @@ impl Cluster {
         self.request(node, request, TIMEOUT, Call::Write(encode(key, value)));
     }
 
+    /// Puts a value of this size for a connection, without ending the iteration.
+    pub(crate) fn put_from(&mut self, node: u64, connection: u64, request: u64, bytes: usize) {
+        let waiter = RequestId { connection, request, ..RequestId::default() };
+        let call = Call::Write(encode("large", &"x".repeat(bytes)));
+        self.event(node, Event::Requests(vec![Request { waiter, timeout: TIMEOUT, call }]));
+    }
+
+    /// Returns the requests whose entries a node has applied, in that order.
+    pub(crate) fn applied_requests(&self, node: u64) -> &[u64] {
+        &self.nodes[&node].applied_requests
+    }
+
     pub(crate) fn get(&mut self, node: u64, request: u64, key: &str, consistency: Consistency) {
         let mut range = Range::key(key);
         range.options.consistency = consistency;
@@ -261,6 +279,23 @@ impl Cluster {
         self.turn(node);
     }
 
+    pub(crate) fn set_sync_time(&mut self, node: u64, millis: u64) {
+        self.node(node).sync_time = Duration::from_millis(millis);
+    }
+
+    /// Completes the sync of a node if it is due, and begins the next one.
+    fn sync(&mut self, id: u64) {
+        let now = self.now;
+        if let Some((_, write)) = self.node(id).sync.take_if(|(due, _)| *due <= now) {
+            self.event(id, Event::Persisted(write));
+            self.turn(id);
+        }
+        let node = self.node(id);
+        if node.sync.is_none() {
+            node.sync = node.unsynced.take().map(|write| (now + node.sync_time, write));
+        }
+    }
+
     /// Sets the free space for the log of a node.
     pub(crate) fn set_room(&mut self, node: u64, room: Room) {
         self.event(node, Event::LogRoom(room));
@@ -313,6 +348,7 @@ impl Cluster {
         while self.now < end {
             self.now = self.now + Duration::from_millis(1);
             for id in self.ids() {
+                self.sync(id);
                 if self.now >= self.nodes[&id].replica.deadline() {
                     self.event(id, Event::Wake);
                     self.turn(id);
@@ -385,6 +421,7 @@ impl Cluster {
                     node.log.append(std::slice::from_ref(&write)).expect("it follows");
                     match &mut node.held {
                         Some(held) => held.push(write.id),
+                        None if !node.sync_time.is_zero() => node.unsynced = Some(write.id),
                         None => self.event(id, Event::Persisted(write.id)),
                     }
                 }
@@ -445,7 +482,11 @@ impl Node {
             store: Store::new(Limits::default()),
             log: MemoryLog::new(),
             held: None,
+            sync_time: Duration::ZERO,
+            sync: None,
+            unsynced: None,
             log_writes: 0,
+            applied_requests: Vec::new(),
             log_rooms_freed: 0,
             cut: None,
             answers: BTreeMap::new(),
@@ -482,6 +523,7 @@ impl Node {
                     };
                     let applied = self.store.apply(at, command).expect("it has no disk");
                     let waiter = waiters.remove(&entry.at.index);
+                    self.applied_requests.extend(waiter.map(|it| it.request));
                     let is_lease = matches!(applied.result, Ok(RpcReply::Lease(_)));
                     if let Some(request_id) = waiter.filter(|_| !is_lease) {
                         let header = Header { revision: applied.revision, ..Header::default() };

@@ -5,6 +5,7 @@ mod cluster;
 mod disk;
 mod freeing;
 mod leases;
+mod slow_disk;
 mod starting;
 mod transfer;
 
@@ -368,3 +369,4 @@ fn a_deep_transaction_stays_out_of_the_log_below_feature_level_5() {
         assert_eq!(cluster.error(1, request), LimitKind::TxnDepth.exceeded(9, 8));
     }
 }
+mod write_queue;

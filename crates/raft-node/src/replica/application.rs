@@ -38,6 +38,13 @@ pub trait Application: Debug + Send + 'static {
         Ok(())
     }
 
+    /// Returns the flow of a write, such as a hash of its connection. While a leader has a
+    /// [backlog](super::ApplyLimits::write_window_bytes), flows take turns by bytes, and the writes
+    /// of each keep their order. A write without a flow does not wait.
+    fn flow(&self, _waiter: &Self::Waiter, _command: &[u8]) -> Option<u64> {
+        None
+    }
+
     /// Adds the node's status to a query before it is passed to the state machine.
     fn complete(&self, _query: &mut Self::Query, _status: &dyn Fn() -> NodeStatus) {}
 

@@ -29,6 +29,9 @@ pub struct ApplyLimits {
     /// How long a leader's state machine may hang or be behind before another node takes over.
     /// Default: 20 times the maximum election timeout.
     pub max_lag: Duration,
+    /// The size of the entries that a leader has accepted and not applied, from which further writes
+    /// wait for their [turn](Application::flow). Default: 2 MiB.
+    pub write_window_bytes: u64,
 }
 
 /// The entries that were passed to the state machine, and its progress.
@@ -37,6 +40,8 @@ pub(super) struct ApplyBacklog {
     limits: ApplyLimits,
     submitted_bytes: u64,
     applied_bytes: u64,
+    /// Whether the driver reports `applied_bytes`.
+    is_reported: bool,
     /// When the state machine last made progress, or had nothing to do.
     progress_at: Time,
     /// Since when entries wait in the log.
@@ -49,9 +54,14 @@ impl ApplyBacklog {
     pub(super) fn new(election_timeout_max: Duration) -> Self {
         let max_lag = election_timeout_max.saturating_mul(LAG_TIMEOUTS);
         Self {
-            limits: ApplyLimits { max_queued_bytes: 64 << 20, max_lag },
+            limits: ApplyLimits {
+                max_queued_bytes: 64 << 20,
+                max_lag,
+                write_window_bytes: 2 << 20,
+            },
             submitted_bytes: 0,
             applied_bytes: 0,
+            is_reported: false,
             progress_at: Time::ZERO,
             behind_since: None,
             lag: Duration::ZERO,
@@ -65,6 +75,15 @@ impl ApplyBacklog {
             self.progress_at = now;
         }
         self.submitted_bytes += entries.size_bytes() as u64;
+    }
+
+    /// Returns the size of the entries that wait for the state machine, as far as it is known.
+    pub(super) fn queued_bytes(&self) -> u64 {
+        if self.is_reported { self.submitted_bytes.saturating_sub(self.applied_bytes) } else { 0 }
+    }
+
+    pub(super) fn window_bytes(&self) -> u64 {
+        self.limits.write_window_bytes.max(1)
     }
 
     /// Returns true if this node should not become the leader (rule 3).
@@ -83,6 +102,7 @@ impl ApplyBacklog {
     }
 
     fn update(&mut self, now: Time, applied_bytes: u64, is_behind: bool) {
+        self.is_reported = true;
         let queued_bytes = self.submitted_bytes.saturating_sub(applied_bytes);
         if applied_bytes != self.applied_bytes || queued_bytes == 0 {
             (self.applied_bytes, self.progress_at) = (applied_bytes, now);

@@ -14,7 +14,8 @@
 //!    that a new leader needs.
 //! 4. raft-core steps down if the disk stalls for an election timeout, or lags behind the other
 //!    nodes' disks for four. For a while afterwards the node declines requests to take over. A long
-//!    queue on a working disk does not trigger this.
+//!    queue on a working disk does not trigger this. A disk that is only much slower than those of
+//!    a majority makes the leader transfer leadership (`slow_disk`).
 //!
 //! The node recovers automatically once the disk has space or is fast again.
 
@@ -110,17 +111,13 @@ impl fmt::Display for DiskNotice {
             ),
             Self::HasRoom => write!(f, "has space on its disk again, and accepts writes"),
             Self::TransfersLeadership(target) => {
-                write!(f, "transfers leadership to {target}, because its own disk is full")
+                write!(f, "transfers leadership to {target} because of its own disk")
             }
             Self::Stalled(waited) => {
                 write!(f, "has waited {waited:.0?} for its disk, and steps down as leader")
             }
             Self::Slow(took) => {
-                write!(
-                    f,
-                    "had to wait {took:.0?} for its disk: check the disk, or raise the election \
-                     timeouts"
-                )
+                write!(f, "had to wait {took:.0?} for its disk: check the disk and its other users")
             }
         }
     }

@@ -25,8 +25,9 @@
 //! full disk, and `state_repair` the way out of a damaged state.
 //!
 //! Reading order: `event` has the input and output; this file runs an iteration; `requests` handles
-//! requests, and `member_change` membership changes; `transfer` transfers leadership; `application`
-//! has the program's own part. `log_retention` and `catch_up` decide how much of the log is kept.
+//! requests, `write_queue` their order, and `member_change` membership changes; `transfer`
+//! transfers leadership; `application` has the program's own part. `log_retention` and `catch_up`
+//! decide how much of the log is kept.
 
 mod application;
 mod apply_backlog;
@@ -42,11 +43,13 @@ pub mod log_retention;
 mod member_change;
 mod pending;
 mod requests;
+mod slow_disk;
 mod slow_writes;
 mod state_repair;
 mod step_aside;
 mod trace;
 mod transfer;
+mod write_queue;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -72,6 +75,7 @@ pub use log_retention::LogRetention;
 use log_retention::LogSize;
 pub use member_change::{MemberChange, check_majority_without, is_running, replacement};
 use pending::PendingRequests;
+use slow_disk::SlowDisk;
 pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
 use state_repair::StateRepair;
@@ -79,6 +83,7 @@ use step_aside::StepAside;
 pub use trace::{Stage, StageEvent};
 use trace::{Traces, Waiting};
 use transfer::{Transfers, successor};
+use write_queue::WriteQueue;
 
 /// How long a stopping server waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -112,6 +117,7 @@ pub struct Replica<A: Application> {
     raft: Raft,
     application: A,
     pending: PendingRequests<A::Waiter, A::Query>,
+    write_queue: WriteQueue<A::Waiter>,
     /// The writes of this iteration.
     proposals: Vec<(Ticket, Command)>,
     /// Committed writes of this node's clients that the core has not yet returned for applying.
@@ -141,6 +147,7 @@ pub struct Replica<A: Application> {
     traces: Traces<A::Waiter, A::Query>,
     slow_writes: SlowWrites,
     disk: DiskHealth,
+    slow_disk: SlowDisk,
     full_peers: FullPeers,
     /// When the log is compacted next while the disk is full.
     next_compaction: Time,
@@ -170,6 +177,7 @@ impl<A: Application> Replica<A> {
             raft,
             application,
             pending: PendingRequests::default(),
+            write_queue: WriteQueue::default(),
             proposals: Vec::new(),
             committed: VecDeque::new(),
             joint_change: None,
@@ -189,6 +197,7 @@ impl<A: Application> Replica<A> {
             traces: Traces::new(election_timeout_max),
             slow_writes: SlowWrites::new(election_timeout_max),
             disk: DiskHealth::new(election_timeout_max, FullDiskBudget::default()),
+            slow_disk: SlowDisk::default(),
             full_peers: FullPeers::new(election_timeout_max),
             next_compaction: Time::ZERO,
             first_election: None,
@@ -225,7 +234,8 @@ impl<A: Application> Replica<A> {
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);
         let own =
             [self.pending.next_check(), self.stop_by, transfer, election, self.repair.deadline()];
-        own.into_iter().flatten().fold(self.raft.deadline(), Time::min)
+        let own = own.into_iter().chain([self.write_queue.deadline()]);
+        own.flatten().fold(self.raft.deadline(), Time::min)
     }
 
     /// Returns the consensus core.
@@ -272,6 +282,7 @@ impl<A: Application> Replica<A> {
             }
             Event::Persisted(id) => {
                 effects.extend(self.disk.on_persisted(now, id).map(Effect::Disk));
+                self.slow_disk.on_persisted(now, id);
                 self.step(now, Input::Persisted(id), effects);
             }
             Event::LogRoom(room) => effects.extend(self.disk.on_log_room(room).map(Effect::Disk)),
@@ -299,7 +310,7 @@ impl<A: Application> Replica<A> {
             Event::SnapshotInstalled(upto) => self.on_snapshot_installed(now, upto, effects),
             Event::Requests(requests) => {
                 for request in requests {
-                    self.on_request(now, request, effects);
+                    self.on_arrival(now, request, effects);
                 }
             }
             Event::Stop => {
@@ -309,12 +320,18 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    /// Reports that the process of `peer` has probably died: see [`Raft::suspect`].
+    pub fn suspect(&mut self, now: Time, peer: NodeId) {
+        self.raft.suspect(now, peer);
+    }
+
     /// Ends an iteration: proposes the collected writes, transfers leadership if this node should
     /// not lead, and checks whether a stopping server is done.
     pub fn end_iteration(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         if self.disk.is_full() || self.full_peers.is_active() {
             self.review_full_disks(now, effects);
         }
+        self.release_writes(now, effects);
         self.propose(now, effects);
         self.application.writes_proposed(self.raft.last().index, self.stored);
         if self.is_active_leader()
@@ -324,6 +341,7 @@ impl<A: Application> Replica<A> {
         }
         self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);
+        self.compare_disks(now, effects);
         if self.must_step_aside() {
             self.step_aside(now, effects);
         }
@@ -381,6 +399,7 @@ impl<A: Application> Replica<A> {
     /// Proposes the collected writes.
     fn propose(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         self.add_own_commands(now);
+        self.write_queue.on_proposed();
         let input = match self.proposals.pop() {
             None => return,
             // A single command needs no list, and the empty one keeps its memory for later.
@@ -409,6 +428,9 @@ impl<A: Application> Replica<A> {
     fn give_up_all(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         for (waiter, error) in self.pending.take_all(now) {
             self.fail(waiter, error, effects);
+        }
+        for waiter in self.write_queue.take_all() {
+            self.fail(waiter, RequestError::ShuttingDown, effects);
         }
         for Waiting { waiter, .. } in self.traces.take_all() {
             let error = RequestError::TimedOut { waited: STOP_TIMEOUT, may_be_applied: true };
@@ -491,6 +513,10 @@ impl<A: Application> Replica<A> {
                 Action::Persist(write) => {
                     let classify = |command: &[u8]| self.application.classify(command);
                     self.disk.on_persist(now, &write, self.raft.term(), &classify);
+                    if self.was_leader {
+                        self.slow_disk.on_persist(now, &write);
+                        self.write_queue.on_persist(&write.entries);
+                    }
                     self.log_size.add(&write.entries);
                     self.is_blank = self.is_blank
                         && write.reset.is_none()
@@ -499,6 +525,7 @@ impl<A: Application> Replica<A> {
                 }
                 Action::Apply(entries) => {
                     self.backlog.on_submit(now, &entries);
+                    self.write_queue.on_handed_out(self.raft.handed_out());
                     if self.joint_change.is_some() {
                         self.finish_joint_change(&entries);
                     }
@@ -673,6 +700,8 @@ impl<A: Application> Replica<A> {
         self.was_leader = leads;
         self.transfers.on_role_changed();
         self.step_aside.on_role_changed();
+        self.slow_disk.on_role_changed();
+        self.write_queue.on_role_changed();
         self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
         // From here on, election timeouts decide.

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The longest timeout that a client can request.
-const LONGEST_TIMEOUT: Duration = Duration::from_mins(10);
+pub(super) const LONGEST_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// How many election timeouts a read waits on a follower that is behind, before the client is sent
 /// to the leader.
@@ -53,6 +53,7 @@ impl<A: Application> Replica<A> {
             }
             Call::Write(command) => {
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
+                self.write_queue.on_accepted(&command);
                 self.proposals.push((ticket, command));
             }
             Call::Trace(command, query) => {

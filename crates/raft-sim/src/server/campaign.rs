@@ -11,7 +11,7 @@ use crate::violation::Violation;
 pub const ENOUGH_SEEDS: u64 = 150;
 
 /// What a campaign has to reach: a simulation that does not get there proves nothing.
-pub const PATHS: [&str; 81] = [
+pub const PATHS: [&str; 82] = [
     "alarms cleared",
     "alarms raised",
     "answers not waited for",
@@ -38,6 +38,7 @@ pub const PATHS: [&str; 81] = [
     "guards held",
     "hand-overs for room",
     "keys expired",
+    "leaders suspected to have died",
     "leaders whose disk stalled",
     "leases ended",
     "leases renewed",

@@ -96,8 +96,10 @@ impl World {
             ServerFault::Flips => self.flip_bit(at, lasts),
             ServerFault::FullDisks => self.fill(at, lasts),
             ServerFault::SlowDisks => {
-                self.nodes[at].is_slow = true;
-                self.schedule_end(lasts, FaultEnd::Quick(at));
+                // A sync outlasts an election timeout, or the fault outlasts a leader's patience.
+                let (millis, longer) = self.rng.pick(&[(120, 10), (1500, 0)]);
+                self.nodes[at].slow_sync = Some(Duration::from_millis(millis));
+                self.schedule_end(lasts + Duration::from_secs(longer), FaultEnd::Quick(at));
             }
         }
         Ok(())
@@ -170,7 +172,7 @@ impl World {
             FaultEnd::Start(at) => self.start(at)?,
             FaultEnd::Resume(at) => self.resume(at)?,
             FaultEnd::Scrub(at) => self.scrub(at)?,
-            FaultEnd::Quick(at) => self.nodes[at].is_slow = false,
+            FaultEnd::Quick(at) => self.nodes[at].slow_sync = None,
             FaultEnd::Room(at) => {
                 let is_left = self.recovery.as_ref().is_some_and(|it| it.leaves_full(at));
                 if !is_left {

@@ -61,7 +61,8 @@ pub(super) struct Node {
     /// The feature level of its release.
     pub(super) level: u32,
     is_catching_up: Arc<AtomicBool>,
-    pub(super) is_slow: bool,
+    /// How long a sync takes while the disk is slow.
+    pub(super) slow_sync: Option<Duration>,
     /// Whether there is any bound to what its disk takes.
     pub(super) is_bounded: bool,
     /// Whether its disk has ever been small enough to be full.
@@ -229,7 +230,7 @@ impl Node {
             starts: 0,
             level: plan.levels.get(at).copied().unwrap_or(FEATURE_LEVEL),
             is_catching_up: Arc::default(),
-            is_slow: false,
+            slow_sync: None,
             is_bounded: false,
             was_small: false,
             is_damaged: false,
@@ -331,6 +332,7 @@ impl Node {
                 .electing_at_start(config.heartbeat_interval)
         };
         replica.set_full_disk_budget(plan.sizes.full_disk_budget);
+        replica.apply_limits_mut().write_window_bytes = plan.sizes.write_window_bytes;
         self.starts += 1;
         let identity = Header { node_id: self.id.get(), ..Header::default() };
         let was_catching_up = self.is_catching_up.load(Ordering::Relaxed);

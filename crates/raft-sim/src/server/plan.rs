@@ -95,6 +95,7 @@ pub struct Sizes {
     pub cache_bytes: u64,
     pub token_ttl: Duration,
     pub thresholds: Thresholds,
+    pub write_window_bytes: u64,
 }
 
 /// The reserve, in bytes.
@@ -208,6 +209,7 @@ impl Sizes {
                     long_reads: rng.pick(&[1, 16]),
                 },
             },
+            write_window_bytes: rng.pick(&[1, 4 << 10, 2 << 20]),
         }
     }
 

@@ -86,7 +86,7 @@ impl World {
         self.network.lose_nothing();
         for at in 0..self.nodes.len() {
             self.upgrade(at)?;
-            self.nodes[at].is_slow = false;
+            self.nodes[at].slow_sync = None;
             let room = if full.contains(&at) { Some(0) } else { self.some_room() };
             self.nodes[at].set_room(room);
             // One that is down may need room to start.

@@ -118,10 +118,12 @@ impl World {
 
     fn hear_of_disk(&mut self, at: usize, notice: DiskNotice) {
         self.note(|| format!("node {} {notice}", at + 1));
+        let is_full = self.process(at).is_some_and(|process| process.is_full);
         self.tally.reach(match notice {
             DiskNotice::Full => "nodes without room",
             DiskNotice::HasRoom => "nodes with room again",
-            DiskNotice::TransfersLeadership(_) => "hand-overs for room",
+            DiskNotice::TransfersLeadership(_) if is_full => "hand-overs for room",
+            DiskNotice::TransfersLeadership(_) => "hand-overs to a faster disk",
             DiskNotice::Stalled(_) => "leaders whose disk stalled",
             DiskNotice::Slow(_) => "slow disks noticed",
         });
@@ -234,8 +236,8 @@ impl World {
     pub(super) fn sync_time(&mut self, at: usize) -> Duration {
         // Both are drawn, so that a disk that is slow does not change everything that follows.
         let usual = self.rng.around(Duration::from_millis(1));
-        let slow = self.rng.around(Duration::from_millis(1500));
-        if self.nodes[at].is_slow { slow } else { usual }
+        let slow = self.rng.around(self.nodes[at].slow_sync.unwrap_or(usual));
+        if self.nodes[at].slow_sync.is_some() { slow } else { usual }
     }
 
     /// The log carries out what it was asked, or looks for room.

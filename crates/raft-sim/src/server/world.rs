@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kv_node::replica::Event;
-use raft_core::{Message, Position, Time};
+use raft_core::{Message, NodeId, Position, Time};
 
 use super::Tally;
 use super::clients::Clients;
@@ -265,10 +265,22 @@ impl World {
         let gone = self.nodes[at].id;
         for other in 0..self.nodes.len() {
             if other != at && self.rng.coin() {
+                self.suspect(other, gone);
                 self.turn(other, vec![Event::Unreachable(gone)])?;
             }
         }
         Ok(())
+    }
+
+    /// Tells a node that the host of `peer` refuses connections.
+    fn suspect(&mut self, at: usize, peer: NodeId) {
+        let now = self.now;
+        let Some(process) = self.process(at).filter(|it| it.pause.is_none()) else { return };
+        let deadline = process.replica.deadline();
+        process.replica.suspect(now, peer);
+        if process.replica.deadline() < deadline {
+            self.tally.reach("leaders suspected to have died");
+        }
     }
 
     /// Adds what the reads of a process have reached to the tally, at its end.

@@ -1,0 +1,87 @@
+//! Writes take turns at a leader that has a backlog.
+
+use std::time::Duration;
+
+use kv_proto::{LeaseCommand, LeaseId, Outcome, RpcError};
+use raft_storage::Room;
+
+use crate::cluster::Cluster;
+
+const GREEDY: u64 = 1;
+const MODEST: u64 = 2;
+const MIB: usize = 1 << 20;
+
+/// Returns a leader whose disk takes no time yet, and that has got this many mebibytes in as many
+/// writes. Their requests have the numbers from 100 on.
+fn flooded(count: u64) -> Cluster {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.hold_disk(1);
+    (0..count).for_each(|at| cluster.put_from(1, GREEDY, 100 + at, MIB));
+    cluster.settle();
+    cluster
+}
+
+fn revision(cluster: &Cluster, request: u64) -> u64 {
+    cluster.answer(1, request).unwrap().header.revision.get()
+}
+
+#[test]
+fn a_small_write_waits_for_the_window_and_not_for_the_flood() {
+    let mut cluster = flooded(12);
+    cluster.put_from(1, MODEST, 1, 10);
+    cluster.release_disk(1);
+    cluster.settle();
+    assert_eq!(revision(&cluster, 1), revision(&cluster, 101) + 1);
+    assert!((100..112).map(|request| revision(&cluster, request)).is_sorted());
+}
+
+#[test]
+fn a_renewal_overtakes_the_writes_of_its_own_connection() {
+    let mut cluster = flooded(12);
+    let ids = vec![LeaseId::new(7)];
+    cluster.change_leases_later(1, 1, LeaseCommand::Renew { ids });
+    cluster.release_disk(1);
+    cluster.settle();
+    let applied = cluster.applied_requests(1);
+    assert_eq!(applied[..4], [100, 101, 1, 102]);
+}
+
+#[test]
+fn an_overflow_fails_only_the_newest_writes_of_the_largest_backlog() {
+    let mut cluster = flooded(70);
+    cluster.put_from(1, MODEST, 1, MIB);
+    cluster.settle();
+    cluster.release_disk(1);
+    cluster.settle();
+    assert!(cluster.answer(1, 1).is_ok());
+    let failed: Vec<_> = (100..170).filter(|it| cluster.answer(1, *it).is_err()).collect();
+    assert!(failed.iter().copied().eq(164..170), "{failed:?}");
+    assert_eq!(cluster.error(1, 169), RpcError::Busy);
+}
+
+#[test]
+fn a_write_that_times_out_in_the_queue_is_never_applied() {
+    let mut cluster = flooded(2);
+    cluster.put_within(1, 1, Duration::from_millis(30));
+    cluster.pass(Duration::from_millis(60));
+    assert!(matches!(cluster.error(1, 1), RpcError::Timeout { outcome: Outcome::NotApplied, .. }));
+    cluster.release_disk(1);
+    cluster.settle();
+    assert_eq!(cluster.value(1, "key"), None);
+}
+
+#[test]
+fn queued_writes_fail_as_not_applied_when_the_leader_rejects_writes() {
+    let stop = |cluster: &mut Cluster| cluster.stop(1);
+    let fill = |cluster: &mut Cluster| cluster.set_room(1, Room::Low);
+    let depose = |cluster: &mut Cluster| {
+        cluster.cut_off(1);
+        cluster.pass(Duration::from_secs(1));
+    };
+    for trouble in [&stop as &dyn Fn(&mut Cluster), &fill, &depose] {
+        let mut cluster = flooded(4);
+        trouble(&mut cluster);
+        cluster.settle();
+        assert_eq!(cluster.error(1, 103).outcome(), Outcome::NotApplied);
+    }
+}

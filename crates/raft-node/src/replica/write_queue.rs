@@ -1,0 +1,171 @@
+//! A leader keeps the queue in its log short, and lets clients take turns before it.
+//!
+//! Every entry waits for those before it to be synced, replicated and applied, and so does every
+//! linearizable read. So only [`ApplyLimits::write_window_bytes`](super::ApplyLimits) may be on that
+//! way. Further writes wait here, where the order is still free, if the application has assigned
+//! them a [flow](Application::flow).
+//!
+//! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as *not
+//! applied* if it times out, the queue overflows, or the node stops leading.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pacing::FairQueue;
+use raft_core::{Command, Entries, Index, Time};
+
+use super::requests::LONGEST_TIMEOUT;
+use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError};
+
+/// What a write costs beside its bytes, so that tiny writes take turns too.
+const WRITE_OVERHEAD_BYTES: usize = 256;
+
+/// How often expired writes are looked for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often the state machine's progress is looked at while writes wait: it sends no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+pub(super) struct WriteQueue<W> {
+    waiting: FairQueue<QueuedWrite<W>>,
+    /// The leader's log writes that the state machine has not got: their last index and size.
+    in_log: VecDeque<(Index, u64)>,
+    logged_bytes: u64,
+    /// The size of the commands that are about to be proposed.
+    proposed_bytes: u64,
+    next_check: Time,
+    next_wake: Option<Time>,
+}
+
+#[derive(Debug)]
+struct QueuedWrite<W> {
+    waiter: W,
+    command: Command,
+    deadline: Deadline,
+}
+
+impl<W> Default for WriteQueue<W> {
+    fn default() -> Self {
+        Self {
+            waiting: FairQueue::default(),
+            in_log: VecDeque::new(),
+            logged_bytes: 0,
+            proposed_bytes: 0,
+            next_check: Time::ZERO,
+            next_wake: None,
+        }
+    }
+}
+
+impl<W> WriteQueue<W> {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.next_wake
+    }
+
+    /// Notes a command that will be proposed at the end of this iteration.
+    pub(super) fn on_accepted(&mut self, command: &Command) {
+        self.proposed_bytes += command.len() as u64;
+    }
+
+    /// Notes that the accepted commands are in the log or rejected.
+    pub(super) fn on_proposed(&mut self) {
+        self.proposed_bytes = 0;
+    }
+
+    /// Notes entries that the leader appends.
+    pub(super) fn on_persist(&mut self, entries: &Entries) {
+        if let Some(last) = entries.last_position() {
+            let bytes = entries.size_bytes() as u64;
+            self.in_log.push_back((last.index, bytes));
+            self.logged_bytes += bytes;
+        }
+    }
+
+    /// Notes that the state machine has got the entries up to `last`.
+    pub(super) fn on_handed_out(&mut self, last: Index) {
+        while let Some(&(_, bytes)) = self.in_log.front().filter(|(index, _)| *index <= last) {
+            self.in_log.pop_front();
+            self.logged_bytes -= bytes;
+        }
+    }
+
+    pub(super) fn on_role_changed(&mut self) {
+        self.in_log.clear();
+        self.logged_bytes = 0;
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = W> + use<W> {
+        self.waiting.take_if(|_| true).into_iter().map(|write| write.waiter)
+    }
+}
+
+impl<A: Application> Replica<A> {
+    /// Handles a request now, unless it is a write that has to wait for its turn.
+    pub(super) fn on_arrival(
+        &mut self,
+        now: Time,
+        request: Request<A>,
+        effects: &mut Vec<Effect<A>>,
+    ) {
+        let must_wait = !self.write_queue.waiting.is_empty() || self.is_window_full();
+        let flow = match &request.call {
+            Call::Write(command) if must_wait => self.application.flow(&request.waiter, command),
+            _ => None,
+        };
+        let (flow, waiter, command, timeout) = match (flow, request) {
+            (Some(flow), Request { waiter, timeout, call: Call::Write(command) }) => {
+                (flow, waiter, command, timeout)
+            }
+            (_, request) => return self.on_request(now, request, effects),
+        };
+        let (bytes, deadline) = (command.len(), Deadline::new(now, timeout.min(LONGEST_TIMEOUT)));
+        let write = QueuedWrite { waiter, command, deadline };
+        self.write_queue.waiting.push(flow, bytes + WRITE_OVERHEAD_BYTES, write);
+    }
+
+    /// Accepts as many waiting writes as the window allows. Must precede the iteration's proposal.
+    pub(super) fn release_writes(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        self.write_queue.next_wake = None;
+        if self.write_queue.waiting.is_empty() {
+            return;
+        }
+        if now >= self.write_queue.next_check {
+            self.write_queue.next_check = now + CHECK_INTERVAL;
+            for write in self.write_queue.waiting.take_if(|it| it.deadline.expires_at <= now) {
+                self.fail(write.waiter, write.deadline.timed_out(now), effects);
+            }
+        }
+        while !self.is_window_full()
+            && let Some(QueuedWrite { waiter, command, deadline }) = self.write_queue.waiting.pop()
+        {
+            if let Err(why) = deadline.check(now) {
+                self.fail(waiter, why, effects);
+                continue;
+            }
+            let timeout = deadline.expires_at.since(now);
+            self.on_request(now, Request { waiter, timeout, call: Call::Write(command) }, effects);
+        }
+        // The client with the largest backlog pays for an overflow, not the one that came last.
+        let max_bytes = self.raft.config().limits.max_uncommitted_bytes;
+        while self.write_queue.waiting.bytes() > max_bytes
+            && let Some(write) = self.write_queue.waiting.pop_last()
+        {
+            self.fail(write.waiter, RequestError::Busy, effects);
+        }
+        let is_applying = self.backlog.queued_bytes() > 0;
+        let queue = &mut self.write_queue;
+        let wake = if is_applying { now + POLL_INTERVAL } else { queue.next_check };
+        queue.next_wake = (!queue.waiting.is_empty()).then_some(wake);
+    }
+
+    /// Returns true if further writes must wait. A node that rejects writes does so without delay,
+    /// and the deletions that a full disk needs must not wait for entries that it blocks.
+    fn is_window_full(&self) -> bool {
+        let WriteQueue { logged_bytes, proposed_bytes, .. } = self.write_queue;
+        logged_bytes + proposed_bytes + self.backlog.queued_bytes() >= self.backlog.window_bytes()
+            && self.is_active_leader()
+            && !self.lacks_space()
+            && !self.backlog.is_overloaded()
+    }
+}
