@@ -85,7 +85,12 @@ impl ResponseMemory {
 
     /// Returns whether more than half of the memory is free.
     pub fn is_plentiful(&self) -> bool {
-        self.used_bytes() < self.limit_bytes() / 2
+        self.is_plentiful_with(0)
+    }
+
+    /// Returns whether more than half of the memory would still be free after this charge.
+    pub fn is_plentiful_with(&self, bytes: usize) -> bool {
+        self.used_bytes().saturating_add(bytes) < self.limit_bytes() / 2
     }
 
     /// Returns whether reads are waiting because of unread responses, and not merely for the disk.

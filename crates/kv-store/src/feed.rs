@@ -4,8 +4,8 @@
 //! revisions. So a watch needs no copy of its own: it reads the records from memory while it is
 //! close, and from the file when it is behind. The apply thread does nothing for it.
 //!
-//! Records are removed only after the revisions that need them are compacted. A reader that finds
-//! its next revision compacted gets an error, never a gap.
+//! Records are removed only after the revisions that need them are compacted, and not
+//! [pinned](crate::Pins). A reader that finds its next revision removed gets an error, never a gap.
 
 use std::fmt;
 use std::sync::Arc;
@@ -105,6 +105,17 @@ impl Feed {
         self.with_lineage(|_, applied| applied.compacted)
     }
 
+    /// Returns the oldest revision from which a reader can continue. Pins may keep it below the
+    /// compacted one.
+    pub fn oldest_changes(&self) -> Revision {
+        self.0.queue.oldest_changes()
+    }
+
+    /// Returns the oldest revision at which a reader may [begin](Self::after).
+    pub fn oldest_start(&self) -> Revision {
+        self.0.queue.oldest_start()
+    }
+
     /// Returns how far the store is with an import of several entries. While one is under way, a
     /// later entry may add changes to the last revision.
     pub fn import_state(&self) -> ImportState {
@@ -119,7 +130,7 @@ impl Feed {
     /// [`FeedError::Compacted`] if later changes were discarded.
     pub fn after(&self, revision: Revision) -> Result<FeedPosition, FeedError> {
         // During a sweep, the changes are still there. But the answer must not depend on its pace.
-        let compacted = self.0.queue.oldest_changes(true);
+        let compacted = self.0.queue.oldest_start();
         self.with_lineage(|lineage, applied| {
             let compacted = compacted.max(applied.compacted);
             if revision.next() < compacted {
@@ -149,7 +160,7 @@ impl Feed {
         }
         // The view is opened first. What it lacks was compacted before, and the check notices that.
         let reader = Reader::new(&self.0);
-        let compacted = self.0.queue.oldest_changes(false);
+        let compacted = self.0.queue.oldest_changes();
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }
@@ -176,7 +187,7 @@ impl Feed {
         max_bytes: usize,
     ) -> Result<Changes, FeedError> {
         // Also if no number is left: the search has missed what was compacted before it ended.
-        let compacted = self.0.queue.oldest_changes(false);
+        let compacted = self.0.queue.oldest_changes();
         if from.revision.next() < compacted {
             return Err(FeedError::Compacted(compacted));
         }
@@ -191,7 +202,8 @@ impl Feed {
                 None => self.read_record(&mut file, seq, copy)?,
             };
             // It was compacted since the check above.
-            let gone = || FeedError::Compacted(self.compacted().max(from.revision.next().next()));
+            let gone =
+                || FeedError::Compacted(self.oldest_changes().max(from.revision.next().next()));
             bytes += copied.ok_or_else(gone)?.max(SINGLE_READ_BYTES);
         }
         Ok(Changes { from: from.next, records: Records::Read(run), end: until })

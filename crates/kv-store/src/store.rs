@@ -754,7 +754,7 @@ impl Store {
             return self.hold_entry();
         }
         let checkpoint = self.checkpoint();
-        self.values.end_entry(checkpoint)
+        self.values.end_entry(checkpoint, self.links.oldest_changes())
     }
 
     pub(crate) fn checkpoint(&self) -> Checkpoint {

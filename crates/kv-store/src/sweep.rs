@@ -148,7 +148,11 @@ impl Store {
         while self.links.unfilled() > left {
             self.sweep_keys(usize::try_from(self.links.unfilled() - left).unwrap_or(usize::MAX));
         }
-        if self.index.is_sweeping() { Ok(()) } else { self.values.end_entry(checkpoint) }
+        if self.index.is_sweeping() {
+            Ok(())
+        } else {
+            self.values.end_entry(checkpoint, self.links.oldest_changes())
+        }
     }
 
     /// Returns the keys of a lease behind `after`, in order.

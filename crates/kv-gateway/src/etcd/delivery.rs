@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Etcd;
 use super::grpc::PREFIX_BYTES;
@@ -27,16 +27,18 @@ const SLICE_BYTES: usize = 32 << 10;
 /// A longer message is converted and freed on another thread: this one serves other clients.
 const HUGE_BYTES: usize = 1 << 20;
 
-/// How long a client may leave a slice unread while other reads wait for the memory of its
-/// response, if that response cannot be read again.
-const CONTENDED_STALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a response that cannot be read again may keep its memory while other reads wait for it.
+const CONTENDED_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The same if nothing waits. A list holds a pin, so it must end some time.
+/// How often such a response looks for those reads.
+const CONTENTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a client may leave a slice unread. A list holds a pin, so it must end some time.
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 
 const STALLED: Status = Status::new(
     Code::ResourceExhausted,
-    "etcdserver: the response was dropped because the client did not read it (max-answer-memory)",
+    "etcdserver: the response was dropped because the client did not read it in time (max-answer-memory)",
 );
 
 /// The response to a call with one request.
@@ -104,12 +106,20 @@ impl Sender<'_> {
             message = if is_huge { aside(convert).await? } else { convert() }.into();
             charge.set(message.len());
         }
-        let mut sent_bytes = 0;
+        let (mut sent_bytes, mut contended) = (0, Duration::ZERO);
         while sent_bytes < message.len() {
-            if !self.wait_for_client(CONTENDED_STALL_TIMEOUT).await? {
+            // The times add up, or a client that reads a trickle could block the others for ever.
+            let waits_since = Instant::now();
+            let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
+            if self.memory.is_contended() {
+                contended += waits_since.elapsed().min(CONTENTION_POLL_INTERVAL);
+            }
+            if contended > CONTENDED_TIMEOUT {
                 return Err(STALLED);
             }
-            sent_bytes += self.slice(&message[sent_bytes..]).await?;
+            if is_taken {
+                sent_bytes += self.slice(&message[sent_bytes..]).await?;
+            }
         }
         if message.len() > HUGE_BYTES {
             tokio::task::spawn_blocking(move || drop((message, charge)));

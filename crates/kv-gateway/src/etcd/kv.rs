@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{
     Command, Compact, CompactReply, Consistency, Delete, Direction, Filters, Header, LeaseChange,
-    Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
+    Limits, Put, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Write,
 };
 use prost::Message;
 
@@ -215,6 +215,10 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     let order = SortOrder::try_from(request.sort_order).map_err(|_| INVALID_SORT)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| INVALID_SORT)?;
     let mut range = Range::new(request.key.to_vec(), request.range_end.to_vec());
+    if !range.range_end.is_empty() {
+        shorten_bound(&mut range.key);
+        shorten_bound(&mut range.range_end);
+    }
     let options = &mut range.options;
     options.revision = asked_revision(request.revision);
     options.limit = u32::try_from(request.limit).ok().filter(|limit| *limit > 0);
@@ -243,6 +247,18 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     filters.min_create_revision = bound(request.min_create_revision);
     filters.max_create_revision = bound(request.max_create_revision);
     Ok(Query::from(range).filtered(filters))
+}
+
+/// Replaces a bound that is longer than any key by the next key that can exist, which selects the
+/// same keys. Clients continue a list at its last key with a zero byte appended.
+fn shorten_bound(bound: &mut Vec<u8>) {
+    let max_bytes = Limits::default().max_key_bytes as usize;
+    if bound.len() > max_bytes
+        && let Some(last) = bound[..max_bytes].iter().rposition(|byte| *byte < u8::MAX)
+    {
+        bound.truncate(last + 1);
+        bound[last] += 1;
+    }
 }
 
 pub(super) fn range_response(reply: RangeReply) -> RangeResponse {

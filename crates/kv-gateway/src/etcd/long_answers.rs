@@ -17,7 +17,7 @@ use kv_proto::{
 use tokio::sync::Semaphore;
 
 use super::Etcd;
-use super::ranges::{read, sort_and_cut};
+use super::ranges::{is_cut, read, sort_and_cut};
 use crate::calls::{Calls, unexpected};
 use crate::node::Node;
 use kv_proto::RpcResult;
@@ -27,19 +27,35 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn write(&self, write: &Write<'_>) -> RpcResult {
         // Before the write, because a compaction may follow it immediately.
         let pin = returns_ranges(write).then(|| self.calls.node().pin());
-        match self.calls.write(write).await {
-            done @ (Ok((_, RpcReply::Outcome(_)))
-            | Err(
-                RpcError::LimitExceeded { .. }
-                | RpcError::TooLarge { part: Part::PreviousPairs, .. },
-            )) => {
-                let is_long = pin.is_some() || done.is_err();
-                let turn = is_long.then_some(&self.shared.assembly);
-                Box::pin(complete(&self.calls, write, done, turn)).await
+        let done = self.calls.write(write).await;
+        let lacks_pairs = match (write, &done) {
+            (Write::Transaction(asked), Ok((_, RpcReply::Transaction(reply)))) => {
+                is_cut_short(asked, reply)
             }
-            done => done,
+            (_, Ok((_, reply))) => matches!(reply, RpcReply::Outcome(_)),
+            (_, Err(error)) => matches!(
+                error,
+                RpcError::LimitExceeded { .. }
+                    | RpcError::TooLarge { part: Part::PreviousPairs, .. }
+            ),
+        };
+        if !lacks_pairs {
+            return done;
         }
+        let turn = (pin.is_some() || done.is_err()).then_some(&self.shared.assembly);
+        Box::pin(complete(&self.calls, write, done, turn)).await
     }
+}
+
+/// Returns whether the node's limits, and not the client's, have ended a range of a transaction.
+fn is_cut_short(asked: &Transaction<'_>, reply: &TransactionReply) -> bool {
+    branch(asked, reply.succeeded).iter().zip(&reply.replies).any(|both| match both {
+        (Operation::Range(query), OperationReply::Range(page)) => is_cut(query, page),
+        (Operation::Transaction(nested), OperationReply::Transaction(its)) => {
+            is_cut_short(nested, its)
+        }
+        _ => false,
+    })
 }
 
 /// Returns whether the response to a write may have more pairs than it has operations.

@@ -17,7 +17,6 @@
 mod about;
 mod alarms;
 mod auth;
-mod backlog;
 pub(crate) mod cluster;
 mod convert;
 mod delivery;
@@ -27,6 +26,7 @@ mod from_json;
 mod grpc;
 mod json;
 mod kv;
+mod large_revision;
 mod lease;
 mod lists;
 mod long_answers;
@@ -68,7 +68,6 @@ use self::stream::{Answers, Format, Requests};
 use crate::body::Body;
 use crate::calls::{Calls, raise};
 use crate::drain::Drain;
-use crate::http2::Memory;
 use crate::node::{Node, Questions};
 use crate::report::Report;
 use crate::settings::Settings;
@@ -103,8 +102,6 @@ pub(crate) struct Etcd<N: Node> {
     member_id: u64,
     /// The client's connection uses TLS.
     pub(crate) is_encrypted: bool,
-    /// The memory of the backlogs of all watch streams.
-    backlogs: Memory,
     /// The thread's own, like `renewals`.
     drain: Drain,
     renewals: Arc<Renewals>,
@@ -141,7 +138,6 @@ impl<N: Node> Etcd<N> {
             calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
             node: Questions::new(node, settings.answer_timeout),
             member_id: settings.node_id,
-            backlogs: Memory::default(),
             drain: Drain::default(),
             renewals: Arc::default(),
             is_encrypted: false,
@@ -172,7 +168,6 @@ impl<N: Node> Etcd<N> {
             node: self.node.for_caller(caller),
             member_id: self.member_id,
             is_encrypted: self.is_encrypted,
-            backlogs: self.backlogs.for_connection(),
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),
             token: None,

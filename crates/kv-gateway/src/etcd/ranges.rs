@@ -223,8 +223,7 @@ impl Pages {
 
     /// Returns whether the node's limits, and not the client's, have ended the page just read.
     pub(super) fn has_more(&self, page: &RangeReply) -> bool {
-        let limit = self.query.range.options.limit;
-        page.more && limit.is_none_or(|limit| page.kvs.len() < limit as usize)
+        is_cut(&self.query, page)
     }
 
     /// Returns whether the page just read is incomplete, in an order that cannot be continued.
@@ -245,6 +244,11 @@ impl Pages {
             (None, None) => self.continues = false,
         }
     }
+}
+
+/// Returns whether a page lacks pairs that the limit of its query allows.
+pub(super) fn is_cut(query: &Query, page: &RangeReply) -> bool {
+    page.more && query.range.options.limit.is_none_or(|limit| page.kvs.len() < limit as usize)
 }
 
 /// Compares two pairs as a sort in ascending order has them.

@@ -116,6 +116,11 @@ impl Answers {
         self.queue(Streamed::Parts(parts)).await
     }
 
+    /// Sends bytes that are in the client's format, and count until their connection has taken them.
+    pub(super) async fn send_counted(&self, encoded: Bytes, unfetched: Unfetched) -> Result<()> {
+        self.send_encoded(Bytes::from_owner(Counted { encoded, _unfetched: unfetched })).await
+    }
+
     /// Sends bytes that are in the client's format.
     pub(super) async fn send_encoded(&self, message: Bytes) -> Result<()> {
         self.sent_bytes.inc_by(message.len() as u64);

@@ -6,18 +6,18 @@
 //! That revision is never below one that the stream has reported: after a broken connection, the
 //! client would go on from there, and get events twice.
 //!
-//! A long revision waits in the [`Backlog`] until it is whole. If the watch takes fragments, they
-//! leave as they arrive, and the answers to the other watches wait instead: etcd's client for Go
-//! loses any answer that comes between two fragments. A full backlog ends its largest watch.
+//! A revision that the node reports in parts waits as a [`LargeRevision`] until it is complete. While
+//! that is sent, the stream's other responses wait in the node, which limits them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use kv_node::watches::{SharedEvent, SharedReply};
-use kv_proto::{Event, EventKind, Header, LimitKind, Revision, RpcError, Setting, Watch, WatchEnd};
+use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
+use kv_proto::{Event, EventKind, Header, Revision, RpcError, Watch, WatchEnd};
 
 use super::Etcd;
-use super::backlog::Backlog;
 use super::convert::{asked_revision, signed};
+use super::delivery::Sender;
+use super::large_revision::LargeRevision;
 use super::messages::{
     FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
     WatchRequestRequestUnion as Asked, WatchResponse,
@@ -34,11 +34,13 @@ const NO_WATCH: i64 = -1;
 /// The size above which an answer is cut into fragments, if the client has asked for that.
 const MAX_ANSWER_BYTES: usize = 3 << 19;
 
+const TOO_LONG: &str = "etcdserver: the events of one revision exceed the 2 GiB of a gRPC message: \
+                        set the watch option 'fragment'";
+
 struct Session<'a, N: Node> {
     etcd: &'a Etcd<N>,
     answers: &'a Answers,
     stream: WatchStream<N>,
-    backlog: Backlog,
     /// The numbers of the watches, by the ids that their client knows.
     numbers: BTreeMap<i64, u64>,
     /// All watches that have not ended, by their numbers. No number is used twice.
@@ -58,8 +60,7 @@ struct Watching {
     is_created: bool,
     /// The client gets no more events.
     is_cancelled: bool,
-    /// Empty, unless the gateway has cancelled it.
-    cancel_reason: String,
+    partial: Option<Box<LargeRevision>>,
 }
 
 impl Watching {
@@ -93,7 +94,6 @@ impl<N: Node> Etcd<N> {
             etcd: self,
             answers,
             stream: WatchStream::new(&self.calls),
-            backlog: Backlog::new(self.backlogs.for_connection()),
             numbers: BTreeMap::new(),
             watches: HashMap::new(),
             next_number: 0,
@@ -110,7 +110,7 @@ impl<N: Node> Etcd<N> {
                     Some(request) => session.on_request(request).await?,
                     None => is_open = false,
                 },
-                answer = session.next_answer() => session.on_answer(answer).await?,
+                answer = session.stream.next() => session.on_answer(answer).await?,
             }
         }
         Ok(())
@@ -118,14 +118,6 @@ impl<N: Node> Etcd<N> {
 }
 
 impl<N: Node> Session<'_, N> {
-    /// Waits for the next answer of the node. Loses none if it is cancelled.
-    async fn next_answer(&mut self) -> WatchAnswer {
-        match self.backlog.take_deferred(|_| true) {
-            Some(answer) => answer,
-            None => self.stream.next().await,
-        }
-    }
-
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {
         match request.request_union {
             Some(Asked::CreateRequest(options)) => self.create(options).await,
@@ -186,8 +178,8 @@ impl<N: Node> Session<'_, N> {
             Err(error) => return self.reject_in_order(&Status::from(error).cancel_reason()).await,
         }
         self.numbers.insert(id, number);
-        let (is_created, is_cancelled, cancel_reason) = (false, false, String::new());
-        let watching = Watching { id, options, is_created, is_cancelled, cancel_reason };
+        let watching =
+            Watching { id, options, is_created: false, is_cancelled: false, partial: None };
         self.watches.insert(number, watching);
         self.uncreated += 1;
         // The client will take the answer to an earlier question for this watch too.
@@ -201,7 +193,7 @@ impl<N: Node> Session<'_, N> {
     /// Clients match the responses to their create requests by order, so earlier ones go first.
     async fn reject_in_order(&mut self, reason: &str) -> Result<()> {
         while self.uncreated > 0 {
-            let answer = self.next_answer().await;
+            let answer = self.stream.next().await;
             self.on_answer(answer).await?;
         }
         self.refuse(reason).await
@@ -249,24 +241,21 @@ impl<N: Node> Session<'_, N> {
                 self.answers.send(&WatchResponse { created: true, ..response }).await
             }
             SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
-            SharedReply::Events { mut events, continues } => {
+            SharedReply::Events { mut events, .. } => {
                 events.retain(|event| watch.wants(event));
+                let mut unfetched: Unfetched = Some(Box::new(answer.unfetched));
                 let takes_fragments = watch.options.fragment;
-                let whole = self.backlog.add(number, events, continues.then_some(header.revision));
-                if whole.is_empty() {
-                    // The node must go on.
-                    drop(answer.unfetched);
+                if watch.partial.is_some() || answer.excerpt.is_some() {
+                    let parts = (&mut events, &mut unfetched);
+                    Box::pin(self.join_parts(number, &response, parts, answer.excerpt)).await?;
+                }
+                if events.is_empty() {
+                    Ok(())
                 } else if takes_fragments {
-                    send_fragments(self.answers, response.clone(), whole, answer.unfetched).await?;
+                    send_fragments(self.answers, response, events, unfetched).await
                 } else {
-                    self.answers.send_events(&response, whole, answer.unfetched).await?;
+                    self.answers.send_events(&response, events, unfetched).await
                 }
-                if takes_fragments && self.backlog.partial_bytes(number) > MAX_ANSWER_BYTES {
-                    Box::pin(self.send_long_revision(number, response)).await?;
-                } else if continues {
-                    self.limit_backlog(header);
-                }
-                Ok(())
             }
             SharedReply::Progress => {
                 let is_notified = watch.options.progress_notify
@@ -281,99 +270,58 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    /// Sends the revision that a watch has in part, and the rest of it as that arrives.
-    async fn send_long_revision(&mut self, number: u64, mut response: WatchResponse) -> Result<()> {
-        let mut events = self.backlog.take_partial(number);
-        let Some(revision) = events.first().map(|event| event.kv.mod_revision) else {
+    /// Leaves only complete revisions in `events`, which are for `response`. The earlier events of
+    /// the first revision are added, unless it is so large that it is sent here.
+    async fn join_parts(
+        &mut self,
+        number: u64,
+        response: &WatchResponse,
+        (events, unfetched): (&mut Vec<SharedEvent>, &mut Unfetched),
+        excerpt: Option<Box<Excerpt>>,
+    ) -> Result<()> {
+        let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };
+        let memory = &self.etcd.shared.memory;
+        let reported = response.header.as_ref().map_or(0, |header| header.revision);
+        if let Some(partial) = &mut watch.partial {
+            let count = events.partition_point(|it| it.kv.mod_revision <= partial.revision());
+            partial.add(events.drain(..count).collect(), memory);
+        }
+        let complete =
+            watch.partial.take_if(|partial| signed(partial.revision().get()) <= reported);
+        if let Some(excerpt) = excerpt {
+            let count = events.partition_point(|it| it.kv.mod_revision < excerpt.revision());
+            let format = (!watch.options.fragment).then_some(self.answers.format());
+            let partial = Box::new(LargeRevision::new(*excerpt, format, memory));
+            watch.partial.insert(partial).add(events.split_off(count), memory);
+        }
+        let Some(mut complete) = complete else { return Ok(()) };
+        if let Some((kept, charge)) = complete.take_kept(memory) {
+            events.splice(..0, kept);
+            *unfetched = Some(Box::new((unfetched.take(), charge)));
             return Ok(());
-        };
-        // A client joins the fragments under the header of the first one.
-        response.header.iter_mut().for_each(|header| header.revision = signed(revision.get()));
-        let is_own = |answer: &WatchAnswer| {
-            answer.id == number
-                && matches!(answer.reply, SharedReply::Events { .. } | SharedReply::Ended(_))
-        };
-        let (mut unfetched, mut may_be_deferred) = (None, true);
-        loop {
-            // One event stays for the last fragment, which would look like progress without any.
-            let last = events.split_off(events.len().saturating_sub(1));
-            let part = WatchResponse { fragment: true, ..response.clone() };
-            send_fragments(self.answers, part, std::mem::replace(&mut events, last), unfetched)
-                .await?;
-            let deferred = may_be_deferred.then(|| self.backlog.take_deferred(is_own)).flatten();
-            may_be_deferred = deferred.is_some();
-            let mut answer = match deferred {
-                Some(answer) => answer,
-                None => self.defer_until(is_own).await,
-            };
-            let SharedReply::Events { events: more, continues } = &mut answer.reply else {
-                // The end of the watch tells the client that no last fragment comes.
-                self.backlog.put_back(answer);
-                return Ok(());
-            };
-            let Some(watch) = self.watches.get(&number) else { return Ok(()) };
-            let count = more.partition_point(|event| event.kv.mod_revision <= revision);
-            events.extend(more.drain(..count).filter(|event| watch.wants(event)));
-            unfetched = answer.unfetched.take();
-            if !*continues || answer.header.revision >= revision {
-                // It may have events of later revisions too.
-                self.backlog.put_back(answer);
-                return send_fragments(self.answers, response, events, unfetched).await;
-            }
         }
-    }
-
-    /// Waits for a certain answer of the node, and keeps all others for later.
-    async fn defer_until(&mut self, is_awaited: impl Fn(&WatchAnswer) -> bool) -> WatchAnswer {
-        loop {
-            let answer = self.stream.next().await;
-            if is_awaited(&answer) {
-                return answer;
-            }
-            let has_events = matches!(answer.reply, SharedReply::Events { .. });
-            if self.watches.get(&answer.id).is_some_and(|it| !(it.is_cancelled && has_events)) {
-                let header = answer.header;
-                self.backlog.defer(answer);
-                self.limit_backlog(header);
-            }
+        // The client resumes after the header's revision, and the later events are not sent yet.
+        let mut response = response.clone();
+        let revision = signed(complete.revision().get());
+        response.header.iter_mut().for_each(|header| header.revision = revision);
+        if complete.fits(&response) {
+            return complete.send(response, Sender { answers: self.answers, memory }).await;
         }
-    }
-
-    /// Cancels watches as long as the backlog is too large.
-    fn limit_backlog(&mut self, header: Header) {
-        let setting = Setting::MaxAnswerMemory;
-        let limit = self.etcd.calls.node().limit(setting);
-        let max_bytes = usize::try_from(limit).unwrap_or(usize::MAX);
-        while let Some(number) = self.backlog.largest_beyond(max_bytes) {
-            self.backlog.discard(number);
-            let Some(watch) = self.watches.get_mut(&number) else { continue };
-            let remedy = if watch.options.fragment {
-                "give this watch its own stream"
-            } else {
-                "set the watch option 'fragment'"
-            };
-            let status = Status::from(LimitKind::ResponseMemory.reached(limit));
-            (watch.is_cancelled, watch.cancel_reason) =
-                (true, format!("{}; or {remedy}", status.message));
-            self.stream.cancel(number);
-            // The node may report progress before it confirms the end. That must come too late.
-            let ended = SharedReply::Ended(WatchEnd::Cancelled);
-            self.backlog.defer(WatchAnswer::new(number, header, ended, None));
-        }
+        events.clear();
+        self.stream.cancel(number);
+        response.header.iter_mut().for_each(|header| header.revision = revision - 1);
+        response.cancel_reason = TOO_LONG.into();
+        self.end(number, WatchEnd::Cancelled, response).await
     }
 
     async fn end(&mut self, number: u64, why: WatchEnd, response: WatchResponse) -> Result<()> {
         let Some(watch) = self.watches.remove(&number) else { return Ok(()) };
-        self.backlog.discard(number);
         if self.numbers.get(&watch.id) == Some(&number) {
             self.numbers.remove(&watch.id);
         }
         let ended = WatchResponse { canceled: true, ..response };
         match why {
-            WatchEnd::Cancelled => {
-                let cancel_reason = watch.cancel_reason;
-                self.answers.send(&WatchResponse { cancel_reason, ..ended }).await?;
-            }
+            WatchEnd::Cancelled => self.answers.send(&ended).await?,
             WatchEnd::Compacted { compacted } => {
                 if !watch.is_created {
                     let created = WatchResponse { created: true, canceled: false, ..ended.clone() };

@@ -56,22 +56,74 @@ fn grpc_parts(response: &WatchResponse, events: &[SharedEvent]) -> Vec<Bytes> {
     parts
 }
 
-fn json_line(method: &Method, response: &WatchResponse, events: &[SharedEvent]) -> Bytes {
-    const END: &[u8] = b"}}\n";
-    let objects = || events.iter().map(|event| event.json(json_object));
-    let others = json::line(method, &response.encode_to_vec());
-    let length = others.len() + objects().map(|object| object.len() + 1).sum::<usize>();
-    let mut line = Vec::with_capacity(length + 16);
-    line.extend_from_slice(others.strip_suffix(END).unwrap_or(&others));
-    // A comma is right, because every response has a header.
-    let mut separator: &[u8] = br#","events":["#;
-    for object in objects() {
-        line.extend_from_slice(std::mem::replace(&mut separator, b","));
-        line.extend_from_slice(object);
+fn json_line(method: &'static Method, response: &WatchResponse, events: &[SharedEvent]) -> Bytes {
+    Pieces::json(method, response).next(events, true).into()
+}
+
+/// Returns the memory of events, without their encodings.
+pub(super) fn size_bytes(events: &[SharedEvent]) -> usize {
+    events.iter().map(SharedEvent::size_bytes).sum()
+}
+
+/// Returns the length of events in a response.
+pub(super) fn encoded_bytes(format: Format, events: &[SharedEvent]) -> usize {
+    let length = |event: &SharedEvent| match format {
+        Format::Grpc => event.grpc(grpc_field).len(),
+        Format::Json(_) => event.json(json_object).len() + ",".len(),
+    };
+    events.iter().map(length).sum()
+}
+
+/// Encodes one response piece by piece.
+pub(super) struct Pieces {
+    format: Format,
+    /// What comes before the next event.
+    head: Vec<u8>,
+}
+
+impl Pieces {
+    const JSON_END: &[u8] = b"}}\n";
+
+    /// Begins `response` with events of this length. Returns `None` if gRPC has no such message.
+    pub(super) fn new(
+        format: Format,
+        response: &WatchResponse,
+        events_bytes: usize,
+    ) -> Option<Self> {
+        if let Format::Json(method) = format {
+            return Some(Self::json(method, response));
+        }
+        let length = i32::try_from(response.encoded_len() + events_bytes).ok()?.cast_unsigned();
+        Some(Self { format, head: [&grpc::prefix(length)[..], &response.encode_to_vec()].concat() })
     }
-    line.push(b']');
-    line.extend_from_slice(END);
-    line.into()
+
+    fn json(method: &'static Method, response: &WatchResponse) -> Self {
+        let others = json::line(method, &response.encode_to_vec());
+        // A comma is right, because every response has a header.
+        let head = [others.strip_suffix(Self::JSON_END).unwrap_or(&others), br#","events":["#];
+        Self { format: Format::Json(method), head: head.concat() }
+    }
+
+    /// Returns the piece with these events, of which there is at least one.
+    pub(super) fn next(&mut self, events: &[SharedEvent], is_last: bool) -> Vec<u8> {
+        let mut piece = std::mem::take(&mut self.head);
+        piece.reserve_exact(encoded_bytes(self.format, events) + Self::JSON_END.len());
+        for event in events {
+            match self.format {
+                Format::Grpc => piece.extend_from_slice(event.grpc(grpc_field)),
+                Format::Json(_) => {
+                    piece.extend_from_slice(event.json(json_object));
+                    piece.push(b',');
+                }
+            }
+        }
+        if is_last && matches!(self.format, Format::Json(_)) {
+            piece.pop();
+            piece.push(b']');
+            piece.extend_from_slice(Self::JSON_END);
+        }
+        piece
+    }
 }
 
 /// Encodes an event as a field of a response.
@@ -130,7 +182,15 @@ mod tests {
             let whole = WatchResponse { events: messages, ..others.clone() };
             assert_eq!(encode(Format::Grpc, &others, events).concat(), grpc::encode(&whole));
             let line = json::line(method, &whole.encode_to_vec());
-            assert_eq!(encode(Format::Json(method), &others, events), [line]);
+            assert_eq!(encode(Format::Json(method), &others, events), [line.clone()]);
+            for (format, expected) in
+                [(Format::Grpc, grpc::encode(&whole)), (Format::Json(method), line)]
+            {
+                let mut pieces =
+                    Pieces::new(format, &others, encoded_bytes(format, events)).unwrap();
+                let each = events.chunks(1).zip(1..).map(|(it, at)| pieces.next(it, at == count));
+                assert_eq!(each.collect::<Vec<_>>().concat(), expected);
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use crossbeam_channel::{SendError, Sender, unbounded};
 use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd};
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
 
+use super::excerpt::Excerpt;
 use super::scan::{Batch, ScanId};
 use super::shared_event::SharedReply;
 use super::window::Unfetched;
@@ -35,6 +36,8 @@ pub struct Answer {
     /// Origin of the reply, and the revision up to which the watch has reported all changes.
     pub header: Header,
     pub reply: SharedReply,
+    /// For a stream: the revision that begins in this reply and continues in later ones.
+    pub excerpt: Option<Box<Excerpt>>,
     /// Must be dropped when the client has the reply.
     pub unfetched: Unfetched,
 }
@@ -177,7 +180,13 @@ impl Watches {
 pub(super) fn refuse(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
         let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
-        outlet(Answer { id, header: Header::default(), reply, unfetched: Unfetched::none() });
+        outlet(Answer {
+            id,
+            header: Header::default(),
+            reply,
+            excerpt: None,
+            unfetched: Unfetched::none(),
+        });
     }
 }
 

@@ -11,12 +11,14 @@ use kv_proto::{
     WatchEnd,
 };
 use kv_store::{
-    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, StoreError,
+    Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, Pins, StoreError,
 };
 
 use super::event_cache::{EventCache, Found};
+use super::excerpt::Excerpt;
 use super::handle::{Answer, ClientId, Message, Outlet, Signal, WatchCall, WatchReport, Watches};
 use super::history::{HistoryJobs, Job};
+use super::kept_history::KeptHistory;
 use super::key_index::{Keys, WatchId, keys};
 use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
 use super::scan::{Batch, Scan, ScanId, before};
@@ -33,13 +35,15 @@ const SHARED_CHANGES: u64 = 50_000;
 /// A reply has no further revision beyond this size.
 const ANSWER_BYTES: usize = 64 << 10;
 
-/// A reply has no further event beyond this size.
+/// A reply has no further event beyond this size. For a stream, whose gateway joins the parts of a
+/// revision, the size of the window counts instead.
 const MAX_REVISION_BYTES: usize = 1 << 20;
 
 /// The state of all watches. A thread passes messages to it, and calls
 /// [`advance`](Self::advance).
 pub(super) struct Hub {
     feed: Feed,
+    kept: KeptHistory,
     /// The header of every reply, without its revision and term.
     identity: Header,
     signal: Arc<Signal>,
@@ -72,6 +76,8 @@ pub(super) struct Hub {
     settings: ClusterSettings,
     /// The sum of [`Client::stalled`] over all clients.
     stalled: usize,
+    /// Every stalled watch has reported at least this revision.
+    stalled_at: Option<Revision>,
     sent_events: u64,
     scanned_changes: u64,
     pub(super) failure: Option<StoreError>,
@@ -122,7 +128,7 @@ struct Selection {
 
 impl Hub {
     pub(super) fn new(
-        feed: Feed,
+        (feed, pins): (Feed, Pins),
         identity: Header,
         settings: ClusterSettings,
         Watches { messages, signal }: Watches,
@@ -133,6 +139,7 @@ impl Hub {
             auth: feed.auth(),
             cache: EventCache::new(CacheSizes::of(&settings).events, Arc::clone(&signal)),
             feed,
+            kept: KeptHistory::new(pins),
             identity,
             signal,
             clients: HashMap::new(),
@@ -153,6 +160,7 @@ impl Hub {
             import: ImportState::NotBegun,
             settings,
             stalled: 0,
+            stalled_at: None,
             sent_events: 0,
             scanned_changes: 0,
             failure: None,
@@ -215,6 +223,7 @@ impl Hub {
             has_more |= self.advance_scan(id);
         }
         self.report_asked();
+        self.keep_history();
         self.signal.publish(WatchReport {
             watches: self.watches.len() as u64,
             streams: self.clients.len() as u64,
@@ -224,6 +233,22 @@ impl Hub {
             ..WatchReport::default()
         });
         has_more || !self.unplaced.is_empty()
+    }
+
+    /// Keeps the changes that some watch has not reported.
+    fn keep_history(&mut self) {
+        self.stalled_at.take_if(|_| self.stalled == 0);
+        let scans = self.scans.values().filter(|scan| !scan.keys.is_empty());
+        let unplaced = self.unplaced.iter().filter_map(|id| self.watches.get(id));
+        let reported = scans.map(|it| it.reported).chain(unplaced.map(|it| it.at));
+        self.kept.follow(reported.map(|at| at.revision).chain(self.stalled_at).min());
+    }
+
+    /// Lets time pass for the history that is kept for slow clients. Call it every five seconds.
+    pub(super) fn review_history(&mut self) {
+        let stalled = self.clients.values().flat_map(|client| &client.stalled);
+        self.stalled_at = stalled.filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
+        self.kept.tick(self.feed.compacted());
     }
 
     /// Acts as if other clients had taken all memory for unfetched events.
@@ -272,6 +297,7 @@ impl Hub {
         // From now on the apply thread reports every entry. So none is missed after the end of the
         // feed, which is read below.
         self.signal.set_watched(true);
+        self.kept.keep_all();
         let end = self.feed.end();
         // The client may know of entries that the feed holds back behind a large deletion.
         let current = self.feed.revision();
@@ -540,7 +566,7 @@ impl Hub {
         }
         (scan.is_waiting, scan.searched_until) = (true, Some(end));
         // Compacted changes cannot be found, but memory may still have them.
-        let is_intact = scan.matched.revision.next() >= self.feed.compacted();
+        let is_intact = scan.matched.revision.next() >= self.feed.oldest_changes();
         let search = || ChangeSearch::new(scan.keys.ranges(), scan.matched.next..end.next);
         let search = is_intact.then(search);
         self.search(id, search)
@@ -590,7 +616,9 @@ impl Hub {
                     if watch.at.revision.next() >= oldest {
                         self.unplaced.push(id);
                     } else {
-                        let ended = WatchEnd::Compacted { compacted: oldest };
+                        // What is only kept for other watches is of no use to a new one.
+                        let compacted = oldest.max(self.feed.oldest_start());
+                        let ended = WatchEnd::Compacted { compacted };
                         let (client, id) = (watch.client, watch.id);
                         self.end(client, id, ended);
                     }
@@ -696,10 +724,13 @@ impl Hub {
                 (watch.scan, watch.route) = (None, scan.route.clone());
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
+                self.stalled_at = self.stalled_at.into_iter().chain([watch.at.revision]).min();
                 return client.stalled.push(id);
             }
             let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
-            let (events, bytes) = next_events(&mut found, selection, max_bytes);
+            let is_stream = matches!(watch.client, ClientId::Stream(_));
+            let limits = (max_bytes, if is_stream { max_bytes } else { MAX_REVISION_BYTES });
+            let (events, bytes, last_begins) = next_events(&mut found, selection, limits);
             let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
             // A client resumes after the revision in the header, so that must be a complete one.
             let (continues, revision) = match found.peek() {
@@ -708,11 +739,24 @@ impl Hub {
                 None if last > end.revision => (true, before(last)),
                 None => (false, end.revision),
             };
+            let excerpt = (is_stream && continues && watch.incomplete != Some(last)).then(|| {
+                Box::new(Excerpt {
+                    feed: self.feed.clone(),
+                    at: last_begins,
+                    revision: last,
+                    keys: watch.keys.clone(),
+                    only: selection.only,
+                    with_previous: selection.wants_previous(last),
+                    claim: self.kept.claim(last),
+                    encodings: self.signal.encodings(),
+                })
+            });
             watch.incomplete = continues.then_some(last);
             watch.is_quiet = false;
             self.sent_events += events.len() as u64;
             let reply = SharedReply::Events { events, continues };
-            client.send(watch.id, Header { revision, ..header }, reply, bytes);
+            let (header, unfetched) = (Header { revision, ..header }, client.window.add(bytes));
+            (client.outlet)(Answer { id: watch.id, header, reply, excerpt, unfetched });
         }
         scan.incomplete.extend(watch.incomplete.map(|_| id));
     }
@@ -742,35 +786,42 @@ fn may_create(
     Ok(())
 }
 
-/// Takes the events of the next reply. Returns them with their size. A revision is divided only if
-/// it is large.
+/// Takes the events of the next reply. Returns them with their size, and the position of the first
+/// one of their last revision. The limits are those for a further revision and a further event.
 fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
     selection: Selection,
-    max_bytes: usize,
-) -> (Vec<SharedEvent>, usize) {
+    (max_bytes, max_revision_bytes): (usize, usize),
+) -> (Vec<SharedEvent>, usize, FeedPosition) {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, Revision::ZERO);
+    let mut last_begins = FeedPosition::default();
     while let Some(found) = found.next_if(|next| {
-        bytes < max_bytes || (next.revision() == last && bytes < MAX_REVISION_BYTES)
+        bytes < if next.revision() == last { max_revision_bytes } else { max_bytes }
     }) {
-        last = found.revision();
-        let wants_previous = selection.with_previous && last > selection.previous_after;
-        let event = found.with_previous().filter(|_| wants_previous).unwrap_or(&found.event);
+        if std::mem::replace(&mut last, found.revision()) != last {
+            last_begins = found.position();
+        }
+        let with_previous = found.with_previous().filter(|_| selection.wants_previous(last));
+        let event = with_previous.unwrap_or(&found.event);
         bytes += event.size_bytes();
         events.push(event.clone());
     }
-    (events, bytes)
+    (events, bytes, last_begins)
 }
 
 impl Client {
     /// Sends a reply. Its events take `bytes`; replies without any are few.
     fn send(&self, id: u64, header: Header, reply: SharedReply, bytes: usize) {
         let unfetched = if bytes > 0 { self.window.add(bytes) } else { Unfetched::none() };
-        (self.outlet)(Answer { id, header, reply, unfetched });
+        (self.outlet)(Answer { id, header, reply, excerpt: None, unfetched });
     }
 }
 
 impl Selection {
+    fn wants_previous(&self, revision: Revision) -> bool {
+        self.with_previous && revision > self.previous_after
+    }
+
     fn takes(&self, found: &Found) -> bool {
         found.revision() >= self.from && self.only.is_none_or(|only| found.event.kind == only)
     }

@@ -32,6 +32,12 @@ impl End {
     }
 }
 
+impl Keys {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.is_after(key)
+    }
+}
+
 pub(super) fn keys(span: Span<'_>) -> Keys {
     let (start, end) = match span {
         // The smallest key after it.

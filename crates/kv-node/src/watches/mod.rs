@@ -19,6 +19,7 @@
 //! * A client that does not take its events has a small `Window` of them in
 //!   memory. Beyond it the hub only remembers the position of each watch, and begins another scan
 //!   there when the client has room again.
+//! * A compaction does not take away what a watch is about to report: see `KeptHistory`.
 //! * All scans share their latest events, with previous pairs and encodings, through the
 //!   `EventCache`.
 //! * Everything that needs the disk is done by the history readers, and only the scan that needs it
@@ -27,10 +28,12 @@
 //! What the hub does not do: it never waits for a client, a disk or the apply thread.
 
 mod event_cache;
+mod excerpt;
 mod gate;
 mod handle;
 mod history;
 mod hub;
+mod kept_history;
 mod key_index;
 mod route;
 mod runner;
@@ -38,6 +41,7 @@ mod scan;
 mod shared_event;
 mod window;
 
+pub use excerpt::Excerpt;
 pub use handle::{Answer, ClientId, Outlet, WatchCall, WatchReport, Watches};
 pub use history::HistoryReader;
 pub use route::{Search, Searcher};

@@ -55,7 +55,14 @@ impl WatchRunner {
         let (history, reader) = HistoryJobs::new(history_readers, messages.clone());
         let watches = Watches { messages, signal };
         let runner = Self {
-            hub: Hub::new(store.feed()?, identity, settings, watches.clone(), history, searcher),
+            hub: Hub::new(
+                (store.feed()?, store.pins().clone()),
+                identity,
+                settings,
+                watches.clone(),
+                history,
+                searcher,
+            ),
             gate: Gate::new(is_complete),
             watches,
             inbox,
@@ -107,6 +114,7 @@ impl WatchRunner {
         gate.expire(now);
         if now >= self.progress_at {
             hub.report_quiet();
+            hub.review_history();
             self.progress_at = now + PROGRESS_INTERVAL;
         }
         self.has_more = hub.advance();

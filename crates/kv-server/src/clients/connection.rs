@@ -455,7 +455,7 @@ impl Connection {
         while self.unsent_bytes() < watch_answers::MAX_UNSENT_BYTES
             && let Some(answer) = self.watch_answers.as_mut().and_then(|answers| answers.next())
         {
-            let Answer { id, header, reply, unfetched } = answer;
+            let Answer { id, header, reply, unfetched, .. } = answer;
             let is_written = matches!(&reply, SharedReply::Events { events, continues }
                 if self.write_events(id, header, events, *continues));
             if !is_written {

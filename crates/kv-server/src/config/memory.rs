@@ -1,7 +1,7 @@
 //! The settings whose defaults follow the memory of the machine, or of the container.
 //!
-//! Nodes may have different values, because no command's result depends on them: a cache is local,
-//! and only the leader acts on `keep-memory`, by proposing a compaction in the log.
+//! Nodes may have different values, because no command's result depends on them: buffers are
+//! local, and only the leader acts on `keep-memory`, by proposing a compaction in the log.
 
 use std::fs;
 use std::path::Path;
@@ -19,6 +19,9 @@ const MAX_CACHE_BYTES: u64 = 128 * MIB;
 /// What version 0.1.1 allows for history. An upgrade must not shorten it.
 const MIN_KEEP_BYTES: u64 = 64 * MIB;
 
+/// The least default for requests, and for responses: several of the largest ones.
+const MIN_IN_FLIGHT_BYTES: u64 = 32 * MIB;
+
 /// Returns the memory that this process may use, if the system reports it.
 pub(super) fn available_bytes() -> Option<u64> {
     memory_bytes(Path::new("/"))
@@ -29,7 +32,13 @@ pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     let part = |parts: u64| (memory_bytes / parts / MIB).max(1) * MIB;
     let keep_memory = part(8).max(MIN_KEEP_BYTES);
     let cache_size = part(64).min(MAX_CACHE_BYTES);
-    [(Setting::KeepMemory, keep_memory), (Setting::CacheSize, cache_size)].into_iter().collect()
+    // The defaults of a large machine are the most that they get.
+    let in_flight =
+        [(Setting::MaxAnswerMemory, 8), (Setting::MaxRequestMemory, 16)].map(|(it, parts)| {
+            (it, part(parts).clamp(MIN_IN_FLIGHT_BYTES, it.default_value().unwrap_or(u64::MAX)))
+        });
+    let others = [(Setting::KeepMemory, keep_memory), (Setting::CacheSize, cache_size)];
+    others.into_iter().chain(in_flight).collect()
 }
 
 /// Returns the lowest of the machine's memory and the limits of the control groups of this process.
@@ -128,11 +137,20 @@ mod tests {
 
     #[test]
     fn the_defaults_grow_with_the_memory_and_are_valid() {
-        for (memory, expected) in
-            [(4, [64, 1]), (512, [64, 8]), (2000, [250, 31]), (65_536, [8192, 128])]
-        {
+        for (memory, expected) in [
+            (4, [64, 1, 32, 32]),
+            (512, [64, 8, 64, 32]),
+            (2000, [250, 31, 250, 125]),
+            (65_536, [8192, 128, 1024, 256]),
+        ] {
             let defaults = memory_defaults(Some(memory * MIB));
-            let values = [Setting::KeepMemory, Setting::CacheSize].map(|setting| {
+            let values = [
+                Setting::KeepMemory,
+                Setting::CacheSize,
+                Setting::MaxAnswerMemory,
+                Setting::MaxRequestMemory,
+            ]
+            .map(|setting| {
                 assert_eq!(setting.check(defaults.limit(setting)), Ok(()));
                 defaults.limit(setting) / MIB
             });

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use handoff::{SendError, Sender};
 use kv_gateway::{
     Answer, Audited, Credential, Defragmentation, LeaseKeys, MemberConnection, Node, OpenSnapshot,
-    Pin, Report, WatchAnswer, WatchCall,
+    Pin, Report, WatchCall,
 };
 use kv_node::admission::Action;
 use kv_node::admission::{Admitted, Operation, admit, inspect};
@@ -22,7 +22,7 @@ use kv_node::memory::ResponseMemory;
 use kv_node::replica::{Event, Request, RequestId};
 use kv_node::reply::Reply;
 use kv_node::shared::Shared;
-use kv_node::watches::{self, ClientId, Outlet};
+use kv_node::watches::{ClientId, Outlet};
 use kv_proto::{
     Bytes, Caller, Consistency, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest,
     Setting,
@@ -128,9 +128,7 @@ impl Node for GatewayEntrance {
         // The hub keeps the outlet of a client's first call.
         let (id, call, outlet): (_, _, Outlet) = match call {
             WatchCall::Create { id, watch, answers } => {
-                let outlet = move |watches::Answer { id, header, reply, unfetched }| {
-                    answers.send(WatchAnswer::new(id, header, reply, Some(Box::new(unfetched))));
-                };
+                let outlet = move |answer| answers.send(answer);
                 (id, Rpc::Watch(watch), Box::new(outlet))
             }
             WatchCall::Progress(id) => (id, Rpc::WatchProgress, Box::new(drop)),

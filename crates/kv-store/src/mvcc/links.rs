@@ -65,6 +65,8 @@ pub(crate) struct Links {
     compacted: Revision,
     /// The oldest revision of which no version is removed. At most `compacted`.
     intact: Revision,
+    /// The oldest revision of which no link is removed.
+    linked: Revision,
     /// The oldest revision that must stay intact for a long read.
     pinned: Option<Revision>,
     /// All but the last are full, or wait for [reserved] links.
@@ -184,6 +186,7 @@ impl Links {
         Self {
             compacted,
             intact: compacted,
+            linked: compacted,
             pinned: None,
             chunks: VecDeque::new(),
             first: next,
@@ -208,6 +211,12 @@ impl Links {
     /// The oldest revision that a pinned read can use.
     pub(crate) fn intact(&self) -> Revision {
         self.intact
+    }
+
+    /// The oldest revision whose changes are all kept, unless [it has lost](Self::removes_oldest)
+    /// its deletions.
+    pub(crate) fn oldest_changes(&self) -> Revision {
+        self.intact.max(self.linked).min(self.compacted)
     }
 
     /// Keeps the versions from the revision `pinned` on, unless they far exceed `retention`.
@@ -481,7 +490,9 @@ impl Links {
     /// Removes the first link, and returns the version that it superseded.
     fn remove_front(&mut self) -> Option<Superseded> {
         let seq = self.front();
-        let old = self.take_version(self.get(seq)?);
+        let link = self.get(seq)?;
+        let old = self.take_version(link);
+        self.linked = self.linked.max(link.revision.next());
         self.far.remove(&seq);
         let (chunk, at) = self.place(seq);
         let deletion = (chunk.deletions[at / 64] >> (at % 64) & 1 == 1).then_some(seq);

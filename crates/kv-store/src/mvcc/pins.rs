@@ -45,7 +45,12 @@ impl Default for Pins {
 impl Pins {
     /// Takes a pin. Do so before the first step of a read, whose revision is not known yet.
     pub fn pin(&self) -> Pin {
-        let revision = self.0.compacted.load(Ordering::Relaxed);
+        self.pin_at(Revision::new(self.0.compacted.load(Ordering::Relaxed)))
+    }
+
+    /// Takes a pin for this revision and later ones. It cannot bring back what is removed already.
+    pub fn pin_at(&self, revision: Revision) -> Pin {
+        let revision = revision.get();
         self.change(|counts| *counts.entry(revision).or_default() += 1);
         Pin { pins: self.clone(), revision }
     }
@@ -62,6 +67,12 @@ impl Pins {
         change(&mut counts);
         let oldest = counts.first_key_value().map_or(u64::MAX, |(revision, _)| *revision);
         self.0.oldest.store(oldest, Ordering::Release);
+    }
+}
+
+impl Pin {
+    pub fn revision(&self) -> Revision {
+        Revision::new(self.revision)
     }
 }
 

@@ -160,7 +160,12 @@ impl ValueLog {
     }
 
     /// Ends the current entry. Waits for the disk only if too much is unwritten.
-    pub(crate) fn end_entry(&mut self, checkpoint: Checkpoint) -> Result<(), StoreError> {
+    pub(crate) fn end_entry(
+        &mut self,
+        checkpoint: Checkpoint,
+        oldest_changes: Revision,
+    ) -> Result<(), StoreError> {
+        self.changes.oldest_changes = oldest_changes;
         self.sources.queue.add(&mut self.changes, checkpoint)
     }
 

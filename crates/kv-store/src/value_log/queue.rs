@@ -64,6 +64,8 @@ pub(crate) struct Changes {
     pub(crate) superseded: Vec<(Revision, Option<u64>)>,
     /// The number of each record that became garbage. It may be one of this entry.
     pub(crate) garbage: Vec<u64>,
+    /// The oldest revision of which no change is garbage. A pin may keep it below the compacted one.
+    pub(crate) oldest_changes: Revision,
     /// All tables, if one of them changed.
     pub(crate) tables: Option<Tables>,
     pub(crate) journal: JournalRow,
@@ -119,6 +121,8 @@ struct Inner {
     /// The records before this number are in the files, committed or not.
     written_seq: u64,
     import: ImportState,
+    /// As in [`Changes`].
+    oldest_changes: Revision,
     /// The oldest revision of which no deletion was dropped for want of space.
     complete: Revision,
     /// The waiting changes besides the records.
@@ -160,6 +164,7 @@ impl Queue {
             is_ahead_stopped: false,
             written_seq: durable.next_seq,
             import: ImportState::NotBegun,
+            oldest_changes: durable.compacted,
             complete: Revision::ZERO,
             garbage: Vec::new(),
             tables: None,
@@ -293,12 +298,16 @@ impl Queue {
         inner.applied.revision.max(inner.held.revision)
     }
 
-    /// Returns the oldest revision of which all changes can be read. With `of_store`, compactions
-    /// that are held count too.
-    pub(crate) fn oldest_changes(&self, of_store: bool) -> Revision {
+    /// Returns the oldest revision at which a watch may begin. Compactions that are held count too.
+    pub(crate) fn oldest_start(&self) -> Revision {
         let inner = self.lock();
-        let held = if of_store { inner.held.compacted } else { Revision::ZERO };
-        inner.applied.compacted.max(held).max(inner.complete)
+        inner.applied.compacted.max(inner.held.compacted).max(inner.complete)
+    }
+
+    /// Returns the oldest revision of which all changes can be read.
+    pub(crate) fn oldest_changes(&self) -> Revision {
+        let inner = self.lock();
+        inner.oldest_changes.max(inner.complete)
     }
 
     /// Sets whether the writer waits for disk space.
@@ -546,7 +555,8 @@ impl Inner {
         for (seq, (revision, superseded)) in (first..).zip(changes.superseded.drain(..)) {
             self.lineage.push(seq, revision, superseded);
         }
-        self.lineage.forget(checkpoint.compacted, self.recent.first());
+        self.oldest_changes = self.oldest_changes.max(changes.oldest_changes);
+        self.lineage.forget(self.oldest_changes, self.recent.first());
     }
 
     #[cold]

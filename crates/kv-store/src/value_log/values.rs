@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use kv_proto::Bytes;
+use kv_proto::{Bytes, Revision};
 
 use super::{Checkpoint, Position, Record, StoredPut, ValueLog};
 use crate::error::StoreError;
@@ -52,10 +52,14 @@ impl Values {
     }
 
     /// Ends the current entry, with the state after it.
-    pub(crate) fn end_entry(&mut self, checkpoint: Checkpoint) -> Result<(), StoreError> {
+    pub(crate) fn end_entry(
+        &mut self,
+        checkpoint: Checkpoint,
+        oldest_changes: Revision,
+    ) -> Result<(), StoreError> {
         match self {
             Self::Memory(_) => Ok(()),
-            Self::Disk(disk) => disk.end_entry(checkpoint),
+            Self::Disk(disk) => disk.end_entry(checkpoint, oldest_changes),
         }
     }
 

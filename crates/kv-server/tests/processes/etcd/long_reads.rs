@@ -15,7 +15,7 @@ use kv_gateway::etcd::messages::{
 use kv_proto::{Compact, Delete, Range, RpcError, Setting};
 
 use super::{RANGE, Served, connect, range, serve};
-use crate::node::{Cluster, TIMEOUT};
+use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::resources::peak_memory_bytes;
 
 /// Together, the values fill several pages of the node, and more than the buffers of a socket.
@@ -50,11 +50,14 @@ fn pairs_of(response: &RangeResponse) -> Pairs {
 
 /// Requests all pairs as JSON, and reads no more than the head of the response.
 fn begin_json(cluster: &Cluster) -> BufReader<TcpStream> {
+    begin_json_of(cluster, r#"{"key":"a2V5Lw==","range_end":"a2V5MA=="}"#)
+}
+
+fn begin_json_of(cluster: &Cluster, body: &str) -> BufReader<TcpStream> {
     let address = cluster.client_address(1);
     let mut stream = TcpStream::connect(&address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // With HTTP/1.0, the body has no chunks.
-    let body = r#"{"key":"a2V5Lw==","range_end":"a2V5MA=="}"#;
     let head = format!("POST /v3/kv/range HTTP/1.0\r\nHost: {address}");
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
@@ -193,4 +196,56 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
     // Whole responses would take 300 MB. The allocator keeps some memory for each thread.
     let grown_bytes = peak_memory_bytes(cluster.pid(1)) - before_bytes;
     assert!(grown_bytes < 80 << 20, "{} MiB more", grown_bytes >> 20);
+}
+
+#[test]
+fn a_range_in_a_transaction_has_as_many_pairs_as_its_limit_allows() {
+    let mut served = filled();
+    let revision = served.put("other", "").header.unwrap().revision;
+    let read = |limit| {
+        let request = RangeRequest { revision, limit, ..all() };
+        RequestOp { request: Some(RequestOpRequest::RequestRange(request)) }
+    };
+    let txn = TxnRequest { success: [100, 1000, 1].map(read).into(), ..TxnRequest::default() };
+    let response: TxnResponse = served.client.call("/etcdserverpb.KV/Txn", &txn).unwrap();
+    let pages = response.responses.into_iter().map(|it| match it.response {
+        Some(ResponseOpResponse::ResponseRange(page)) => (page.kvs.len(), page.more),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(pages.collect::<Vec<_>>(), [(100, true), (KEYS, false), (1, true)]);
+}
+
+#[test]
+fn a_list_continues_after_a_key_of_the_greatest_length() {
+    let mut served = serve(1);
+    let longest = |last| [vec![b'k'; 4095], vec![last]].concat();
+    let keys = [longest(7), longest(8), longest(u8::MAX), b"l".to_vec()];
+    keys.iter().for_each(|key| _ = served.cluster.client().put(key, b"").unwrap());
+    let after = |key: &[u8]| [key, b"\0"].concat().into();
+    for (at, key) in (1..).zip(&keys) {
+        let rest = RangeRequest { key: after(key), ..range("", "m") };
+        let before = RangeRequest { range_end: after(key), ..range("a", "") };
+        assert_eq!([rest, before].map(|it| served.range(&it).kvs.len()), [keys.len() - at, at]);
+    }
+}
+
+#[test]
+fn a_client_that_reads_a_sorted_list_in_a_trickle_does_not_block_other_lists() {
+    let mut served = filled();
+    let sorted = r#"{"key":"a2V5Lw==","range_end":"a2V5MA==","sort_target":"MOD"}"#;
+    let (mut slow, is_done) = (begin_json_of(&served.cluster, sorted), AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut buffer = vec![0; 64 << 10];
+            while !is_done.load(Ordering::Relaxed) && slow.read_exact(&mut buffer).is_ok() {
+                thread::sleep(std::time::Duration::from_millis(100));
+            }
+        });
+        let listed = wait_for("a list", || served.client.call(RANGE, &all()).ok());
+        is_done.store(true, Ordering::Relaxed);
+        assert!(pairs_of(&listed) == pairs());
+    });
+    let mut rest = Vec::new();
+    _ = slow.read_to_end(&mut rest);
+    assert!(String::from_utf8_lossy(&rest).contains("max-answer-memory"), "it has lost its turn");
 }

@@ -395,19 +395,45 @@ fn watch_twice(served: &mut Served, options: &WatchCreateRequest) -> [Result<usi
 }
 
 #[test]
-fn a_revision_beyond_the_memory_for_answers_comes_only_in_fragments() {
+fn a_revision_beyond_the_memory_for_answers_arrives_in_both_forms() {
     const ALL: Result<usize, String> = Ok(HUGE_KEYS + 1);
     let (mut served, whole) = serve_huge_revision();
     let in_fragments = WatchCreateRequest { fragment: true, ..whole.clone() };
-    assert_eq!(watch_twice(&mut served, &whole), [ALL, ALL]);
-    assert_eq!(watch_twice(&mut served, &in_fragments), [ALL, ALL]);
-    served.set(Setting::MaxAnswerMemory, 4 << 20);
-    for result in watch_twice(&mut served, &whole) {
-        let reason = result.unwrap_err();
-        assert!(reason.contains("fragment") && reason.contains("max-answer-memory"), "{reason}");
+    for limit_bytes in [1 << 30, 4 << 20] {
+        served.set(Setting::MaxAnswerMemory, limit_bytes);
+        assert_eq!(watch_twice(&mut served, &whole), [ALL, ALL]);
+        assert_eq!(watch_twice(&mut served, &in_fragments), [ALL, ALL]);
     }
-    // The events of one watch may have to wait for the fragments of the other one.
-    assert!(watch_twice(&mut served, &in_fragments).contains(&ALL));
+}
+
+#[test]
+fn a_compaction_right_after_a_large_deletion_ends_no_watch_that_was_up_to_date() {
+    let mut served = serve(1);
+    // Without a cache, the watches must read the deletion from the file.
+    served.set(Setting::CacheSize, 1 << 20);
+    for number in 0..HUGE_KEYS {
+        let (key, value) = (format!("key/{number:02}").into(), vec![0; 500_000].into());
+        let put = PutRequest { key, value, ..put("", "") };
+        wait_for("the feature level", || served.client.call::<PutResponse>(PUT, &put).ok());
+    }
+    let mut watcher = super::connect(&served.cluster, 1);
+    let mut stream = watcher.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
+    create(&mut stream, WatchCreateRequest { prev_kv: true, ..keys("a", "z") });
+    served.delete("a", "z");
+    served.put("last", "");
+    let mut native = served.cluster.client();
+    for _ in 0..2 {
+        native.put(b"~", &vec![0; 1 << 20]).unwrap();
+        native.compact(kv_proto::Compact::Keep(0)).unwrap();
+    }
+    let mut received = Vec::new();
+    while received.len() <= HUGE_KEYS {
+        let response = next(&mut stream);
+        assert!(!response.canceled, "{response:?}");
+        received.extend(response.events);
+    }
+    let sizes = received.iter().map(|it| it.prev_kv.as_ref().map(|pair| pair.value.len()));
+    assert!(sizes.eq([Some(500_000); HUGE_KEYS].into_iter().chain([None])));
 }
 
 #[test]
