@@ -85,6 +85,8 @@ enum Bench {
     Storage(bench::storage::Options),
     /// Benchmark three nodes with a million leases
     Leases,
+    /// Benchmark a small put beside a slow disk, a dead leader and a flood (needs strace)
+    BadDays(bench::cluster::bad_days::Options),
     /// Benchmark long reads, watches and large deletions at 100 000 and at a million keys
     Scale(bench::cluster::scale::Options),
     /// Benchmark three nodes with a large state: starts, reads, backups, and the use of the disk
@@ -127,6 +129,9 @@ fn run(task: Task) -> Result<(), Failure> {
             bench::instructions::run(options)
         }
         Task::Bench { part: Some(Bench::Storage(options)), .. } => bench::storage::run(&options),
+        Task::Bench { part: Some(Bench::BadDays(options)), .. } => {
+            bench::cluster::bad_days::run(&options)
+        }
         Task::Bench { part: Some(Bench::Leases), .. } => bench::cluster::run_leases(),
         Task::Bench { part: Some(Bench::Scale(options)), .. } => {
             bench::cluster::scale::run(&options)

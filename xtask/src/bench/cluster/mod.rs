@@ -10,9 +10,10 @@
 //!    Otherwise `kv-cli bench` fails, and so does this command.
 //!
 //! Reading order: `shape` lists the workloads and `system` the systems. `usage` measures the
-//! processes and `disk` the disk. `report` prints the table. `leases` and `watches` are separate
-//! benchmarks.
+//! processes and `disk` the disk. `report` prints the table. `bad_days`, `leases` and `watches` are
+//! separate benchmarks.
 
+pub mod bad_days;
 mod client;
 mod disk;
 mod leases;

@@ -42,6 +42,10 @@ impl EtcdLoad {
         Ok(Self { program, client })
     }
 
+    pub(crate) fn command(&self) -> Command {
+        Command::new(&self.program)
+    }
+
     pub(super) fn understands(&self, shape: &Shape) -> bool {
         let needs_grpc = shape.workload.is_of_kubernetes();
         shape.idle == 0
@@ -58,7 +62,7 @@ impl EtcdLoad {
         endpoints: &str,
         pids: &[u32],
     ) -> Result<Figures, Failure> {
-        let mut load = Command::new(&self.program);
+        let mut load = self.command();
         load.args((self.client == EtcdClient::Json).then_some("--json"));
         load.args(["--endpoints", endpoints, "--workload", shape.workload.name()]);
         let numbers = [

@@ -5,7 +5,7 @@ mod etcd;
 mod etcd_api;
 mod monitor;
 mod ours;
-mod program;
+pub(super) mod program;
 mod saves;
 mod stalls;
 mod timeline;
@@ -19,7 +19,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use cpu::{Cost, Sample};
-pub(super) use etcd::Etcd;
+pub(super) use etcd::{Etcd, start_as_etcd};
 pub(super) use etcd_api::{EtcdLoad, Gateway};
 pub(super) use ours::{Ours, Protection};
 use stalls::Stalls;
@@ -188,7 +188,7 @@ impl Figures {
 }
 
 /// Returns the median, or zero if there are no figures.
-fn median(mut figures: Vec<f64>) -> f64 {
+pub(super) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_unstable_by(f64::total_cmp);
     figures.get(figures.len() / 2).copied().unwrap_or_default()
 }
@@ -224,12 +224,12 @@ fn figure(count: u64) -> f64 {
     count as f64
 }
 
-/// A server of another system, stopped on drop.
-struct Server(Child);
+/// A process in the background, stopped on drop.
+pub(crate) struct Server(Child);
 
 impl Server {
     /// Starts the server, with its output in `log`.
-    fn start(command: &mut Command, log: &Path) -> Result<Self, Failure> {
+    pub(super) fn start(command: &mut Command, log: &Path) -> Result<Self, Failure> {
         let program = command.get_program().to_string_lossy().into_owned();
         let file = std::fs::File::create(log);
         let file = file.context(|| format!("cannot write {}", log.display()))?;
@@ -238,8 +238,12 @@ impl Server {
         Ok(Self(child.context(|| format!("cannot run {program}"))?))
     }
 
-    fn pid(&self) -> u32 {
+    pub(super) fn pid(&self) -> u32 {
         self.0.id()
+    }
+
+    pub(super) fn is_running(&mut self) -> bool {
+        matches!(self.0.try_wait(), Ok(None))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::failure::{Context, Failure};
 const EXECUTABLE: u32 = 0o111;
 
 /// Checks the program that the user named.
-pub(super) fn named(path: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn named(path: &Path) -> Result<PathBuf, Failure> {
     let metadata = path.metadata();
     let metadata = metadata.context(|| format!("--peer-program {}", path.display()))?;
     if !metadata.is_file() || metadata.permissions().mode() & EXECUTABLE == 0 {
