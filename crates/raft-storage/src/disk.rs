@@ -181,6 +181,9 @@ pub trait DiskFile: Debug + Send + 'static {
         Ok(true)
     }
 
+    /// Hints that the file will not be read soon, so that its memory can serve other files.
+    fn evict(&self) {}
+
     /// Makes all data written to this file durable.
     ///
     /// # Errors

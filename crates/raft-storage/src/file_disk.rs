@@ -301,6 +301,11 @@ impl DiskFile for File {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn evict(&self) {
+        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }

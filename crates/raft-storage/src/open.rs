@@ -96,6 +96,7 @@ fn writer<D: Disk>(
     )
     .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
     Ok(Writer {
+        batches: 0,
         disk: disk.clone(),
         identity: meta.identity,
         tail: scanned.tail,

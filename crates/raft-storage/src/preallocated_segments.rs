@@ -36,6 +36,7 @@ pub(crate) struct PreallocatedSegments<D: Disk> {
     reserve: Option<D::File>,
     /// The number of the next segment, once the current one is half full.
     wanted: Option<u32>,
+    is_bulk: bool,
     in_progress: Option<Job>,
     /// Segments that wait for a new number, the oldest first.
     recycled: VecDeque<u32>,
@@ -53,7 +54,7 @@ const MAX_RECYCLED: usize = 4;
 #[derive(Clone, Copy, Debug)]
 enum Job {
     /// A segment of this number, from the recycled segment `of` if there is one.
-    Segment { number: u32, of: Option<u32> },
+    Segment { number: u32, of: Option<u32>, is_bulk: bool },
     /// The reserve.
     Reserve,
 }
@@ -105,6 +106,7 @@ impl<D: Disk> PreallocatedSegments<D> {
             ready,
             reserve,
             wanted,
+            is_bulk: false,
             in_progress,
             recycled,
             is_disk_full,
@@ -115,9 +117,10 @@ impl<D: Disk> PreallocatedSegments<D> {
         Ok(preallocated)
     }
 
-    /// Requests segment `number`, which is created in the background.
-    pub(crate) fn request(&mut self, number: u32) {
-        self.wanted = Some(number);
+    /// Requests segment `number`, which is created in the background. For `is_bulk` writes, it is
+    /// not filled with zeros.
+    pub(crate) fn request(&mut self, number: u32, is_bulk: bool) {
+        (self.wanted, self.is_bulk) = (Some(number), is_bulk);
         if self.worker.is_some() && !self.is_disk_full && self.collect(false).is_ok() {
             self.start_next_job();
         }
@@ -282,7 +285,7 @@ impl<D: Disk> PreallocatedSegments<D> {
             return Some(Job::Reserve);
         }
         let number = self.wanted.filter(|_| self.ready.is_none())?;
-        Some(Job::Segment { number, of: self.recycled.front().copied() })
+        Some(Job::Segment { number, of: self.recycled.front().copied(), is_bulk: self.is_bulk })
     }
 
     /// Removes the recycled segment that `job` uses up.
@@ -361,7 +364,8 @@ fn run_job<D: Disk>(
     urgency: &Urgency,
 ) -> io::Result<Made<D::File>> {
     match job {
-        Job::Segment { number, of } => {
+        Job::Segment { number, of, is_bulk } => {
+            let urgency = if is_bulk { &Urgency::urgent() } else { urgency };
             make_segment(disk, number, segment_sectors, of, urgency).map(Made::Segment)
         }
         Job::Reserve => make_reserve(disk, reserve_sectors, urgency).map(Made::Reserve),

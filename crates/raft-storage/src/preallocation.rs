@@ -9,7 +9,7 @@
 //! The space is reserved first all the same, for two reasons. On a full disk the reservation fails
 //! at once, before anything was written that would have to be removed. And the log never has to
 //! wait for zeros: if it needs a segment that is not filled yet, it takes the segment as it is.
-//! Reserved blocks read as zeros.
+//! Reserved blocks read as zeros. For large batches, the space is only reserved from the start.
 //!
 //! A segment that was cut off from the beginning of the log is recycled: it gets the number of the
 //! next segment, and nothing is written at all. Its old contents count as unwritten from then on

@@ -5,7 +5,7 @@
 
 use raft_core::{Entry, Position, Write};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile};
 use crate::error::{IoError, WriteError};
 use crate::hard_state_copy::{HardStateCopy, HardStateCopyWriter};
 use crate::index::LogIndex;
@@ -20,6 +20,9 @@ use crate::segment::{SegmentHeader, file_name};
 
 /// A buffer larger than this is freed after use: 4 MiB.
 const KEPT_BUFFER_BYTES: usize = 4 << 20;
+
+/// From this average size of a batch on, the disk's bandwidth limits the log, not its latency.
+const BULK_BATCH_BYTES: u64 = 64 << 10;
 
 /// Appends batches to the log.
 ///
@@ -41,6 +44,8 @@ pub(crate) struct Writer<D: Disk> {
     pub(crate) segment: SegmentFile<D::File>,
     /// The sector of the next batch; 0 if the segment has not been begun.
     pub(crate) next: u32,
+    /// The number of batches in this segment since it was opened.
+    pub(crate) batches: u64,
     pub(crate) preallocated: PreallocatedSegments<D>,
     /// Whole sectors to be written at `next`.
     pub(crate) batch: Vec<u8>,
@@ -154,15 +159,22 @@ impl<D: Disk> Writer<D> {
             written => written?,
         }
         self.next = self.batch_end();
+        self.batches += 1;
         self.durable = self.tail;
         self.refused = Vec::new();
         self.batch.clear();
         self.batch.shrink_to(KEPT_BUFFER_BYTES);
         // The next segment is created while the second half of this one fills up.
         if self.next > self.segment.sectors / 2 {
-            self.preallocated.request(self.segment.number.saturating_add(1));
+            self.preallocated.request(self.segment.number.saturating_add(1), self.is_bulk());
         }
         Ok(())
+    }
+
+    /// Returns true if the batches of this segment are large. Zeros then cost more bandwidth than
+    /// they save in each sync.
+    fn is_bulk(&self) -> bool {
+        offset_bytes(self.next) >= BULK_BATCH_BYTES * self.batches
     }
 
     /// Writes the batch and syncs it. Before that, updates the second copy of the hard state if
@@ -217,6 +229,11 @@ impl<D: Disk> Writer<D> {
         let step = u32::from(self.next > 0);
         let rule = "the log has run out of segment numbers";
         let number = self.segment.number.checked_add(step).ok_or(WriteError::Malformed { rule })?;
+        if self.is_bulk() {
+            // The log is seldom read, and at this rate it would displace the state from the page
+            // cache. Small writes keep their pages: they must read a partial one from the disk.
+            self.segment.file.evict();
+        }
         let taken = self.preallocated.take(number, record_sectors.saturating_add(1));
         let path = || self.disk.path(&file_name(number));
         self.segment = taken.map_err(|error| {
@@ -224,7 +241,7 @@ impl<D: Disk> Writer<D> {
             let error = IoError::new("make", &path(), error);
             if is_full { WriteError::NoSpace { written: 0, error } } else { error.into() }
         })?;
-        self.next = 0;
+        (self.next, self.batches) = (0, 0);
         Ok(())
     }
 }
