@@ -83,6 +83,11 @@ impl<T> FairQueue<T> {
         taken.into_iter().map(|(place, item)| self.release(place, item)).collect()
     }
 
+    /// Returns true if this flow has an item.
+    pub fn has_flow(&self, flow: u64) -> bool {
+        self.flows.contains_key(&flow)
+    }
+
     /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.items.len()

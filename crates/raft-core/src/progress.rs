@@ -38,6 +38,8 @@ pub(crate) struct Progress {
     /// It was rolled back, and still lacks the term of some member. It helps no quorum, so it
     /// counts as down.
     pub(crate) doubts_term: bool,
+    /// The commit index that the messages sent so far let it reach.
+    pub(crate) announced: Index,
 }
 
 /// How entries are sent.
@@ -100,6 +102,7 @@ impl Progress {
             whole_from: None,
             missing: None,
             doubts_term: false,
+            announced: Index::ZERO,
         }
     }
 

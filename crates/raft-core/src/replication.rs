@@ -83,6 +83,7 @@ impl Raft {
         };
         if let Some(last) = entries.last_position() {
             peer.sent(last.index, entries.size_bytes(), round, self.now);
+            peer.announced = self.commit.min(last.index);
         }
         let (to, prev, commit) = (peer.id, Position::new(term, prev), self.commit);
         self.send(to, Body::Append { prev, entries, commit }, out);
@@ -272,6 +273,21 @@ impl Raft {
         }
     }
 
+    /// Returns true if this node leads, and a follower holds entries without knowing that they are
+    /// committed. It learns that with the next append or heartbeat.
+    pub fn has_unannounced_commit(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.peers.iter().any(|peer| peer.announced < self.commit.min(peer.matched))
+    }
+
+    /// Makes a leader's next heartbeat due now, which changes the [deadline](Self::deadline). With
+    /// that, followers apply the last entries of a burst without waiting for the heartbeat interval.
+    pub fn hasten_heartbeat(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.heartbeat_at = leader.heartbeat_at.min(self.now);
+        }
+    }
+
     /// Sends heartbeats to all peers, as a new round.
     pub(crate) fn broadcast_heartbeat(&mut self, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
@@ -280,6 +296,9 @@ impl Raft {
         leader.round += 1;
         leader.heartbeat_at = self.now + self.config.heartbeat_interval;
         let (round, commit) = (leader.round, self.commit);
+        for peer in &mut leader.peers {
+            peer.announced = peer.announced.max(commit.min(peer.matched));
+        }
         self.note_round();
         let Role::Leader(leader) = &self.role else { return };
         let targets: Vec<_> = leader.peers.iter().map(|peer| (peer.id, peer.matched)).collect();

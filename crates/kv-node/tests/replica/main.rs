@@ -26,8 +26,8 @@ fn a_write_is_answered_when_it_is_applied() {
     let Answer { header, reply } = cluster.answer(1, 7).expect("it is committed");
     assert_eq!(header.revision, Revision::new(2));
     assert!(matches!(reply, RpcReply::Put(_)));
-    // The followers learn of the commit with the next heartbeat.
-    cluster.pass(Duration::from_millis(100));
+    // The followers learn of the commit long before the next regular heartbeat.
+    cluster.pass(Duration::from_millis(1));
     for node in 1..=3 {
         assert_eq!(cluster.value(node, "color"), Some(b"blue".to_vec()), "on node {node}");
     }

@@ -26,13 +26,27 @@ fn revision(cluster: &Cluster, request: u64) -> u64 {
 }
 
 #[test]
-fn a_small_write_waits_for_the_window_and_not_for_the_flood() {
+fn a_modest_write_waits_for_the_window_and_not_for_the_flood() {
     let mut cluster = flooded(12);
-    cluster.put_from(1, MODEST, 1, 10);
+    cluster.put_from(1, MODEST, 1, 100_000);
     cluster.release_disk(1);
     cluster.settle();
     assert_eq!(revision(&cluster, 1), revision(&cluster, 101) + 1);
     assert!((100..112).map(|request| revision(&cluster, request)).is_sorted());
+}
+
+#[test]
+fn small_writes_pass_a_full_window_within_an_allowance_and_in_their_own_order() {
+    let mut cluster = flooded(4);
+    let before = cluster.log_writes(1);
+    cluster.put_from(1, GREEDY, 1, 10);
+    cluster.settle();
+    assert_eq!(cluster.log_writes(1), before, "it is behind its connection's backlog");
+    for connection in 10..20 {
+        cluster.put_from(1, connection, connection, 10_000);
+        cluster.turn(1);
+    }
+    assert_eq!(cluster.log_writes(1), before + 3);
 }
 
 #[test]
@@ -61,7 +75,7 @@ fn an_overflow_fails_only_the_newest_writes_of_the_largest_backlog() {
 
 #[test]
 fn a_write_that_times_out_in_the_queue_is_never_applied() {
-    let mut cluster = flooded(2);
+    let mut cluster = flooded(3);
     cluster.put_within(1, 1, Duration::from_millis(30));
     cluster.pass(Duration::from_millis(60));
     assert!(matches!(cluster.error(1, 1), RpcError::Timeout { outcome: Outcome::NotApplied, .. }));

@@ -88,6 +88,10 @@ use write_queue::WriteQueue;
 /// How long a stopping server waits for requests under way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// How long a commit waits for an append that announces it, before it gets a heartbeat. Under load,
+/// and for a client that writes in a loop, the append comes first.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_micros(500);
+
 /// The ticket for the transfer of leadership by a server that stops. Tickets of requests count up
 /// from 0.
 const TRANSFER_OF_STOPPING: Ticket = Ticket::new(u64::MAX);
@@ -137,6 +141,8 @@ pub struct Replica<A: Application> {
     /// The core has accepted the snapshot that has arrived last.
     installs: bool,
     stop_by: Option<Time>,
+    /// When a heartbeat tells the followers of the latest commit.
+    announce_at: Option<Time>,
     transfers: Transfers,
     backlog: ApplyBacklog,
     step_aside: StepAside,
@@ -189,6 +195,7 @@ impl<A: Application> Replica<A> {
             catch_up: CatchUp::default(),
             installs: false,
             stop_by: None,
+            announce_at: None,
             transfers: Transfers::default(),
             backlog: ApplyBacklog::new(election_timeout_max),
             step_aside: StepAside::default(),
@@ -234,7 +241,7 @@ impl<A: Application> Replica<A> {
         let election = self.first_election.as_ref().and_then(FirstElection::deadline);
         let own =
             [self.pending.next_check(), self.stop_by, transfer, election, self.repair.deadline()];
-        let own = own.into_iter().chain([self.write_queue.deadline()]);
+        let own = own.into_iter().chain([self.write_queue.deadline(), self.announce_at]);
         own.flatten().fold(self.raft.deadline(), Time::min)
     }
 
@@ -339,6 +346,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
+        self.announce_commit(now, effects);
         self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);
         self.compare_disks(now, effects);
@@ -368,6 +376,20 @@ impl<A: Application> Replica<A> {
         if self.stop_by.is_some_and(|by| is_idle || now >= by) {
             self.give_up_all(now, effects);
             effects.push(Effect::Stop);
+        }
+    }
+
+    /// Tells the followers of a commit that no append follows. Their watches and reads wait for it.
+    fn announce_commit(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
+        let at = self.announce_at.take().unwrap_or(now + ANNOUNCEMENT_DELAY);
+        if !self.raft.has_unannounced_commit() {
+            return;
+        }
+        if now < at {
+            self.announce_at = Some(at);
+        } else {
+            self.raft.hasten_heartbeat();
+            self.step(now, Input::Wake, effects);
         }
     }
 

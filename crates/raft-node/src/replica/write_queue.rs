@@ -20,6 +20,9 @@ use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError}
 /// What a write costs beside its bytes, so that tiny writes take turns too.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
+/// This part of the window is open to small writes even if the window is full.
+const EXPRESS_PART: u64 = 64;
+
 /// How often expired writes are looked for.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -34,6 +37,8 @@ pub(super) struct WriteQueue<W> {
     logged_bytes: u64,
     /// The size of the commands that are about to be proposed.
     proposed_bytes: u64,
+    /// The size of the writes that have passed the queue since one has left it.
+    express_bytes: u64,
     next_check: Time,
     next_wake: Option<Time>,
 }
@@ -52,6 +57,7 @@ impl<W> Default for WriteQueue<W> {
             in_log: VecDeque::new(),
             logged_bytes: 0,
             proposed_bytes: 0,
+            express_bytes: 0,
             next_check: Time::ZERO,
             next_wake: None,
         }
@@ -95,6 +101,17 @@ impl<W> WriteQueue<W> {
         self.logged_bytes = 0;
     }
 
+    /// Returns true if a small write without a backlog need not wait for the window, which would
+    /// double its latency. The queue renews the allowance as it advances, so it cannot starve.
+    fn lets_pass(&mut self, flow: u64, command: &Command, allowance_bytes: u64) -> bool {
+        let bytes = self.express_bytes + (command.len() + WRITE_OVERHEAD_BYTES) as u64;
+        let passes = bytes <= allowance_bytes && !self.waiting.has_flow(flow);
+        if passes {
+            self.express_bytes = bytes;
+        }
+        passes
+    }
+
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = W> + use<W> {
         self.waiting.take_if(|_| true).into_iter().map(|write| write.waiter)
     }
@@ -110,7 +127,11 @@ impl<A: Application> Replica<A> {
     ) {
         let must_wait = !self.write_queue.waiting.is_empty() || self.is_window_full();
         let flow = match &request.call {
-            Call::Write(command) if must_wait => self.application.flow(&request.waiter, command),
+            Call::Write(command) if must_wait => {
+                let allowance_bytes = self.backlog.window_bytes() / EXPRESS_PART;
+                let flow = self.application.flow(&request.waiter, command);
+                flow.filter(|it| !self.write_queue.lets_pass(*it, command, allowance_bytes))
+            }
             _ => None,
         };
         let (flow, waiter, command, timeout) = match (flow, request) {
@@ -139,6 +160,7 @@ impl<A: Application> Replica<A> {
         while !self.is_window_full()
             && let Some(QueuedWrite { waiter, command, deadline }) = self.write_queue.waiting.pop()
         {
+            self.write_queue.express_bytes = 0;
             if let Err(why) = deadline.check(now) {
                 self.fail(waiter, why, effects);
                 continue;
