@@ -1,15 +1,17 @@
 //! What watches cost, by counting. The hub runs in steps here, so every count is exact.
 
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use kv_node::watches::{
     Answer, ClientId, HistoryReader, Search, WatchCall, WatchOptions, WatchRunner,
 };
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::{
-    Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Watch, WatchEnd,
+    Command, Compact, Delete, Header, Principal, Put, Revision, Setting, Transaction, Watch,
+    WatchEnd, Write,
 };
-use kv_store::{Options, Position, Retention, Store};
+use kv_store::{Options, Pins, Position, Retention, Store};
 use raft_core::Time;
 use tempfile::TempDir;
 
@@ -21,6 +23,7 @@ struct Node {
     searched_slices: u64,
     store: Store,
     clients: u64,
+    now: Time,
     _folder: TempDir,
 }
 
@@ -40,7 +43,16 @@ impl Node {
         };
         let (hub, reader) = WatchRunner::new(&store, options, Time::ZERO).unwrap();
         hub.exhaust_shared_memory();
-        Self { hub, reader, searches, searched_slices: 0, store, clients: 0, _folder: folder }
+        Self {
+            hub,
+            reader,
+            searches,
+            searched_slices: 0,
+            store,
+            clients: 0,
+            now: Time::ZERO,
+            _folder: folder,
+        }
     }
 
     /// Runs one step of the hub; with `reads_history`, after a job of each other thread. Returns
@@ -53,8 +65,8 @@ impl Node {
                 self.searched_slices += 1;
             }
         }
-        let has_work = self.hub.due_in(Time::ZERO).is_zero() || self.reader.has_work();
-        self.hub.step(Time::ZERO).unwrap();
+        let has_work = self.hub.due_in(self.now).is_zero() || self.reader.has_work();
+        self.hub.step(self.now).unwrap();
         has_work
     }
 
@@ -70,8 +82,12 @@ impl Node {
     fn apply(&mut self, command: &Command<'_>) {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).unwrap();
+        self.apply_bytes(&bytes);
+    }
+
+    fn apply_bytes(&mut self, bytes: &[u8]) {
         let at = Position { term: 1, index: self.store.applied_index() + 1 };
-        self.store.apply(at, &bytes).unwrap().result.unwrap();
+        self.store.apply(at, bytes).unwrap().result.unwrap();
         self.hub.watches().applied(1);
     }
 
@@ -116,6 +132,12 @@ impl Node {
         let (events, end) = self.fetch(answers);
         assert_eq!(end, None);
         events.iter().map(|event| event.kv.mod_revision.get()).collect()
+    }
+
+    /// Makes the store ignore the pins of the hub, as it does when they keep too much.
+    fn without_pins(mut self) -> Self {
+        self.store.adopt_pins(Pins::default());
+        self
     }
 
     fn scanned(&self) -> u64 {
@@ -173,7 +195,7 @@ fn a_search_for_most_keys_is_given_up_early_and_once() {
 
 #[test]
 fn a_watch_from_the_future_learns_of_a_compaction_that_waits_behind_a_sweep() {
-    let mut node = Node::new();
+    let mut node = Node::new().without_pins();
     let (from, compacted) = (Revision::new(300), Revision::new(500));
     let answers = node.watch(Watch::prefix(b"").from_revision(from));
     node.settle();
@@ -190,7 +212,7 @@ fn a_watch_from_the_future_learns_of_a_compaction_that_waits_behind_a_sweep() {
 #[test]
 fn a_compaction_during_a_resume_ends_the_watch_instead_of_leaving_a_gap() {
     for steps in 0..6 {
-        let mut node = Node::new();
+        let mut node = Node::new().without_pins();
         (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 0));
         node.evict();
         let answers = node.watch(from_start(Watch::key("007")));
@@ -230,4 +252,68 @@ fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
     assert_eq!(node.revisions(&again).len() as u64, KEYS);
     let report = node.hub.watches().report();
     assert_eq!((report.events, report.previous_pairs, report.encodings), (6 * KEYS, KEYS, KEYS));
+}
+
+#[test]
+fn a_compaction_ends_a_watch_only_if_its_client_lags_for_long() {
+    for (pause_seconds, survives) in [(0, true), (25, true), (45, false)] {
+        let mut node = Node::new();
+        let answers = node.watch(Watch::prefix(b"").with_previous());
+        node.settle();
+        (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 100));
+        let compacted = node.store.revision();
+        node.apply(&Command::Compact(Compact::Revision(compacted)));
+        for _ in 0..=pause_seconds {
+            node.store.sweep_compacted();
+            node.store.sweep(1000).unwrap();
+            node.evict();
+            node.settle();
+            node.now = node.now + Duration::from_secs(1);
+        }
+        let (events, end) = node.fetch(&answers);
+        assert_eq!(end, (!survives).then_some(WatchEnd::Compacted { compacted }));
+        assert_eq!(events.iter().filter(|it| it.prev.is_some()).count() == 300, survives);
+    }
+}
+
+#[test]
+fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
+    let mut node = Node::new();
+    let mut level = Vec::new();
+    kv_proto::ClusterCommand::RaiseFeatureLevel(kv_proto::FEATURE_LEVEL)
+        .encode(&mut level)
+        .unwrap();
+    node.apply_bytes(&level);
+    let answers = node.watch(Watch::key("watched"));
+    node.settle();
+    // A read of the file ends between the two changes of each revision.
+    let value = vec![7; 300_000];
+    let puts = [Put::new(b"watched", &value).into(), Put::new(b"other", b"").into()];
+    let (write, mut bytes, mut command) =
+        (Write::Transaction(Transaction::new([], puts)), vec![], vec![]);
+    write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
+    for number in 0..6 {
+        node.apply_bytes(&command);
+        node.evict();
+        if number == 2 {
+            node.hub.watches().call(
+                ClientId::Connection(1),
+                0,
+                WatchCall::Progress,
+                Box::new(drop),
+            );
+            node.step(false);
+        }
+    }
+    let (mut complete, mut notifications) = (Revision::ZERO, 0);
+    loop {
+        node.settle();
+        let Ok(Answer { header, reply, .. }) = answers.try_recv() else { break };
+        if let SharedReply::Progress = reply {
+            assert!(header.revision <= complete, "{} after {complete}", header.revision);
+            notifications += 1;
+        }
+        complete = header.revision;
+    }
+    assert_eq!((notifications, complete), (1, node.store.revision()));
 }

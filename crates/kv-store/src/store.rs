@@ -773,12 +773,12 @@ impl Store {
 
     /// Removes a limited number of versions that cannot be read any more.
     pub(crate) fn forget(&mut self, steps: u64) {
+        self.limit_removal();
         if self.index.is_sweeping() {
             self.owes_removal = true;
             return;
         }
         // Every entry does a bounded part of the work, so that none takes long.
-        self.limit_removal();
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
         let mut deletions = 0;
@@ -816,7 +816,8 @@ impl Store {
 
     /// Tells the links which compacted versions must stay for now.
     pub(crate) fn limit_removal(&mut self) {
-        self.links.pin(self.pins.oldest(self.links.compacted()), self.retention_by_log);
+        let pinned = self.pins.oldest(self.links.compacted());
+        self.links.pin(pinned, self.retention_by_log, self.index.is_sweeping());
         // An import checks its next changes against the deletions of the current revision.
         self.links.removes_oldest &= !self.cluster.is_importing;
     }

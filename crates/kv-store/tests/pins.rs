@@ -60,3 +60,22 @@ fn a_replica_with_a_pin_stays_equal_to_one_without() {
         assert_eq!(pinned.range(&Range::prefix(b"")), other.range(&Range::prefix(b"")));
     }
 }
+
+#[test]
+fn a_pin_outlasts_a_deletion_that_exceeds_its_allowance() {
+    let mut fed = filled();
+    fed.store.keep_memory(1 << 20);
+    let padding = "x".repeat(4000);
+    for number in 0..52_000 {
+        fed.put(&format!("long/{number:05}{padding}"), "");
+    }
+    let (_pin, old) = (fed.store.pins().pin(), at(Range::key("a"), fed.revision()));
+    fed.delete("a", "z");
+    fed.put("later", "");
+    fed.apply(Command::Compact(Compact::Keep(0)));
+    while fed.store.is_deleting() {
+        fed.store.sweep(10_000).unwrap();
+    }
+    fed.put("e", "any entry removes versions");
+    assert_eq!(read_pinned(&fed, &old).map(|reply| reply.kvs.len()), Ok(1));
+}

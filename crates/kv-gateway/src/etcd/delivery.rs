@@ -38,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 
 const STALLED: Status = Status::new(
     Code::ResourceExhausted,
-    "etcdserver: the response was dropped because the client did not read it in time (max-answer-memory)",
+    "etcdserver: the response was dropped because the client read too slowly (max-answer-memory)",
 );
 
 /// The response to a call with one request.

@@ -216,8 +216,12 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     let target = SortTarget::try_from(request.sort_target).map_err(|_| INVALID_SORT)?;
     let mut range = Range::new(request.key.to_vec(), request.range_end.to_vec());
     if !range.range_end.is_empty() {
-        shorten_bound(&mut range.key);
-        shorten_bound(&mut range.range_end);
+        if !shorten_bound(&mut range.range_end) {
+            range.range_end = vec![0];
+        }
+        if !shorten_bound(&mut range.key) {
+            range.range_end.clone_from(&range.key);
+        }
     }
     let options = &mut range.options;
     options.revision = asked_revision(request.revision);
@@ -251,14 +255,18 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
 
 /// Replaces a bound that is longer than any key by the next key that can exist, which selects the
 /// same keys. Clients continue a list at its last key with a zero byte appended.
-fn shorten_bound(bound: &mut Vec<u8>) {
+///
+/// Returns false if there is no such key. The bound is then the highest possible key.
+fn shorten_bound(bound: &mut Vec<u8>) -> bool {
     let max_bytes = Limits::default().max_key_bytes as usize;
-    if bound.len() > max_bytes
-        && let Some(last) = bound[..max_bytes].iter().rposition(|byte| *byte < u8::MAX)
-    {
-        bound.truncate(last + 1);
-        bound[last] += 1;
+    if bound.len() <= max_bytes {
+        return true;
     }
+    bound.truncate(max_bytes);
+    let Some(last) = bound.iter().rposition(|byte| *byte < u8::MAX) else { return false };
+    bound.truncate(last + 1);
+    bound[last] += 1;
+    true
 }
 
 pub(super) fn range_response(reply: RangeReply) -> RangeResponse {

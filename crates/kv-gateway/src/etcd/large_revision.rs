@@ -5,10 +5,12 @@
 //! while they are small and memory is plentiful, and read a second time otherwise, at the pace of
 //! the client.
 
-use hyper::body::Bytes;
+use std::time::Duration;
+
 use kv_node::memory::{Charge, ResponseMemory};
 use kv_node::watches::{Excerpt, SharedEvent};
 use kv_proto::{Event, Revision};
+use tokio::time::{Instant, timeout_at};
 
 use super::delivery::Sender;
 use super::messages::WatchResponse;
@@ -20,8 +22,11 @@ use super::watch_events::{self, Pieces};
 /// The most that is kept of a revision. It is below the size at which etcd begins to fragment.
 const MAX_KEPT_BYTES: usize = 1 << 20;
 
-/// The size of the events that are read at a time. A client that does not read holds that much.
+/// The size of the events that are read at a time.
 const PIECE_BYTES: usize = 128 << 10;
+
+/// How long a piece may wait for its client while memory is short. It is read again later.
+const TURN: Duration = Duration::from_secs(1);
 
 /// With this code, a client resumes its watches, and learns there which of them are compacted.
 const LOST: Status =
@@ -95,43 +100,98 @@ impl LargeRevision {
 
     /// Reads the events again, and sends them with the other fields of `response`.
     pub(super) async fn send(self, response: WatchResponse, to: Sender<'_>) -> Result<()> {
-        let Self { mut excerpt, format, mut charge, size, encoded_bytes, .. } = self;
-        let mut pieces = format.and_then(|it| Pieces::new(it, &response, encoded_bytes));
+        let Self { excerpt, format, mut charge, size, encoded_bytes, .. } = self;
+        let pieces = format.and_then(|it| Pieces::new(it, &response, encoded_bytes));
+        let mut rest = Rest { excerpt, pieces, read: Size::default() };
         // Some clients take each chunk of HTTP for a line of JSON, so that is divided only in need.
-        let is_json = matches!(format, Some(Format::Json(_)));
-        let mut line = (is_json && to.memory.is_plentiful_with(encoded_bytes)).then(|| {
+        let is_json = matches!(to.answers.format(), Format::Json(_));
+        if is_json && format.is_some() && to.memory.is_plentiful_with(encoded_bytes) {
             charge.set(encoded_bytes);
-            Vec::with_capacity(encoded_bytes + PIECE_BYTES)
-        });
-        let mut sent = Size::default();
-        while sent != size {
+            let mut line = Vec::with_capacity(encoded_bytes + PIECE_BYTES);
+            while rest.read != size {
+                line.extend(rest.next_piece(size, &response, to.answers.format()).await?);
+            }
+            return to.answers.send_counted(line.into(), Some(Box::new(charge))).await;
+        }
+        // The length of the next piece and how much of it is sent, if it had to be dropped.
+        let mut begun = None;
+        while rest.read != size {
             to.answers.drained().await?;
-            let events;
-            (events, excerpt) = aside(move || (excerpt.read(PIECE_BYTES), excerpt)).await?;
-            let events = events.ok().filter(|it| !it.is_empty()).ok_or(LOST)?;
-            sent.add(&events);
-            // A previous pair may have vanished too. The response must not look complete then.
-            if sent.events >= size.events && sent != size {
+            let mut after = rest.clone();
+            let piece = after.next_piece(size, &response, to.answers.format()).await?;
+            let (length, mut sent_bytes) = begun.take().unwrap_or((piece.len(), 0));
+            if piece.len() != length {
                 return Err(LOST);
             }
-            let Some(pieces) = &mut pieces else {
-                let fragment = WatchResponse { fragment: sent != size, ..response.clone() };
-                let charge = to.memory.charge(watch_events::size_bytes(&events));
-                to.answers.send_events(&fragment, events, Some(Box::new(charge))).await?;
-                continue;
-            };
-            let piece = pieces.next(&events, sent == size);
-            drop(events);
-            if let Some(line) = &mut line {
-                line.extend_from_slice(&piece);
-            } else {
-                let charge = to.memory.charge(piece.len());
+            let is_line = is_json && format.is_none() && sent_bytes == 0;
+            let stays_whole = is_line && to.memory.is_plentiful_with(length);
+            let charge = to.memory.charge(length);
+            if stays_whole {
                 to.answers.send_counted(piece.into(), Some(Box::new(charge))).await?;
+            } else if !send_slices(&piece, &mut sent_bytes, &after.excerpt, to).await? {
+                begun = Some((length, sent_bytes));
+                continue;
             }
+            rest = after;
         }
-        match line {
-            Some(line) => to.answers.send_counted(Bytes::from(line), Some(Box::new(charge))).await,
-            None => Ok(()),
+        Ok(())
+    }
+}
+
+/// The events that are not sent. A clone reads the same piece again.
+#[derive(Clone)]
+struct Rest {
+    excerpt: Excerpt,
+    /// `None` for fragments.
+    pieces: Option<Pieces>,
+    read: Size,
+}
+
+impl Rest {
+    async fn next_piece(
+        &mut self,
+        all: Size,
+        response: &WatchResponse,
+        format: Format,
+    ) -> Result<Vec<u8>> {
+        let mut excerpt = self.excerpt.clone();
+        let events;
+        (events, self.excerpt) = aside(move || (excerpt.read(PIECE_BYTES), excerpt)).await?;
+        let events = events.ok().filter(|it| !it.is_empty()).ok_or(LOST)?;
+        self.read.add(&events);
+        let is_last = self.read.events >= all.events;
+        // A previous pair may have vanished too. The response must not look complete then.
+        if is_last && self.read != all {
+            return Err(LOST);
+        }
+        Ok(if let Some(pieces) = &mut self.pieces {
+            pieces.next(&events, is_last)
+        } else {
+            let fragment = WatchResponse { fragment: !is_last, ..response.clone() };
+            watch_events::encode(format, &fragment, &events).concat()
+        })
+    }
+}
+
+/// Sends the rest of a piece. Returns false if a slow client should not keep its memory.
+async fn send_slices(
+    piece: &[u8],
+    sent_bytes: &mut usize,
+    excerpt: &Excerpt,
+    to: Sender<'_>,
+) -> Result<bool> {
+    let mut turn_ends_at = Instant::now() + TURN;
+    while *sent_bytes < piece.len() {
+        // The first slice of a turn never waits, so every turn makes progress.
+        if let Ok(drained) = timeout_at(turn_ends_at, to.answers.drained()).await {
+            drained?;
+            *sent_bytes += to.slice(&piece[*sent_bytes..]).await?;
+            excerpt.renew();
+        } else if to.memory.is_plentiful() {
+            turn_ends_at = Instant::now() + TURN;
+        } else {
+            return Ok(false);
         }
     }
+    Ok(true)
 }

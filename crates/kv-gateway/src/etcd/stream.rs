@@ -116,7 +116,8 @@ impl Answers {
         self.queue(Streamed::Parts(parts)).await
     }
 
-    /// Sends bytes that are in the client's format, and count until their connection has taken them.
+    /// Sends bytes that are in the client's format, and count until their connection has taken
+    /// them.
     pub(super) async fn send_counted(&self, encoded: Bytes, unfetched: Unfetched) -> Result<()> {
         self.send_encoded(Bytes::from_owner(Counted { encoded, _unfetched: unfetched })).await
     }

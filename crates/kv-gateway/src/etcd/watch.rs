@@ -6,8 +6,8 @@
 //! That revision is never below one that the stream has reported: after a broken connection, the
 //! client would go on from there, and get events twice.
 //!
-//! A revision that the node reports in parts waits as a [`LargeRevision`] until it is complete. While
-//! that is sent, the stream's other responses wait in the node, which limits them.
+//! A revision that the node reports in parts waits as a [`LargeRevision`] until it is complete.
+//! While that is sent, the stream's other responses wait in the node, which limits them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

@@ -75,6 +75,7 @@ pub(super) fn encoded_bytes(format: Format, events: &[SharedEvent]) -> usize {
 }
 
 /// Encodes one response piece by piece.
+#[derive(Clone)]
 pub(super) struct Pieces {
     format: Format,
     /// What comes before the next event.
@@ -182,7 +183,7 @@ mod tests {
             let whole = WatchResponse { events: messages, ..others.clone() };
             assert_eq!(encode(Format::Grpc, &others, events).concat(), grpc::encode(&whole));
             let line = json::line(method, &whole.encode_to_vec());
-            assert_eq!(encode(Format::Json(method), &others, events), [line.clone()]);
+            assert_eq!(encode(Format::Json(method), &others, events), std::slice::from_ref(&line));
             for (format, expected) in
                 [(Format::Grpc, grpc::encode(&whole)), (Format::Json(method), line)]
             {

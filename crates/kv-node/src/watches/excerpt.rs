@@ -3,8 +3,8 @@
 //! etcd's protocol has all events of a revision in one message, which begins with its length. So
 //! the gateway measures a large revision while the hub reports it, and keeps only this.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 
 use kv_proto::{EventKind, Revision};
 use kv_store::{Feed, FeedError, FeedPosition, Previous};
@@ -14,9 +14,9 @@ use super::key_index::Keys;
 use super::shared_event::SharedEvent;
 
 /// The unread events of one watch in one revision. They outlast a compaction while they are in use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Excerpt {
-    pub(super) feed: Feed,
+    pub(super) feed: Weak<Feed>,
     pub(super) at: FeedPosition,
     pub(super) revision: Revision,
     pub(super) keys: Keys,
@@ -41,9 +41,10 @@ impl Excerpt {
     pub fn read(&mut self, max_bytes: usize) -> Result<Vec<SharedEvent>, FeedError> {
         self.renew();
         let (mut events, mut bytes) = (Vec::new(), 0);
-        let mut pairs = self.feed.previous_pairs(true);
+        let feed = self.feed.upgrade().ok_or(FeedError::Compacted(self.revision.next()))?;
+        let mut pairs = feed.previous_pairs(true);
         while events.is_empty() && self.at.revision < self.revision {
-            let changes = self.feed.read(self.at, max_bytes)?;
+            let changes = feed.read(self.at, max_bytes)?;
             if changes.is_empty() {
                 break;
             }

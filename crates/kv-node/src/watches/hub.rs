@@ -42,7 +42,8 @@ const MAX_REVISION_BYTES: usize = 1 << 20;
 /// The state of all watches. A thread passes messages to it, and calls
 /// [`advance`](Self::advance).
 pub(super) struct Hub {
-    feed: Feed,
+    /// Excerpts refer to it weakly, so that a paused client keeps no replaced state open.
+    feed: Arc<Feed>,
     kept: KeptHistory,
     /// The header of every reply, without its revision and term.
     identity: Header,
@@ -138,7 +139,7 @@ impl Hub {
         Self {
             auth: feed.auth(),
             cache: EventCache::new(CacheSizes::of(&settings).events, Arc::clone(&signal)),
-            feed,
+            feed: Arc::new(feed),
             kept: KeptHistory::new(pins),
             identity,
             signal,
@@ -184,7 +185,7 @@ impl Hub {
                 }
             }
             Message::Replaced(feed) => {
-                self.feed = feed;
+                self.feed = Arc::new(feed);
                 // Results for the old scans find nothing.
                 while let Some((_, scan)) = self.scans.pop_first() {
                     self.dissolve(&scan);
@@ -385,8 +386,7 @@ impl Hub {
                 continue;
             };
             let scan = watch.scan.and_then(|scan| self.scans.get(&scan));
-            // After a stall, a watch may have joined a scan that is behind it.
-            let reported = scan.map(|scan| scan.reported.revision.max(watch.at.revision));
+            let reported = scan.map(|scan| watch.reported(Some(scan)));
             let Some(revision) = reported.filter(|it| *it >= asked && client.window.has_room())
             else {
                 self.asked.push(id);
@@ -458,10 +458,10 @@ impl Hub {
             self.signal.set_watched(false);
         }
         let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
-            return watch.at.revision;
+            return watch.reported(None);
         };
         scan.keys.remove(&watch.keys, id);
-        watch.at.revision.max(scan.reported.revision)
+        watch.reported(Some(scan))
     }
 
     fn place(&mut self) {
@@ -557,7 +557,7 @@ impl Hub {
         // The other scans continue while another thread works for this one.
         if let Some(route) = route {
             scan.is_waiting = true;
-            self.history.submit(Job::Read(id, self.feed.clone(), scan.matched, route));
+            self.history.submit(Job::Read(id, Feed::clone(&self.feed), scan.matched, route));
             return false;
         }
         // The end of another search wakes the hub.
@@ -652,7 +652,7 @@ impl Hub {
             }
             Ok(false) => {
                 scan.is_waiting = true;
-                self.history.complete(id, self.feed.clone(), batch, Arc::clone(&self.signal));
+                self.history.complete(id, Feed::clone(&self.feed), batch, Arc::clone(&self.signal));
                 false
             }
             Err(error) => {
@@ -741,7 +741,7 @@ impl Hub {
             };
             let excerpt = (is_stream && continues && watch.incomplete != Some(last)).then(|| {
                 Box::new(Excerpt {
-                    feed: self.feed.clone(),
+                    feed: Arc::downgrade(&self.feed),
                     at: last_begins,
                     revision: last,
                     keys: watch.keys.clone(),
@@ -807,6 +807,16 @@ fn next_events<'a>(
         events.push(event.clone());
     }
     (events, bytes, last_begins)
+}
+
+impl ActiveWatch {
+    /// Returns the revision up to which the client has everything, and knows that it has.
+    fn reported(&self, scan: Option<&Scan>) -> Revision {
+        // After a stall, a watch may have joined a scan that is behind it.
+        let passed = scan.map_or(self.at.revision, |it| it.reported.revision.max(self.at.revision));
+        // It may have stalled before it could say that its last revision has no further event.
+        self.incomplete.map_or(passed, |revision| passed.min(before(revision)))
+    }
 }
 
 impl Client {

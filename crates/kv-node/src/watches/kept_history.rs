@@ -2,8 +2,8 @@
 //!
 //! A compaction may directly follow a change, long before the hub has read it: after a large
 //! deletion, for example. The client is not to blame, so its watch must not end. But history cannot
-//! wait for a client that has stopped reading. So it stays for [`GRACE_TICKS`] after its compaction,
-//! and for longer only while a large revision is being sent.
+//! wait for a client that has stopped reading. So it stays for [`GRACE_TICKS`] after its
+//! compaction, and for longer only while a large revision is being sent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -43,8 +43,8 @@ impl KeptHistory {
         Self { pins, pin: None, compacted: VecDeque::new(), claims: BTreeMap::new() }
     }
 
-    /// Keeps everything that is not compacted, until the next [`follow`](Self::follow). Must precede
-    /// the choice of a new watch's position.
+    /// Keeps everything that is not compacted, until the next [`follow`](Self::follow). Must
+    /// precede the choice of a new watch's position.
     pub(super) fn keep_all(&mut self) {
         let all = self.pins.pin();
         if self.pin.as_ref().is_none_or(|pin| all.revision() < pin.revision()) {
@@ -55,10 +55,8 @@ impl KeptHistory {
     /// Keeps the changes after `reported`, up to which all watches have reported everything.
     pub(super) fn follow(&mut self, reported: Option<Revision>) {
         let expired = self.compacted.front().copied().unwrap_or_default();
-        while let Some(first) = self.claims.first_entry().filter(|it| !is_live(it.get())) {
-            first.remove();
-        }
-        let claimed = self.claims.first_key_value().map(|(revision, _)| before(*revision));
+        // An expired claim stays in the map, because its client may continue before a compaction.
+        let claimed = self.claims.iter().find(|(_, claim)| is_live(claim)).map(|it| before(*it.0));
         let needed = reported.map(|it| it.max(expired)).into_iter().chain(claimed).min();
         if self.pin.as_ref().map(Pin::revision) != needed {
             self.pin = needed.map(|revision| self.pins.pin_at(revision));
@@ -67,6 +65,9 @@ impl KeptHistory {
 
     /// Returns a claim to a revision that is being reported. It counts from the next `follow` on.
     pub(super) fn claim(&mut self, revision: Revision) -> Claim {
+        while self.claims.first_entry().is_some_and(|it| it.get().strong_count() == 0) {
+            self.claims.pop_first();
+        }
         let shared = self.claims.entry(revision).or_default();
         let claim = Claim { idle_ticks: shared.upgrade().unwrap_or_default() };
         *shared = Arc::downgrade(&claim.idle_ticks);
@@ -81,7 +82,7 @@ impl KeptHistory {
         // Until the first period is over, nothing has expired.
         self.compacted.resize(GRACE_TICKS as usize, Revision::ZERO);
         self.compacted.push_back(compacted);
-        self.claims.retain(|_, claim| is_live(claim));
+        self.claims.retain(|_, claim| claim.strong_count() > 0);
         for idle_ticks in self.claims.values().filter_map(Weak::upgrade) {
             idle_ticks.fetch_add(1, Ordering::Relaxed);
         }
@@ -123,6 +124,8 @@ mod tests {
         }
         drop(first);
         assert_eq!(pinned_after(&mut kept, GRACE_TICKS, Some(200)), Some(19));
-        assert_eq!(pinned_after(&mut kept, 1, Some(200)), Some(200));
+        assert_eq!(pinned_after(&mut kept, 3, Some(200)), Some(200));
+        second.renew();
+        assert_eq!(pinned_after(&mut kept, 0, Some(200)), Some(19));
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct Links {
     linked: Revision,
     /// The oldest revision that must stay intact for a long read.
     pinned: Option<Revision>,
+    /// The size and the memory of the history when that began to delay a removal.
+    held_at: Option<(u64, u64)>,
     /// All but the last are full, or wait for [reserved] links.
     chunks: VecDeque<Chunk>,
     /// The number of the first record of the chunks.
@@ -188,6 +190,7 @@ impl Links {
             intact: compacted,
             linked: compacted,
             pinned: None,
+            held_at: None,
             chunks: VecDeque::new(),
             first: next,
             removed: 0,
@@ -219,12 +222,25 @@ impl Links {
         self.intact.max(self.linked).min(self.compacted)
     }
 
-    /// Keeps the versions from the revision `pinned` on, unless they far exceed `retention`.
-    pub(crate) fn pin(&mut self, pinned: Option<Revision>, retention: Retention) {
+    /// Keeps the versions from the revision `pinned` on, unless the history grows far beyond
+    /// `retention`, and beyond its size when the pin began to hold it. What a large deletion adds
+    /// is no growth: those keys took the same space before.
+    pub(crate) fn pin(
+        &mut self,
+        pinned: Option<Revision>,
+        retention: Retention,
+        is_sweeping: bool,
+    ) {
+        if is_sweeping || pinned.is_none_or(|pinned| pinned >= self.compacted) {
+            (self.pinned, self.held_at) = (pinned, None);
+            return;
+        }
+        let (size_bytes, memory_bytes) = (self.size_bytes(), self.memory_bytes());
+        let held_at = *self.held_at.get_or_insert((size_bytes, memory_bytes));
         self.pinned = pinned.filter(|_| {
-            self.size_bytes() <= retention.history_bytes.saturating_add(MAX_PINNED_BYTES)
-                && self.memory_bytes()
-                    <= self.max_memory_bytes.saturating_add(MAX_PINNED_MEMORY_BYTES)
+            size_bytes.saturating_sub(held_at.0.max(retention.history_bytes)) <= MAX_PINNED_BYTES
+                && memory_bytes.saturating_sub(held_at.1.max(self.max_memory_bytes))
+                    <= MAX_PINNED_MEMORY_BYTES
         });
     }
 

@@ -165,7 +165,7 @@ impl ValueLog {
         checkpoint: Checkpoint,
         oldest_changes: Revision,
     ) -> Result<(), StoreError> {
-        self.changes.oldest_changes = oldest_changes;
+        self.changes.oldest_kept = oldest_changes;
         self.sources.queue.add(&mut self.changes, checkpoint)
     }
 

@@ -64,8 +64,9 @@ pub(crate) struct Changes {
     pub(crate) superseded: Vec<(Revision, Option<u64>)>,
     /// The number of each record that became garbage. It may be one of this entry.
     pub(crate) garbage: Vec<u64>,
-    /// The oldest revision of which no change is garbage. A pin may keep it below the compacted one.
-    pub(crate) oldest_changes: Revision,
+    /// The oldest revision of which no change is garbage. A pin may keep it below the compacted
+    /// one.
+    pub(crate) oldest_kept: Revision,
     /// All tables, if one of them changed.
     pub(crate) tables: Option<Tables>,
     pub(crate) journal: JournalRow,
@@ -555,7 +556,7 @@ impl Inner {
         for (seq, (revision, superseded)) in (first..).zip(changes.superseded.drain(..)) {
             self.lineage.push(seq, revision, superseded);
         }
-        self.oldest_changes = self.oldest_changes.max(changes.oldest_changes);
+        self.oldest_changes = self.oldest_changes.max(changes.oldest_kept);
         self.lineage.forget(self.oldest_changes, self.recent.first());
     }
 

@@ -202,28 +202,30 @@ fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
 fn a_range_in_a_transaction_has_as_many_pairs_as_its_limit_allows() {
     let mut served = filled();
     let revision = served.put("other", "").header.unwrap().revision;
-    let read = |limit| {
-        let request = RangeRequest { revision, limit, ..all() };
-        RequestOp { request: Some(RequestOpRequest::RequestRange(request)) }
-    };
-    let txn = TxnRequest { success: [100, 1000, 1].map(read).into(), ..TxnRequest::default() };
-    let response: TxnResponse = served.client.call("/etcdserverpb.KV/Txn", &txn).unwrap();
-    let pages = response.responses.into_iter().map(|it| match it.response {
-        Some(ResponseOpResponse::ResponseRange(page)) => (page.kvs.len(), page.more),
-        other => panic!("{other:?}"),
+    let pages = [100, 1000, 1].map(|limit| {
+        let request =
+            Some(RequestOpRequest::RequestRange(RangeRequest { revision, limit, ..all() }));
+        let txn = TxnRequest { success: vec![RequestOp { request }], ..TxnRequest::default() };
+        let mut response: TxnResponse = served.client.call("/etcdserverpb.KV/Txn", &txn).unwrap();
+        match response.responses.remove(0).response {
+            Some(ResponseOpResponse::ResponseRange(page)) => (page.kvs.len(), page.more),
+            other => panic!("{other:?}"),
+        }
     });
-    assert_eq!(pages.collect::<Vec<_>>(), [(100, true), (KEYS, false), (1, true)]);
+    assert_eq!(pages, [(100, true), (KEYS, false), (1, true)]);
 }
 
 #[test]
 fn a_list_continues_after_a_key_of_the_greatest_length() {
     let mut served = serve(1);
     let longest = |last| [vec![b'k'; 4095], vec![last]].concat();
-    let keys = [longest(7), longest(8), longest(u8::MAX), b"l".to_vec()];
-    keys.iter().for_each(|key| _ = served.cluster.client().put(key, b"").unwrap());
+    let keys = [longest(7), longest(8), longest(u8::MAX), b"l".to_vec(), vec![u8::MAX; 4096]];
+    for key in &keys {
+        served.cluster.client().put(key, b"").unwrap();
+    }
     let after = |key: &[u8]| [key, b"\0"].concat().into();
     for (at, key) in (1..).zip(&keys) {
-        let rest = RangeRequest { key: after(key), ..range("", "m") };
+        let rest = RangeRequest { key: after(key), ..range("", "\0") };
         let before = RangeRequest { range_end: after(key), ..range("a", "") };
         assert_eq!([rest, before].map(|it| served.range(&it).kvs.len()), [keys.len() - at, at]);
     }

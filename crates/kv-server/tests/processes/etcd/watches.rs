@@ -407,6 +407,36 @@ fn a_revision_beyond_the_memory_for_answers_arrives_in_both_forms() {
 }
 
 #[test]
+fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
+    let (mut served, whole) = serve_huge_revision();
+    for key in ["other/1", "other/2"] {
+        served.cluster.client().put(key.as_bytes(), &vec![0; 100_000]).unwrap();
+    }
+    served.set(Setting::MaxAnswerMemory, 4 << 20);
+    served.set(Setting::CacheSize, 1 << 20);
+    let (address, revision) = (served.cluster.client_address(1), whole.start_revision);
+    let options = r#""key":"YQ==","range_end":"bQ==","prev_kv":true"#;
+    let request = format!(r#"{{"create_request":{{{options},"start_revision":{revision}}}}}"#);
+    let pause = |_| {
+        let mut watch = BufReader::new(post(&address, "/v3/watch", "", &request));
+        let mut head = Vec::new();
+        while !head.ends_with(br#""events":["#) {
+            assert!(watch.read_until(b'[', &mut head).unwrap() > 0);
+        }
+        watch
+    };
+    let before_kib = resident_kib(&served.cluster);
+    let mut paused: Vec<_> = (0..20).map(pause).collect();
+    // Each line has 16 MB.
+    let grown_mib = resident_kib(&served.cluster).saturating_sub(before_kib) >> 10;
+    assert!(grown_mib < 150, "{grown_mib} MiB");
+    let listed = served.range(&super::range("other", "other0"));
+    assert_eq!(listed.kvs.len(), 2, "they block no large read");
+    let rest = paused.remove(0).lines().map(Result::unwrap).take_while(|it| !it.contains("bGFzdA"));
+    assert_eq!(rest.map(|it| it.matches("prev_kv").count()).sum::<usize>(), HUGE_KEYS);
+}
+
+#[test]
 fn a_compaction_right_after_a_large_deletion_ends_no_watch_that_was_up_to_date() {
     let mut served = serve(1);
     // Without a cache, the watches must read the deletion from the file.
