@@ -34,9 +34,9 @@ const ANSWER_GRACE: Duration = Duration::from_millis(250);
 /// The most requests that are taken from the channel at once, and that wait in it.
 const RECEIVED_TOGETHER: usize = 256;
 
-/// The size of the requests in flight from which further ones wait on this node, where clients can
-/// take turns. It is twice the leader's own window, so that the leader never runs idle.
-const WINDOW_BYTES: usize = 4 << 20;
+/// The size from which a write to the socket takes no further request. Until the socket has taken
+/// it, the others wait on this node, where clients can take turns.
+const WRITE_BYTES: usize = 256 << 10;
 
 /// Another node that leads.
 #[derive(Clone, Debug)]
@@ -78,31 +78,22 @@ struct Asked {
 struct Waiter {
     answer: oneshot::Sender<RpcResult>,
     deadline: Instant,
-    bytes: usize,
 }
 
 /// The requests that were written, and are not answered.
 #[derive(Debug, Default)]
 struct InFlight {
-    written: Mutex<Written>,
+    written: Mutex<HashMap<u64, Waiter>>,
     has_shrunk: Notify,
 }
 
-#[derive(Debug, Default)]
-struct Written {
-    waiters: HashMap<u64, Waiter>,
-    bytes: usize,
-}
-
 impl InFlight {
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, HashMap<u64, Waiter>> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self, id: u64) -> Option<Waiter> {
-        let mut written = self.written();
-        let waiter = written.waiters.remove(&id)?;
-        written.bytes -= waiter.bytes;
+        let waiter = self.written().remove(&id)?;
         self.has_shrunk.notify_one();
         Some(waiter)
     }
@@ -125,10 +116,10 @@ impl Leader {
         let mut frame = Vec::new();
         RpcRequest::new(id, timeout_millis, call).write(&mut frame)?;
         let deadline = Instant::now() + timeout;
-        // The leader adds the time, so that times follow the order of the log.
+        // The leader adds the time, so that all times are of one clock.
         let origin = Origin::new(caller.principal(), caller.source(), 0);
         let asked = async {
-            let waiter = Waiter { answer, deadline, bytes: frame.len() };
+            let waiter = Waiter { answer, deadline };
             let asked = Asked { id, origin, flow, frame, waiter };
             requests.send(asked).await.map_err(|_| RpcError::NoLeader)?;
             drop(requests);
@@ -208,7 +199,7 @@ async fn overdue(in_flight: &InFlight) {
     loop {
         let before = Instant::now();
         sleep(ANSWER_GRACE).await;
-        if in_flight.written().waiters.values().any(|waiter| waiter.deadline < before) {
+        if in_flight.written().values().any(|waiter| waiter.deadline < before) {
             return;
         }
     }
@@ -251,33 +242,42 @@ async fn write(
 ) -> io::Result<()> {
     let (mut batch, mut frames, mut is_open) = (Vec::new(), Vec::new(), true);
     while is_open || !queue.is_empty() {
+        let may_write = !queue.is_empty() && in_flight.written().len() < max_in_flight(welcome);
         tokio::select! {
             biased;
-            count = asked.recv_many(&mut batch, RECEIVED_TOGETHER), if is_open => is_open = count > 0,
+            count = asked.recv_many(&mut batch, RECEIVED_TOGETHER), if is_open => {
+                is_open = count > 0;
+            }
+            () = std::future::ready(()), if may_write => {}
             () = in_flight.has_shrunk.notified(), if !queue.is_empty() => {}
         }
         batch.drain(..).for_each(|asked| queue.push(asked.flow, asked.frame.len(), asked));
         frames.clear();
-        fill_window(queue, &mut in_flight.written(), welcome, &mut frames)?;
+        encode_next(queue, &mut in_flight.written(), welcome, &mut frames)?;
         writer.write_all(&frames).await?;
     }
     // Another connection has taken the place of this one. Its last answers are still to come.
-    while in_flight.written().waiters.values().any(|waiter| !waiter.answer.is_closed()) {
+    while in_flight.written().values().any(|waiter| !waiter.answer.is_closed()) {
         sleep(Duration::from_millis(10)).await;
     }
     Ok(())
 }
 
-/// Encodes the requests whose turn it is, as long as the leader would read them without delay.
-fn fill_window(
+/// Returns the number of requests from which the leader stops reading this connection.
+fn max_in_flight(welcome: &Welcome) -> usize {
+    welcome.limits.max_in_flight.max(1) as usize
+}
+
+/// Encodes the requests whose turn it is for one write, and adds them to those that are `written`.
+fn encode_next(
     queue: &mut FairQueue<Asked>,
-    written: &mut Written,
+    written: &mut HashMap<u64, Waiter>,
     welcome: &Welcome,
     frames: &mut Vec<u8>,
 ) -> io::Result<()> {
     let now = Instant::now();
-    while written.bytes < WINDOW_BYTES
-        && written.waiters.len() < welcome.limits.max_in_flight.max(1) as usize
+    while frames.len() < WRITE_BYTES
+        && written.len() < max_in_flight(welcome)
         && let Some(Asked { id, origin, frame, waiter, .. }) = queue.pop()
     {
         if waiter.answer.is_closed() {
@@ -295,8 +295,7 @@ fn fill_window(
             Rpc::Forward(Forward::on_behalf_of(&caller, body))
         };
         RpcRequest::new(id, timeout_millis, call).write(frames).map_err(io::Error::other)?;
-        written.bytes += waiter.bytes;
-        written.waiters.insert(id, waiter);
+        written.insert(id, waiter);
     }
     Ok(())
 }
@@ -321,5 +320,40 @@ impl Read for Ready<'_, '_> {
             Poll::Ready(()) => Ok(buffer.filled().len()),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::Limits;
+
+    use super::*;
+
+    #[test]
+    fn a_small_request_is_written_before_the_backlog_of_another_client() {
+        let (mut queue, mut written, mut callers) = (FairQueue::default(), HashMap::new(), vec![]);
+        let mut ask = |queue: &mut FairQueue<Asked>, id, flow, bytes| {
+            let ((answer, answered), mut frame) = (oneshot::channel(), Vec::new());
+            RpcRequest::new(id, 0, Rpc::Write(&vec![0; bytes])).write(&mut frame).expect("it fits");
+            let waiter = Waiter { answer, deadline: Instant::now() };
+            queue.push(
+                flow,
+                frame.len(),
+                Asked { id, origin: Origin::default(), flow, frame, waiter },
+            );
+            callers.push(answered);
+        };
+        let (limits, server) = (Limits::default(), String::new());
+        let welcome = Welcome { version: 6, cluster_id: 0, node_id: 0, limits, server };
+        let fill = |queue: &mut _, written: &mut HashMap<_, _>| {
+            encode_next(queue, written, &welcome, &mut Vec::new()).expect("they fit");
+            let mut ids: Vec<u64> = std::mem::take(written).into_keys().collect();
+            ids.sort_unstable();
+            ids
+        };
+        (0..20).for_each(|id| ask(&mut queue, id, 1, 70_000));
+        assert_eq!(fill(&mut queue, &mut written), [0, 1, 2, 3]);
+        ask(&mut queue, 99, 2, 10);
+        assert_eq!(fill(&mut queue, &mut written), [4, 5, 6, 7, 99]);
     }
 }

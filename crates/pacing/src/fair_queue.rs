@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 /// A queue in which each *flow*, such as a connection, gets an equal share of the bytes that leave.
-/// The items of one flow keep their order, and a small item does not wait for the backlog of others.
+/// The items of one flow keep their order, and a small item does not wait for the backlog of
+/// others.
 ///
 /// This is self-clocked fair queueing: an item's *turn* is the number of bytes that each busy flow
 /// has been served when the item is complete. The order is deterministic.

@@ -281,7 +281,8 @@ impl Raft {
     }
 
     /// Makes a leader's next heartbeat due now, which changes the [deadline](Self::deadline). With
-    /// that, followers apply the last entries of a burst without waiting for the heartbeat interval.
+    /// that, followers apply the last entries of a burst without waiting for the heartbeat
+    /// interval.
     pub fn hasten_heartbeat(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_at = leader.heartbeat_at.min(self.now);

@@ -96,7 +96,8 @@ fn writer<D: Disk>(
     )
     .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
     Ok(Writer {
-        batches: 0,
+        // Their sizes are unknown, so they count as small.
+        batches: scanned.end.sector.into(),
         disk: disk.clone(),
         identity: meta.identity,
         tail: scanned.tail,

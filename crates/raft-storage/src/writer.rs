@@ -44,7 +44,7 @@ pub(crate) struct Writer<D: Disk> {
     pub(crate) segment: SegmentFile<D::File>,
     /// The sector of the next batch; 0 if the segment has not been begun.
     pub(crate) next: u32,
-    /// The number of batches in this segment since it was opened.
+    /// The number of batches in this segment.
     pub(crate) batches: u64,
     pub(crate) preallocated: PreallocatedSegments<D>,
     /// Whole sectors to be written at `next`.

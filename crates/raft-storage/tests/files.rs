@@ -1,4 +1,4 @@
-//! Tests the removal of files while the log is open.
+//! Tests with real files: their removal while the log is open, and their preallocation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,4 +64,22 @@ fn a_file_that_is_removed_ends_the_log() {
             fs::rename(dir.join("copy"), path).unwrap();
         }
     });
+}
+
+/// Needs a file system that can reserve space, and reports it as a hole.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_next_segment_is_filled_with_zeros_only_for_small_batches() {
+    for (batch_bytes, has_zeros) in [(20 << 10, true), (200 << 10, false)] {
+        let folder = TempDir::new().unwrap();
+        let options = Options { background: true, reserve_bytes: 0, ..options(2048) };
+        let mut log = Log::open(FileDisk::create(folder.path()).unwrap(), &options).unwrap().0;
+        for index in (1..).take((800 << 10) / batch_bytes) {
+            log.append(&[write(1, index - 1, vec![filler(1, index, batch_bytes)])]).unwrap();
+        }
+        // That waits for the next segment.
+        drop(log);
+        let next = fs::File::open(folder.path().join("00000002.log")).unwrap();
+        assert_eq!(rustix::fs::seek(&next, rustix::fs::SeekFrom::Data(0)).is_ok(), has_zeros);
+    }
 }

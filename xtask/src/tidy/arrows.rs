@@ -57,7 +57,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-doctor", &["kv-client", "flags"]),
     ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
-    ("kv-gateway", &["kv-proto", "kv-node", "wire", "etcd-file", "etcd-messages"]),
+    ("kv-gateway", &["kv-proto", "kv-node", "wire", "pacing", "etcd-file", "etcd-messages"]),
     (
         "kv-server",
         &[

@@ -6,8 +6,8 @@ use kv_proto::{LeaseCommand, LogCommand, Source, Write};
 
 use super::RequestId;
 
-/// Returns the flow of a client's connection. Its renewals have a flow of their own: they are small,
-/// so they overtake every backlog, and a flood of them still gets only one share.
+/// Returns the flow of a client's connection. Its renewals have a flow of their own: they are
+/// small, so they overtake every backlog, and a flood of them still gets only one share.
 pub fn flow(source: Source, connection: u64, is_renewal: bool) -> u64 {
     let mut hasher = DefaultHasher::new();
     (source, connection, is_renewal).hash(&mut hasher);

@@ -38,15 +38,31 @@ fn a_modest_write_waits_for_the_window_and_not_for_the_flood() {
 #[test]
 fn small_writes_pass_a_full_window_within_an_allowance_and_in_their_own_order() {
     let mut cluster = flooded(4);
-    let before = cluster.log_writes(1);
     cluster.put_from(1, GREEDY, 1, 10);
+    (10..15).for_each(|connection| cluster.put_from(1, connection, connection, 10_000));
+    // That fails the writes which have not reached the log.
+    cluster.stop(1);
+    cluster.release_disk(1);
     cluster.settle();
-    assert_eq!(cluster.log_writes(1), before, "it is behind its connection's backlog");
-    for connection in 10..20 {
-        cluster.put_from(1, connection, connection, 10_000);
-        cluster.turn(1);
+    let passed = [1, 10, 11, 12, 13, 14].map(|request| cluster.answer(1, request).is_ok());
+    assert_eq!(passed, [false, true, true, true, false, false]);
+}
+
+#[test]
+fn the_window_grows_with_the_time_that_a_small_write_takes() {
+    for (sync_millis, window_mib) in [(1, 2), (45, 10), (200, 32)] {
+        let mut cluster = Cluster::with_leader(1);
+        (1..=3).for_each(|node| cluster.set_sync_time(node, sync_millis));
+        for request in 1..=5 {
+            cluster.put(1, request, "key", "value");
+            cluster.pass(Duration::from_millis(2 * sync_millis + 5));
+        }
+        (100..140).for_each(|request| cluster.put_from(1, GREEDY, request, MIB));
+        cluster.stop(1);
+        cluster.pass(Duration::from_secs(2));
+        let applied = (100..140).filter(|request| cluster.answer(1, *request).is_ok());
+        assert_eq!(applied.count(), window_mib, "{sync_millis} ms");
     }
-    assert_eq!(cluster.log_writes(1), before + 3);
 }
 
 #[test]
@@ -74,11 +90,11 @@ fn an_overflow_fails_only_the_newest_writes_of_the_largest_backlog() {
 }
 
 #[test]
-fn a_write_that_times_out_in_the_queue_is_never_applied() {
+fn a_write_that_has_waited_for_most_of_its_time_is_rejected_and_never_applied() {
     let mut cluster = flooded(3);
-    cluster.put_within(1, 1, Duration::from_millis(30));
-    cluster.pass(Duration::from_millis(60));
-    assert!(matches!(cluster.error(1, 1), RpcError::Timeout { outcome: Outcome::NotApplied, .. }));
+    cluster.put_within(1, 1, Duration::from_millis(100));
+    cluster.pass(Duration::from_millis(98));
+    assert_eq!(cluster.error(1, 1), RpcError::Busy);
     cluster.release_disk(1);
     cluster.settle();
     assert_eq!(cluster.value(1, "key"), None);

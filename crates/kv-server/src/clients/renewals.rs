@@ -80,7 +80,8 @@ impl Renewals {
                     open.insert(class, groups.len());
                     groups.push(Group { place, timeout, ids, parts: vec![part] });
                 }
-                // A renewal must not overtake the grant or the revocation of its lease.
+                // Combining must not move a renewal before the grant or the revocation of its
+                // lease.
                 Some(_) => open.clear(),
                 None => {}
             }

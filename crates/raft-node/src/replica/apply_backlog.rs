@@ -29,8 +29,9 @@ pub struct ApplyLimits {
     /// How long a leader's state machine may hang or be behind before another node takes over.
     /// Default: 20 times the maximum election timeout.
     pub max_lag: Duration,
-    /// The size of the entries that a leader has accepted and not applied, from which further writes
-    /// wait for their [turn](Application::flow). Default: 2 MiB.
+    /// The size of the entries that a leader has accepted and not applied, from which further
+    /// writes wait for their [turn](Application::flow). Default: 2 MiB. It grows up to 16 times if
+    /// small writes take more than 10 ms to commit.
     pub write_window_bytes: u64,
 }
 

@@ -537,7 +537,7 @@ impl<A: Application> Replica<A> {
                     self.disk.on_persist(now, &write, self.raft.term(), &classify);
                     if self.was_leader {
                         self.slow_disk.on_persist(now, &write);
-                        self.write_queue.on_persist(&write.entries);
+                        self.write_queue.on_persist(now, &write.entries);
                     }
                     self.log_size.add(&write.entries);
                     self.is_blank = self.is_blank
@@ -547,7 +547,7 @@ impl<A: Application> Replica<A> {
                 }
                 Action::Apply(entries) => {
                     self.backlog.on_submit(now, &entries);
-                    self.write_queue.on_handed_out(self.raft.handed_out());
+                    self.write_queue.on_handed_out(now, self.raft.handed_out());
                     if self.joint_change.is_some() {
                         self.finish_joint_change(&entries);
                     }

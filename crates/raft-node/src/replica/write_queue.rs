@@ -1,12 +1,15 @@
 //! A leader keeps the queue in its log short, and lets clients take turns before it.
 //!
 //! Every entry waits for those before it to be synced, replicated and applied, and so does every
-//! linearizable read. So only [`ApplyLimits::write_window_bytes`](super::ApplyLimits) may be on that
-//! way. Further writes wait here, where the order is still free, if the application has assigned
-//! them a [flow](Application::flow).
+//! linearizable read. So only [`ApplyLimits::write_window_bytes`](super::ApplyLimits) may be on
+//! that way. Further writes wait here, where the order is still free, if the application has
+//! assigned them a [flow](Application::flow).
 //!
-//! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as *not
-//! applied* if it times out, the queue overflows, or the node stops leading.
+//! A slow disk or network needs more bytes in flight for the same throughput. So the window grows
+//! with the time that a small write takes when it has the log to itself.
+//!
+//! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as
+//! *not applied* if it waits too long, the queue overflows, or the node stops leading.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,6 +22,16 @@ use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError}
 
 /// What a write costs beside its bytes, so that tiny writes take turns too.
 const WRITE_OVERHEAD_BYTES: usize = 256;
+
+/// The commit time up to which the window has its configured size. Above it, it grows in
+/// proportion.
+const USUAL_COMMIT_TIME: Duration = Duration::from_millis(10);
+
+/// The factor by which the window grows at most.
+const MAX_GROWTH: u32 = 16;
+
+/// The size up to which the commit time of a log write does not depend on it.
+const SAMPLE_BYTES: u64 = 64 << 10;
 
 /// This part of the window is open to small writes even if the window is full.
 const EXPRESS_PART: u64 = 64;
@@ -37,6 +50,11 @@ pub(super) struct WriteQueue<W> {
     logged_bytes: u64,
     /// The size of the commands that are about to be proposed.
     proposed_bytes: u64,
+    /// The last index of a small log write that began in an empty log queue, and when it did.
+    sampled: Option<(Index, Time)>,
+    /// The commit times of the latest such writes. The shortest counts, so that a stall does not.
+    commit_times: VecDeque<Duration>,
+    growth: u32,
     /// The size of the writes that have passed the queue since one has left it.
     express_bytes: u64,
     next_check: Time,
@@ -50,6 +68,15 @@ struct QueuedWrite<W> {
     deadline: Deadline,
 }
 
+impl<W> QueuedWrite<W> {
+    /// Returns true if most of its time is over. A write that timed out in the log would have an
+    /// unknown outcome, and its client would send it again: the log would fill with duplicates.
+    fn has_waited_enough(&self, now: Time) -> bool {
+        let Deadline { asked_at, expires_at } = self.deadline;
+        !now.since(asked_at).is_zero() && now.since(asked_at) >= expires_at.since(asked_at) / 4 * 3
+    }
+}
+
 impl<W> Default for WriteQueue<W> {
     fn default() -> Self {
         Self {
@@ -57,6 +84,9 @@ impl<W> Default for WriteQueue<W> {
             in_log: VecDeque::new(),
             logged_bytes: 0,
             proposed_bytes: 0,
+            sampled: None,
+            commit_times: VecDeque::new(),
+            growth: 1,
             express_bytes: 0,
             next_check: Time::ZERO,
             next_wake: None,
@@ -80,16 +110,27 @@ impl<W> WriteQueue<W> {
     }
 
     /// Notes entries that the leader appends.
-    pub(super) fn on_persist(&mut self, entries: &Entries) {
+    pub(super) fn on_persist(&mut self, now: Time, entries: &Entries) {
         if let Some(last) = entries.last_position() {
             let bytes = entries.size_bytes() as u64;
+            if self.in_log.is_empty() && bytes <= SAMPLE_BYTES {
+                self.sampled = Some((last.index, now));
+            }
             self.in_log.push_back((last.index, bytes));
             self.logged_bytes += bytes;
         }
     }
 
     /// Notes that the state machine has got the entries up to `last`.
-    pub(super) fn on_handed_out(&mut self, last: Index) {
+    pub(super) fn on_handed_out(&mut self, now: Time, last: Index) {
+        if let Some((_, begun)) = self.sampled.take_if(|(index, _)| *index <= last) {
+            self.commit_times.truncate(3);
+            self.commit_times.push_front(now.since(begun));
+            let shortest = self.commit_times.iter().min().copied().unwrap_or_default();
+            self.growth = (1..MAX_GROWTH)
+                .find(|it| USUAL_COMMIT_TIME * *it >= shortest)
+                .unwrap_or(MAX_GROWTH);
+        }
         while let Some(&(_, bytes)) = self.in_log.front().filter(|(index, _)| *index <= last) {
             self.in_log.pop_front();
             self.logged_bytes -= bytes;
@@ -98,7 +139,7 @@ impl<W> WriteQueue<W> {
 
     pub(super) fn on_role_changed(&mut self) {
         self.in_log.clear();
-        self.logged_bytes = 0;
+        (self.logged_bytes, self.sampled) = (0, None);
     }
 
     /// Returns true if a small write without a backlog need not wait for the window, which would
@@ -153,18 +194,19 @@ impl<A: Application> Replica<A> {
         }
         if now >= self.write_queue.next_check {
             self.write_queue.next_check = now + CHECK_INTERVAL;
-            for write in self.write_queue.waiting.take_if(|it| it.deadline.expires_at <= now) {
-                self.fail(write.waiter, write.deadline.timed_out(now), effects);
+            for write in self.write_queue.waiting.take_if(|it| it.has_waited_enough(now)) {
+                self.fail(write.waiter, RequestError::Busy, effects);
             }
         }
         while !self.is_window_full()
-            && let Some(QueuedWrite { waiter, command, deadline }) = self.write_queue.waiting.pop()
+            && let Some(write) = self.write_queue.waiting.pop()
         {
-            self.write_queue.express_bytes = 0;
-            if let Err(why) = deadline.check(now) {
-                self.fail(waiter, why, effects);
+            if write.has_waited_enough(now) {
+                self.fail(write.waiter, RequestError::Busy, effects);
                 continue;
             }
+            self.write_queue.express_bytes = 0;
+            let QueuedWrite { waiter, command, deadline } = write;
             let timeout = deadline.expires_at.since(now);
             self.on_request(now, Request { waiter, timeout, call: Call::Write(command) }, effects);
         }
@@ -184,8 +226,9 @@ impl<A: Application> Replica<A> {
     /// Returns true if further writes must wait. A node that rejects writes does so without delay,
     /// and the deletions that a full disk needs must not wait for entries that it blocks.
     fn is_window_full(&self) -> bool {
-        let WriteQueue { logged_bytes, proposed_bytes, .. } = self.write_queue;
-        logged_bytes + proposed_bytes + self.backlog.queued_bytes() >= self.backlog.window_bytes()
+        let WriteQueue { logged_bytes, proposed_bytes, growth, .. } = self.write_queue;
+        let window_bytes = self.backlog.window_bytes().saturating_mul(growth.into());
+        logged_bytes + proposed_bytes + self.backlog.queued_bytes() >= window_bytes
             && self.is_active_leader()
             && !self.lacks_space()
             && !self.backlog.is_overloaded()
