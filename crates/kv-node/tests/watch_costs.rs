@@ -284,11 +284,12 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
         .encode(&mut level)
         .unwrap();
     node.apply_bytes(&level);
-    let answers = node.watch(Watch::key("watched"));
+    let answers = node.watch(Watch::prefix(b"watched/"));
     node.settle();
-    // A read of the file ends between the two changes of each revision.
+    // A read of the file ends before the last change of each revision.
     let value = vec![7; 300_000];
-    let puts = [Put::new(b"watched", &value).into(), Put::new(b"other", b"").into()];
+    let puts = [(&b"watched/1"[..], &[][..]), (b"watched/2", &value), (b"other", &[])];
+    let puts = puts.map(|(key, value)| Put::new(key, value).into());
     let (write, mut bytes, mut command) =
         (Write::Transaction(Transaction::new([], puts)), vec![], vec![]);
     write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
