@@ -236,18 +236,18 @@ fn a_client_that_reads_a_sorted_list_in_a_trickle_does_not_block_other_lists() {
     let mut served = filled();
     let sorted = r#"{"key":"a2V5Lw==","range_end":"a2V5MA==","sort_target":"MOD"}"#;
     let (mut slow, is_done) = (begin_json_of(&served.cluster, sorted), AtomicBool::new(false));
+    let mut body = Vec::new();
     thread::scope(|scope| {
         scope.spawn(|| {
-            let mut buffer = vec![0; 64 << 10];
-            while !is_done.load(Ordering::Relaxed) && slow.read_exact(&mut buffer).is_ok() {
-                thread::sleep(std::time::Duration::from_millis(100));
+            while slow.by_ref().take(64 << 10).read_to_end(&mut body).is_ok_and(|bytes| bytes > 0) {
+                if !is_done.load(Ordering::Relaxed) {
+                    thread::sleep(std::time::Duration::from_millis(100));
+                }
             }
         });
         let listed = wait_for("a list", || served.client.call(RANGE, &all()).ok());
         is_done.store(true, Ordering::Relaxed);
         assert!(pairs_of(&listed) == pairs());
     });
-    let mut rest = Vec::new();
-    _ = slow.read_to_end(&mut rest);
-    assert!(String::from_utf8_lossy(&rest).contains("max-answer-memory"), "it has lost its turn");
+    assert!(String::from_utf8_lossy(&body).contains("max-answer-memory"), "it has lost its turn");
 }
