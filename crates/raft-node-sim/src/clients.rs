@@ -4,12 +4,11 @@
 //! that a read saw. A history is linearizable if no operation has an earlier place than one that
 //! was answered before it began.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_core::Index;
+use raft_node::RequestError;
 use raft_node::replica::{Call, Event, Request};
-use raft_node::{RequestError, StateMachine};
 
 use crate::cluster::{Cluster, Happening};
 use crate::ledger::envelope;
@@ -35,10 +34,7 @@ pub(crate) struct Asked {
     after: Index,
 }
 
-impl<S: StateMachine> Cluster<'_, S>
-where
-    S::Answer: Debug + PartialEq,
-{
+impl Cluster<'_> {
     /// Lets a client ask again, after a while.
     pub(crate) fn think(&mut self, client: usize) {
         let pause = self.rng.around(THINK_TIME);
@@ -59,7 +55,11 @@ where
         let number = self.asked.len();
         let is_write = self.is_calm() || !self.rng.chance(READS_PER_MILLE);
         let call = if is_write {
-            let command = (self.command)(&mut self.commands);
+            let command = (self.programs[self.nodes[at].program].command)(&mut self.commands);
+            if !self.accepts(at, &command)? {
+                self.think(client);
+                return Ok(());
+            }
             self.note(|| format!("#{number} \"{}\" to node {}", command.escape_ascii(), at + 1));
             Call::Write(envelope(number, &command))
         } else {

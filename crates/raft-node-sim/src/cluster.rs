@@ -1,11 +1,9 @@
 //! [`Cluster`]: the nodes, the network and the clients on one thread. What a real node has threads
 //! and sockets for is an event here.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, Entries, Index, Message, NodeId, Payload, RoleKind, Time};
-use raft_node::StateMachine;
 use raft_node::replica::{ApplyWork, Effect, Event};
 use raft_node::simulation::NodeCommand;
 use raft_storage::thread::{LogEvent, LogRequest};
@@ -21,7 +19,9 @@ use crate::parts::schedule::Schedule;
 use crate::parts::tally::Tally;
 use crate::parts::trace::Trace;
 use crate::parts::violation::{Checked, Violation, check};
+use crate::program::Program;
 use crate::snapshots::Transfer;
+use crate::upgrade::OLD;
 
 /// How long a healed cluster may take to go on.
 const RECOVERY_TIME: Duration = Duration::from_mins(2);
@@ -76,21 +76,23 @@ pub(crate) enum Happening {
     Ask(usize),
     /// The client of this request waits no longer.
     GiveUp(usize),
+    /// A node restarts with the other version of the program.
+    Upgrade,
     Strike,
     FaultEnd(FaultEnd),
 }
 
-pub(crate) struct Cluster<'a, S: StateMachine> {
+pub(crate) struct Cluster<'a> {
     pub(crate) seed: u64,
     pub(crate) now: Time,
     schedule: Schedule<Happening>,
-    pub(crate) nodes: Vec<Node<S>>,
+    pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) faults: Vec<Fault>,
     pub(crate) operator: Operator,
     /// The commands that the founders have applied before the log begins.
     prehistory: Vec<Vec<u8>>,
-    pub(crate) ledger: Ledger<S>,
+    pub(crate) ledger: Ledger,
     pub(crate) asked: Vec<Asked>,
     /// The last place in the log from which a request was answered.
     pub(crate) answered_up_to: Index,
@@ -103,35 +105,31 @@ pub(crate) struct Cluster<'a, S: StateMachine> {
     pub(crate) commands: Rng,
     pub(crate) reached: Tally,
     trace: Trace,
-    empty: &'a dyn Fn() -> S,
-    pub(crate) command: &'a dyn Fn(&mut Rng) -> Vec<u8>,
+    /// One version, or the old and the new one.
+    pub(crate) programs: &'a [Program<'a>],
+    /// The place of the first of those that a node may still run.
+    pub(crate) oldest_program: usize,
 }
 
-impl<'a, S: StateMachine> Cluster<'a, S>
-where
-    S::Answer: Debug + PartialEq,
-{
-    pub(crate) fn new(
-        seed: u64,
-        empty: &'a dyn Fn() -> S,
-        command: &'a dyn Fn(&mut Rng) -> Vec<u8>,
-        is_traced: bool,
-    ) -> Self {
+impl<'a> Cluster<'a> {
+    pub(crate) fn new(seed: u64, programs: &'a [Program<'a>], is_traced: bool) -> Self {
         let mut rng = Rng::new(seed, "cluster");
         let (traits, is_ordered) = faults::draw_network(&mut rng);
         let founders = ClusterConfig::of_voters((1..=rng.pick(&[1, 3, 3, 3, 5])).map(NodeId::new));
         let (is_operated, mut commands) = (rng.coin(), Rng::new(seed, "commands"));
         let length = if is_operated { 5 } else { 0 };
-        let prehistory: Vec<_> = (0..length).map(|_| command(&mut commands)).collect();
+        let prehistory: Vec<_> =
+            (0..length).map(|_| (programs[OLD].command)(&mut commands)).collect();
+        let node = |id| Node::new(seed, id, founders.clone(), OLD);
         Self {
             seed,
             now: Time::ZERO,
             schedule: Schedule::default(),
-            nodes: founders.members().map(|id| Node::new(seed, id, founders.clone())).collect(),
+            nodes: founders.members().map(node).collect(),
             network: Network::new(seed, traits, is_ordered, Duration::from_secs(1)),
             faults: Fault::draw(&mut rng),
             operator: Operator::new(is_operated),
-            ledger: Ledger::new(after(empty(), &prehistory), founders),
+            ledger: Ledger::new(programs.iter().map(|it| it.after(&prehistory)), founders),
             prehistory,
             asked: Vec::new(),
             answered_up_to: Index::ZERO,
@@ -141,8 +139,8 @@ where
             commands,
             reached: Tally::default(),
             trace: Trace::new(is_traced),
-            empty,
-            command,
+            programs,
+            oldest_program: OLD,
         }
     }
 
@@ -155,6 +153,7 @@ where
     pub(crate) fn run(&mut self) -> Checked {
         self.restart_with_current_settings(0..self.nodes.len())?;
         self.expect_operator();
+        self.expect_upgrade();
         (0..self.served.len()).for_each(|client| self.think(client));
         self.expect_fault();
         let calm_from = self.now + Duration::from_secs(self.rng.pick(&[2, 5, 10]));
@@ -205,6 +204,7 @@ where
                 self.give_up(number);
                 Ok(())
             }
+            Happening::Upgrade => self.upgrade(),
             Happening::Strike => self.strike(),
             Happening::FaultEnd(end) => self.heal(end),
         }
@@ -234,6 +234,7 @@ where
         let mut members = self.nodes.iter().filter(|node| node.duty != Duty::Removed);
         self.served.iter().all(|is_served| *is_served)
             && self.operator.is_idle()
+            && !self.is_upgrading()
             && members.all(|node| node.applied() == Some(last))
     }
 
@@ -262,12 +263,12 @@ where
             return Ok(());
         }
         let prehistory = if node.founders.voters.is_empty() { &[][..] } else { &self.prehistory };
-        node.start(self.seed, self.now, || after((self.empty)(), prehistory))?;
-        let address = node.address.clone();
+        node.start(self.seed, self.now, &self.programs[node.program], prehistory)?;
+        let (address, program) = (node.address.clone(), node.program);
         self.note(|| format!("node {} starts at {address}", at + 1));
         let Some(process) = &self.nodes[at].process else { return Ok(()) };
         if let Some(saved) = &self.nodes[at].saved {
-            self.ledger.check_state(at, saved.at.at.index, &process.state)?;
+            self.ledger.check_state((at, program), saved.at.at.index, &*process.state)?;
             self.reached.reach("restarts from a saved state");
         }
         self.turn(at, self.report_peers(at))?;
@@ -463,6 +464,7 @@ where
         waiters: Vec<(Index, usize)>,
     ) -> Checked {
         entries.iter().try_for_each(|entry| self.ledger.apply(at, entry))?;
+        let node = (at, self.nodes[at].program);
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         let commands = entries.iter().filter_map(|entry| Some((entry.at.index, command(entry)?.1)));
         let (indexes, commands): (Vec<Index>, Vec<&[u8]>) = commands.unzip();
@@ -475,10 +477,10 @@ where
         )?;
         if let Some(last) = entries.last_position() {
             process.at.at = last;
-            self.ledger.check_state(at, last.index, &process.state)?;
+            self.ledger.check_state(node, last.index, &*process.state)?;
         }
         for (index, answer) in indexes.into_iter().zip(&answers) {
-            self.ledger.check_answer(at, index, answer)?;
+            self.ledger.check_answer(node, index, &**answer)?;
         }
         waiters.into_iter().try_for_each(|(index, number)| self.answered(number, index))
     }
@@ -513,14 +515,6 @@ where
         }
         Ok(is_changed)
     }
-}
-
-/// Returns `state` after these commands.
-fn after<S: StateMachine>(mut state: S, commands: &[Vec<u8>]) -> S {
-    for command in commands {
-        state.apply(command);
-    }
-    state
 }
 
 /// Returns the place of a node in the list.

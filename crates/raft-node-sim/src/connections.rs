@@ -4,11 +4,9 @@
 //! A connection leads in one direction. Not simulated: timelines and lost data directories.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_core::{NodeId, Position, Time};
-use raft_node::StateMachine;
 use raft_node::replica::Event;
 use raft_node::simulation::{Routes, is_ahead};
 
@@ -38,7 +36,7 @@ struct Guest {
     needed_at: Time,
 }
 
-impl<S> Node<S> {
+impl Node {
     fn link(&self, to: usize) -> Option<&Link> {
         self.process.as_ref()?.links.get(&id_of(to))
     }
@@ -66,10 +64,7 @@ impl<S> Node<S> {
     }
 }
 
-impl<S: StateMachine> Cluster<'_, S>
-where
-    S::Answer: Debug + PartialEq,
-{
+impl Cluster<'_> {
     /// Returns whether the receiver takes messages from the sender.
     pub(crate) fn admits(&self, (from, to): (usize, usize)) -> bool {
         self.nodes[to].link(from).is_some()

@@ -1,9 +1,6 @@
 //! What goes wrong, and how it ends.
 
-use std::fmt::Debug;
 use std::time::Duration;
-
-use raft_node::StateMachine;
 
 use crate::cluster::{Cluster, Happening};
 use crate::node::End;
@@ -55,10 +52,7 @@ pub(crate) fn draw_network(rng: &mut Rng) -> (NetworkTraits, bool) {
     (traits, rng.coin())
 }
 
-impl<S: StateMachine> Cluster<'_, S>
-where
-    S::Answer: Debug + PartialEq,
-{
+impl Cluster<'_> {
     /// Schedules the next fault.
     pub(crate) fn expect_fault(&mut self) {
         let pause = self.rng.around(PAUSE);

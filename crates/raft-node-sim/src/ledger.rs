@@ -1,34 +1,37 @@
-//! [`Ledger`]: the log as it was applied, and a copy of the state that applies each entry once. All
-//! nodes and all answers are compared with it.
+//! [`Ledger`]: the log as it was applied, and for each version of the program a copy of the
+//! state that applies each entry once. Nodes and their results are compared with their version's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
-use std::hash::{DefaultHasher, Hasher};
 
 use raft_core::{ClusterConfig, Command, Entry, Index, Payload};
-use raft_node::StateMachine;
 use raft_node::simulation::NodeCommand;
 
-use crate::node::save;
 use crate::parts::violation::{Checked, check};
+use crate::program::{Answer, State};
 
 /// How many bytes there are before a command in the log: the number of its request.
 const NUMBER_BYTES: usize = 8;
 
-pub(crate) struct Ledger<S: StateMachine> {
-    copy: S,
+pub(crate) struct Ledger {
+    /// By the place of their program. `None` for one that no node runs any more.
+    references: Vec<Option<Reference>>,
     /// The members after the last entry.
     pub(crate) cluster: ClusterConfig,
     entries: Vec<Entry>,
-    /// A digest of the saved state after each entry.
-    digests: Vec<u64>,
-    /// The answer to each entry that is a command.
-    answers: Vec<Option<S::Answer>>,
     /// Where each request was applied.
     applied: BTreeMap<usize, Index>,
     /// Requests that a client knows to have no effect.
     refused: BTreeSet<usize>,
 }
+
+struct Reference {
+    state: Box<dyn State>,
+    /// The digest of the state after each entry, and the result if that is a command.
+    history: Vec<(u64, Option<Box<dyn Answer>>)>,
+}
+
+/// The place of a node, and that of its program.
+type Runner = (usize, usize);
 
 /// Returns a command as it is in the log.
 pub(crate) fn envelope(number: usize, command: &[u8]) -> Command {
@@ -43,26 +46,29 @@ pub(crate) fn command(entry: &Entry) -> Option<(usize, &[u8])> {
     Some((usize::try_from(u64::from_le_bytes(*number)).ok()?, command))
 }
 
-fn digest(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
-}
-
-impl<S: StateMachine> Ledger<S>
-where
-    S::Answer: Debug + PartialEq,
-{
-    pub(crate) fn new(state: S, cluster: ClusterConfig) -> Self {
+impl Ledger {
+    pub(crate) fn new(
+        states: impl Iterator<Item = Box<dyn State>>,
+        cluster: ClusterConfig,
+    ) -> Self {
         Self {
-            copy: state,
+            references: states
+                .map(|state| Some(Reference { state, history: Vec::new() }))
+                .collect(),
             cluster,
             entries: Vec::new(),
-            digests: Vec::new(),
-            answers: Vec::new(),
             applied: BTreeMap::new(),
             refused: BTreeSet::new(),
         }
+    }
+
+    /// Stops following the log with this program, which cannot read the commands to come.
+    pub(crate) fn retire(&mut self, program: usize) {
+        self.references[program] = None;
+    }
+
+    fn known(&self, program: usize, at: Index) -> Option<&(u64, Option<Box<dyn Answer>>)> {
+        self.references[program].as_ref()?.history.get(place(at))
     }
 
     /// Returns the last index that any node has applied.
@@ -81,45 +87,60 @@ where
         check(place == self.entries.len(), "entries are applied in order", || {
             format!("node {} applies {} after {}", node + 1, entry.at, self.last())
         })?;
-        let mut answer = None;
-        if let Some((number, command)) = command(entry) {
+        if let Some((number, _)) = command(entry) {
             let is_new = self.applied.insert(number, entry.at.index).is_none();
             check(is_new, "a command is applied once", || format!("#{number} was applied twice"))?;
             self.check_refused(number)?;
-            answer = Some(self.copy.apply(command));
         }
         if let Payload::Config(cluster) = &entry.payload {
             self.cluster.clone_from(cluster);
         }
-        self.digests.push(digest(&save(&self.copy)?));
-        self.answers.push(answer);
+        for Reference { state, history } in self.references.iter_mut().flatten() {
+            let answer = command(entry).map(|(_, command)| state.apply(command));
+            history.push((state.digest()?, answer));
+        }
         self.entries.push(entry.clone());
         Ok(())
     }
 
     /// A node has answered the command at this index.
-    pub(crate) fn check_answer(&self, node: usize, at: Index, answer: &S::Answer) -> Checked {
-        let known = self.answers.get(place(at)).and_then(Option::as_ref);
-        check(known == Some(answer), "a command has the same result on every node", || {
-            let command = self.entries.get(place(at)).and_then(command);
-            let command = command.map_or(&[][..], |(_, command)| command).escape_ascii();
-            let known = known.map_or_else(|| "nothing".to_owned(), |known| format!("{known:?}"));
-            format!(
-                "node {} returns {answer:?} for \"{command}\", but another copy of the state \
+    pub(crate) fn check_answer(
+        &self,
+        (node, program): Runner,
+        at: Index,
+        answer: &dyn Answer,
+    ) -> Checked {
+        let known = self.known(program, at).and_then(|(_, answer)| answer.as_deref());
+        check(
+            known.is_some_and(|known| known.is_equal(answer)),
+            "a command has the same result on every node",
+            || {
+                let command = self.entries.get(place(at)).and_then(command);
+                let command = command.map_or(&[][..], |(_, command)| command).escape_ascii();
+                let known =
+                    known.map_or_else(|| "nothing".to_owned(), |known| format!("{known:?}"));
+                format!(
+                    "node {} returns {answer:?} for \"{command}\", but another copy of the state \
                  returned {known}. {ADVICE}",
-                node + 1
-            )
-        })
+                    node + 1
+                )
+            },
+        )
     }
 
     /// A node has this state after the entries up to `at`.
-    pub(crate) fn check_state(&self, node: usize, at: Index, state: &S) -> Checked {
-        let known = self.digests.get(place(at));
-        let found = digest(&save(state)?);
-        check(known == Some(&found), "the same commands lead to the same state", || {
+    pub(crate) fn check_state(
+        &self,
+        (node, program): Runner,
+        at: Index,
+        state: &dyn State,
+    ) -> Checked {
+        let known = self.known(program, at).map(|(digest, _)| *digest);
+        let upgrade = if self.references.len() > 1 { UPGRADE_ADVICE } else { "" };
+        check(known == Some(state.digest()?), "the same commands lead to the same state", || {
             format!(
-                "the saved state of node {} after {at} entries differs from that of another copy. \
-                 {ADVICE}",
+                "the state of node {} after {at} entries differs from that of another copy. \
+                 {upgrade}{ADVICE}",
                 node + 1
             )
         })
@@ -138,9 +159,12 @@ where
 }
 
 /// What to look for when two copies of the state differ.
-const ADVICE: &str = "`apply` must be deterministic: no clock, no random numbers, no iteration \
-                      order of a `HashMap`. `save` must write the whole state, and equal states \
-                      as equal bytes";
+pub(crate) const ADVICE: &str = "`apply` must be deterministic: no clock, no random numbers, no \
+    iteration order of a `HashMap`. `save` must write the whole state, and equal states as equal \
+    bytes unless you implement `content_digest`";
+
+const UPGRADE_ADVICE: &str = "Both versions must apply an old command in the same way, and a new \
+    part of the state may change only through new commands. ";
 
 /// Returns the place of an entry in the lists.
 fn place(index: Index) -> usize {

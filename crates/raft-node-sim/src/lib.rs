@@ -50,13 +50,13 @@
 //!
 //! # What is checked
 //!
-//! 1. Nodes that have applied the same commands have equal states, compared by the output of
-//!    [`save`](StateMachine::save), and have returned equal results. This catches a state machine
-//!    that reads a clock, draws random numbers, or depends on the order of a `HashMap`. A clock
-//!    with a resolution of seconds may go unnoticed, because a run takes less.
-//! 2. [`restore`](StateMachine::restore) returns the state that was saved: it saves to the same
-//!    bytes, and behaves the same way afterwards. Its
-//!    [`snapshot_view`](StateMachine::snapshot_view) writes those bytes too.
+//! 1. Nodes that have applied the same commands have equal states, compared by their
+//!    [digests](StateMachine::content_digest), and have returned equal results. This catches a
+//!    state machine that reads a clock, draws random numbers, or depends on the order of a
+//!    `HashMap`. A clock with a resolution of seconds may go unnoticed, because a run takes less.
+//! 2. [`restore`](StateMachine::restore) returns the state that was saved: it has the same digest,
+//!    and behaves the same way afterwards. So does that of its
+//!    [`snapshot_view`](StateMachine::snapshot_view).
 //! 3. [`apply_batch`](StateMachine::apply_batch) is equivalent to [`apply`](StateMachine::apply).
 //! 4. The history is linearizable: every acknowledged command was applied once, in an order
 //!    consistent with what the clients saw, and every read sees all commands acknowledged before
@@ -65,7 +65,9 @@
 //!    all members converge to the same state.
 //! 6. A member is only recorded at an address that it has had.
 //!
-//! `save` is called after every command, so small states are tested fastest.
+//! [`check_upgrade`] also mixes two versions of a program.
+//!
+//! The state is hashed after every command, so small states are tested fastest.
 //!
 //! Threads, sockets, full disks and corrupt files are not simulated, because they do not affect a
 //! state machine. Quorate simulates them for `raft-node` itself, with the same [`parts`].
@@ -80,7 +82,9 @@ mod ledger;
 mod node;
 mod operator;
 pub mod parts;
+mod program;
 mod snapshots;
+mod upgrade;
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -93,6 +97,7 @@ pub use parts::violation::Violation;
 
 use cluster::Cluster;
 use parts::violation::catch_panics;
+use program::Program;
 
 /// Runs one cluster for each seed. `empty` returns the state of a new cluster, and `command`
 /// generates the next client command.
@@ -113,10 +118,40 @@ where
     S: StateMachine,
     S::Answer: Debug + PartialEq,
 {
+    run("check", seeds, &[Program::new::<S, S>(&empty, &command)])
+}
+
+/// Like [`check`], during a rolling upgrade. Each version is given as its empty state and its
+/// generator of commands. Nodes begin with the old one, and are upgraded and rolled back at random
+/// until all run the new one. Until then, commands that
+/// [require](StateMachine::required_version) the new version are rejected, as by a real leader.
+///
+/// It also checks that each version reads the snapshots of the other, and all of every command that
+/// is accepted, and that a node's state does not depend on when it was upgraded.
+///
+/// # Panics
+///
+/// See [`check`].
+#[track_caller]
+pub fn check_upgrade<Old, New>(
+    seeds: Range<u64>,
+    old: (impl Fn() -> Old, impl Fn(&mut Rng) -> Vec<u8>),
+    new: (impl Fn() -> New, impl Fn(&mut Rng) -> Vec<u8>),
+) -> Tally
+where
+    Old: StateMachine<Answer: Debug + PartialEq>,
+    New: StateMachine<Answer: Debug + PartialEq>,
+{
+    let old = Program::new::<Old, New>(&old.0, &old.1);
+    run("check_upgrade", seeds, &[old, Program::new::<New, Old>(&new.0, &new.1)])
+}
+
+#[track_caller]
+fn run(name: &str, seeds: Range<u64>, programs: &[Program<'_>]) -> Tally {
     let is_traced = seeds.end - seeds.start == 1;
     let mut reached = Tally::default();
     for seed in seeds {
-        let mut cluster = Cluster::new(seed, &empty, &command, is_traced);
+        let mut cluster = Cluster::new(seed, programs, is_traced);
         let result = catch_panics(|| cluster.run());
         let (tally, trace) = cluster.into_report();
         reached.add(&tally);
@@ -127,7 +162,7 @@ where
             let next = seed + 1;
             panic!(
                 "seed {seed} violates an invariant: {violation}\nTo reproduce it with a trace: \
-                 raft_node_sim::check({seed}..{next}, ...)"
+                 raft_node_sim::{name}({seed}..{next}, ...)"
             );
         }
     }

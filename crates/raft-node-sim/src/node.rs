@@ -7,13 +7,14 @@ use std::time::Duration;
 use raft_core::{ClusterConfig, Config, Index, Limits, NodeId, Position, Raft, Snapshot, Time};
 use raft_node::replica::{ApplyWork, LogRetention, Replica};
 use raft_node::simulation::Records;
-use raft_node::{Application, Member, RequestError, StateMachine};
+use raft_node::{Application, Member, RequestError};
 use raft_storage::{Log, LogQueue, LogWork, Options};
 
 use crate::connections::Link;
 use crate::parts::disk::SimDisk;
 use crate::parts::rng::Rng;
 use crate::parts::violation::Violation;
+use crate::program::{Program, State};
 use crate::snapshots::Transfer;
 
 /// The part of the program in the loop: it refuses nothing. Clients are known by the numbers of
@@ -72,7 +73,7 @@ pub(crate) enum Duty {
     Removed,
 }
 
-pub(crate) struct Node<S> {
+pub(crate) struct Node {
     pub(crate) id: NodeId,
     /// The members with which it began: none if it joined later.
     pub(crate) founders: ClusterConfig,
@@ -81,14 +82,16 @@ pub(crate) struct Node<S> {
     /// The members in its settings.
     pub(crate) started_with: BTreeMap<NodeId, Member>,
     pub(crate) duty: Duty,
+    /// The place of its version among the cluster's programs.
+    pub(crate) program: usize,
     pub(crate) disk: SimDisk,
     pub(crate) saved: Option<Saved>,
-    pub(crate) process: Option<Process<S>>,
+    pub(crate) process: Option<Process>,
     pub(crate) starts: u64,
     pub(crate) is_slow: bool,
 }
 
-pub(crate) struct Process<S> {
+pub(crate) struct Process {
     /// Tells the processes of a node apart.
     pub(crate) start: u64,
     pub(crate) replica: Replica<Loop>,
@@ -96,7 +99,7 @@ pub(crate) struct Process<S> {
     pub(crate) log: LogWork<Log<SimDisk>>,
     pub(crate) requests: LogQueue,
     pub(crate) is_logging: bool,
-    pub(crate) state: S,
+    pub(crate) state: Box<dyn State>,
     /// The last applied position, and the members there.
     pub(crate) at: Snapshot,
     pub(crate) records: Records,
@@ -109,8 +112,8 @@ pub(crate) struct Process<S> {
     pub(crate) leads: bool,
 }
 
-impl<S: StateMachine> Node<S> {
-    pub(crate) fn new(seed: u64, id: NodeId, founders: ClusterConfig) -> Self {
+impl Node {
+    pub(crate) fn new(seed: u64, id: NodeId, founders: ClusterConfig, program: usize) -> Self {
         Self {
             id,
             founders,
@@ -118,6 +121,7 @@ impl<S: StateMachine> Node<S> {
             former_addresses: Vec::new(),
             started_with: BTreeMap::new(),
             duty: Duty::Runs,
+            program,
             disk: SimDisk::new(seed ^ (id.get() << 32)),
             saved: None,
             process: None,
@@ -137,7 +141,8 @@ impl<S: StateMachine> Node<S> {
         &mut self,
         seed: u64,
         now: Time,
-        first_state: impl Fn() -> S,
+        program: &Program<'_>,
+        prehistory: &[Vec<u8>],
     ) -> Result<(), Violation> {
         let broken =
             |detail: String| Violation { rule: "a node restarts from its stored state", detail };
@@ -151,10 +156,14 @@ impl<S: StateMachine> Node<S> {
         let opened = Log::open(self.disk.clone(), &options);
         let (log, recovered) = opened.map_err(|error| broken(error.to_string()))?;
         let (state, at, records) = if let Some(saved) = &self.saved {
-            (restore(&saved.bytes)?, saved.at.clone(), saved.records.clone())
+            (program.restore(&saved.bytes)?, saved.at.clone(), saved.records.clone())
         } else {
             let cluster = Arc::new(self.founders.clone());
-            (first_state(), Snapshot { at: Position::ORIGIN, cluster }, Records::default())
+            (
+                program.after(prehistory),
+                Snapshot { at: Position::ORIGIN, cluster },
+                Records::default(),
+            )
         };
         let boot = raft_node::boot(&recovered, (*at.cluster).clone(), at.at);
         // All nodes of a cluster have the same sizes, small enough that each bound is met.
@@ -228,22 +237,4 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn sync_time(&self, rng: &mut Rng) -> Duration {
         rng.around(Duration::from_millis(if self.is_slow { 1500 } else { 1 }))
     }
-}
-
-/// Returns the bytes as which a state is saved.
-pub(crate) fn save<S: StateMachine>(state: &S) -> Result<Vec<u8>, Violation> {
-    let mut bytes = Vec::new();
-    state.save(&mut bytes).map_err(|error| Violation {
-        rule: "`save` fails only on I/O errors",
-        detail: error.to_string(),
-    })?;
-    Ok(bytes)
-}
-
-/// Returns the state that was saved as these bytes.
-pub(crate) fn restore<S: StateMachine>(bytes: &[u8]) -> Result<S, Violation> {
-    S::restore(&mut &*bytes).map_err(|error| Violation {
-        rule: "`restore` reads what `save` has written",
-        detail: error.to_string(),
-    })
 }

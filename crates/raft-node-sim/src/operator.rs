@@ -5,14 +5,13 @@
 //! become outdated.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
 use raft_core::{ClusterConfig, NodeId};
+use raft_node::Member;
 use raft_node::replica::{Call, Event, MemberChange, Request};
 use raft_node::simulation::{NodeCommand, check_learner};
-use raft_node::{Member, StateMachine};
 
 use crate::cluster::{Cluster, Happening, seat};
 use crate::connections::id_of;
@@ -67,10 +66,7 @@ impl Operator {
     }
 }
 
-impl<S: StateMachine> Cluster<'_, S>
-where
-    S::Answer: Debug + PartialEq,
-{
+impl Cluster<'_> {
     /// Schedules the next step of the operator.
     pub(crate) fn expect_operator(&mut self) {
         if self.operator.is_present {
@@ -106,7 +102,8 @@ where
                     self.stop_for_a_while(seat(any))?;
                 }
                 let (at, new) = (self.nodes.len(), id_of(self.nodes.len()));
-                self.nodes.push(Node::new(self.seed, new, ClusterConfig::default()));
+                let founders = ClusterConfig::default();
+                self.nodes.push(Node::new(self.seed, new, founders, self.oldest_program));
                 self.restart_with_current_settings(at..at + 1)?;
                 Some(Task::Add { new, old: self.rng.chance(600).then_some(leaving) })
             }

@@ -1,14 +1,13 @@
 //! How nodes save their states, and send them to each other.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_core::{Message, NodeId, Position, SendSnapshot, Snapshot, Time};
-use raft_node::StateMachine;
 use raft_node::replica::Event;
 
 use crate::cluster::{Cluster, Happening, seat};
-use crate::node::{Loop, Node, Saved, restore, save};
+use crate::ledger::ADVICE;
+use crate::node::{Loop, Node, Saved};
 use crate::parts::violation::{Checked, Violation, check};
 
 /// A saved state on its way to another node.
@@ -21,29 +20,20 @@ pub(crate) struct Transfer {
     saved: Saved,
 }
 
-impl<S: StateMachine> Cluster<'_, S>
-where
-    S::Answer: Debug + PartialEq,
-{
+impl Cluster<'_> {
     /// Saves the state of a node, and checks that it can be restored.
     pub(crate) fn save(&mut self, at: usize) -> Checked {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return Ok(()) };
-        let bytes = save(&process.state)?;
-        let mut viewed = Vec::new();
-        let is_written = process.state.snapshot_view().write(&mut viewed).is_ok();
-        check(is_written && viewed == bytes, "`snapshot_view` writes what `save` writes", || {
-            format!("they differ on node {} after {} entries", at + 1, process.at.at.index)
+        let (program, digest) = (&self.programs[node.program], process.state.digest()?);
+        let (bytes, index) = (process.state.save()?, process.at.at.index);
+        let restored = program.restore(&bytes)?;
+        check(restored.digest()? == digest, "`restore` returns the state that was saved", || {
+            format!("that of node {} after {index} entries differs. {ADVICE}", at + 1)
         })?;
-        let restored: S = restore(&bytes)?;
-        check(save(&restored)? == bytes, "`restore` returns the state that was saved", || {
-            format!(
-                "the state of node {} after {} entries saves to different bytes after a restore: \
-                 `save` must write the whole state, and equal states as equal bytes (the order of \
-                 a `HashMap` varies)",
-                at + 1,
-                process.at.at.index
-            )
+        let viewed = program.restore(&process.state.save_view()?).and_then(|it| it.digest());
+        check(viewed.ok() == Some(digest), "`snapshot_view` writes what `save` writes", || {
+            format!("they differ on node {} after {index} entries", at + 1)
         })?;
         // Some nodes go on from there, so that nothing can hide in memory.
         if self.rng.coin() {
@@ -107,13 +97,13 @@ where
         let Some(process) = &mut node.process else { return Ok(Event::SnapshotInstalled(None)) };
         let arrived = process.arrived.take_if(|transfer| transfer.saved.at == *snapshot);
         let Some(transfer) = arrived else { return Ok(Event::SnapshotInstalled(None)) };
-        process.state = restore(&transfer.saved.bytes)?;
+        process.state = self.programs[node.program].restore(&transfer.saved.bytes)?;
         process.at = snapshot.clone();
         process.records.clone_from(&transfer.saved.records);
         if node.saved.replace(transfer.saved.clone()).is_none() && node.founders.voters.is_empty() {
             self.reached.reach("new members started from a snapshot");
         }
-        self.ledger.check_state(at, snapshot.at.index, &process.state)?;
+        self.ledger.check_state((at, node.program), snapshot.at.index, &*process.state)?;
         self.end_transfer(&transfer, Some(snapshot.at));
         self.reached.reach("snapshots installed");
         self.note(|| format!("node {} installs a snapshot up to {}", at + 1, snapshot.at));

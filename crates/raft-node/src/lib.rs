@@ -18,6 +18,7 @@ mod arrival;
 mod backend;
 mod callbacks;
 mod clock;
+mod digest;
 mod engine;
 mod event_loop;
 mod histogram;
@@ -45,11 +46,13 @@ mod superseded;
 mod sync_times;
 mod timed_log;
 mod typed;
+mod typed_hooks;
 
 #[expect(deprecated, reason = "released programs use it")]
 pub use arrival::Arrival;
 pub use backend::{Backend, SnapshotError, SnapshotFiles};
 pub use clock::Clock;
+pub use digest::digest_of;
 pub use engine::{Engine, Meters, Parts};
 pub use event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
 pub use histogram::Histogram;
@@ -57,7 +60,8 @@ pub use inquirer::network_timing;
 pub use markers::{Resolution, resolve};
 pub use member::Member;
 pub use node::{
-    BackupError, Changes, ClusterState, Metrics, Node, Pending, Recovery, Status, recover, restore,
+    BackupError, Changes, ClusterState, Comparison, Metrics, Node, Pending, Recovery, StateDigest,
+    Status, recover, restore,
 };
 pub use observer::Observer;
 pub use peers::PeerSettings;
@@ -89,10 +93,11 @@ pub mod life_cycle {
     pub use crate::markers::Markers;
 }
 
-/// The membership and address logic, for `raft-node-sim`. Not a stable API.
+/// The logic of members, addresses and versions, for `raft-node-sim`. Not a stable API.
 #[doc(hidden)]
 pub mod simulation {
     pub use raft_net_tcp::{Routes, is_ahead};
 
     pub use crate::member::{NodeCommand, Records, Tag, check_learner};
+    pub use crate::node::check_readable;
 }

@@ -53,9 +53,6 @@ const FOR_STATE: u8 = 0;
 const RECORD: u8 = 1;
 const SUBMITTED: u8 = 2;
 
-/// The feature level of a node that reads submitted commands, and of a cluster that applied one.
-pub(crate) const FEATURE_LEVEL: u32 = 1;
-
 /// Names one attempt to submit a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag {
@@ -123,9 +120,9 @@ impl NodeCommand<'_> {
         command.first() == Some(&SUBMITTED)
     }
 
-    /// Returns the command that names the timeline.
-    pub(crate) fn timeline(id: u64) -> Self {
-        let member = Member::default().with_context(id.to_le_bytes());
+    /// Returns the command that names the timeline, and describes the first state.
+    pub(crate) fn timeline(id: u64, first_state: &[u8]) -> Self {
+        let member = Member::default().with_context([&id.to_le_bytes(), first_state].concat());
         Self::Record { id: TIMELINE, member, is_new: true }
     }
 
@@ -148,6 +145,14 @@ impl NodeCommand<'_> {
 }
 
 impl<'a> NodeCommand<'a> {
+    /// Returns the bytes for the state machine, if there are any.
+    pub(crate) fn payload(&self) -> &'a [u8] {
+        match self {
+            Self::ForState(command) | Self::Submitted(_, command) => command,
+            Self::Record { .. } => &[],
+        }
+    }
+
     /// Decodes a command from the log.
     ///
     /// # Errors

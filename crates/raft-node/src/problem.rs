@@ -26,6 +26,12 @@ pub enum Problem {
     LogFailed(LogFailure),
     /// The state cannot be stored or read.
     StateFailed(String),
+    /// This version of the program cannot read all of a committed command. Nothing of the command
+    /// was applied, so a later version can continue with the same data directory.
+    Incompatible(String),
+    /// This node was started with another first state than the cluster's first leader, and
+    /// cannot adopt that one, because it is large or in a database.
+    OtherFirstState,
     /// This file was removed, moved or replaced while it was in use.
     FileMissing(String),
     /// Other nodes know this node by a different data directory, so it may have lost writes that it
@@ -76,6 +82,8 @@ impl Problem {
             Self::Contradiction { .. }
             | Self::LogFailed(_)
             | Self::StateFailed(_)
+            | Self::Incompatible(_)
+            | Self::OtherFirstState
             | Self::FileMissing(_)
             | Self::RefusedByMajority { .. }
             | Self::EarlierFounding { .. }
@@ -98,6 +106,17 @@ impl fmt::Display for Problem {
             ),
             Self::LogFailed(failure) => write!(f, "the log failed: {failure}"),
             Self::StateFailed(why) => write!(f, "the state cannot be stored: {why}"),
+            Self::Incompatible(why) => write!(
+                f,
+                "this node cannot apply {why}. Restart it with the version of the program that \
+                 wrote it, or a later one"
+            ),
+            Self::OtherFirstState => write!(
+                f,
+                "this node was started with another first state than the cluster's first leader. \
+                 Move its data away and start it with the same first state, or found the cluster \
+                 again. If the states are equal, implement `content_digest`"
+            ),
             Self::FileMissing(file) => {
                 write!(f, "{file} was removed, moved or replaced while this node was running")
             }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! frame   0: format version, term, index, voters, outgoing voters, learners, recorded members;
-//!            since 0.1.2, then the cluster id and the feature level
+//!            since 0.1.2, then the cluster id and the feature level;
+//!            since 0.2, then whether the log begins with the first state
 //! frames   : 0, then up to 256 KiB of the state
 //! last one : 1, then the length of the state in bytes
 //! ```
@@ -13,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +27,7 @@ use wire::frame::{FrameReader, write_frame};
 use crate::backend::{SnapshotError, SnapshotFiles};
 use crate::member::{self, Records};
 use crate::replica::ClusterVersion;
+use crate::startup::seed;
 
 /// The version of this format.
 const VERSION: u32 = 1;
@@ -50,17 +52,21 @@ const END: u8 = 1;
 #[derive(Clone, Debug)]
 pub(crate) struct StateFile {
     path: PathBuf,
+    /// Where the file is written, until it is complete.
+    new: PathBuf,
 }
 
 impl StateFile {
     /// The file of the state in this directory.
     pub(crate) fn new(dir: &Path) -> Self {
-        Self { path: dir.join("state") }
+        Self { path: dir.join("state"), new: dir.join("state.new") }
     }
 
     /// A file of the same format elsewhere: a backup.
     pub(crate) fn at(path: &Path) -> Self {
-        Self { path: path.to_owned() }
+        // No lock keeps others from writing a backup to the same path.
+        let new = path.with_added_extension(format!("{:016x}.new", seed(NodeId::new(0))));
+        Self { path: path.to_owned(), new }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -78,15 +84,13 @@ impl StateFile {
         checkpoint: &Checkpoint,
         write: impl FnOnce(&mut StateWriter) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let new = self.path.with_added_extension("new");
-        let written = StateWriter::create(&new, checkpoint).and_then(|mut writer| {
+        let written = StateWriter::create(&self.new, checkpoint).and_then(|mut writer| {
             write(&mut writer)?;
             writer.finish()
         });
-        // The disk may be full. If the file cannot be removed, the next save replaces it.
-        let length_bytes = written.inspect_err(|_| _ = fs::remove_file(&new))?;
-        durable_fs::rename(&new, &self.path)?;
-        Ok(length_bytes)
+        let saved = written.and_then(|it| durable_fs::rename(&self.new, &self.path).map(|()| it));
+        // The disk may be full.
+        saved.inspect_err(|_| _ = fs::remove_file(&self.new))
     }
 
     /// Removes the file, if there is one.
@@ -142,13 +146,16 @@ pub(crate) struct Checkpoint {
     /// `None` in a file of an earlier release.
     pub(crate) cluster_id: Option<u64>,
     pub(crate) feature_level: u32,
+    /// Whether a node may replay the whole log, because that describes the first state.
+    pub(crate) is_first_state_logged: bool,
 }
 
 impl Checkpoint {
     /// The checkpoint of a new cluster with these members.
     pub(crate) fn at_the_beginning(cluster_id: u64, members: ClusterConfig) -> Self {
         let at = Snapshot { at: Position::ORIGIN, cluster: Arc::new(members) };
-        Self { at, records: Records::default(), cluster_id: Some(cluster_id), feature_level: 0 }
+        let (records, cluster_id) = (Records::default(), Some(cluster_id));
+        Self { at, records, cluster_id, feature_level: 0, is_first_state_logged: false }
     }
 
     pub(crate) fn index(&self) -> Index {
@@ -173,7 +180,7 @@ impl Checkpoint {
         );
         let mut bytes = Vec::new();
         // Earlier releases ignore what follows the header.
-        let all = (header, self.cluster_id, self.feature_level);
+        let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
         codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
         Ok(bytes)
     }
@@ -186,8 +193,12 @@ impl Checkpoint {
                 "it has format {version}, but this program supports only format 1"
             )));
         }
-        let (cluster_id, feature_level) =
-            if rest.is_empty() { (None, 0) } else { codec::decode(rest).map_err(invalid)?.0 };
+        let ((cluster_id, feature_level), rest) = if rest.is_empty() {
+            ((None, 0), rest)
+        } else {
+            codec::decode(rest).map_err(invalid)?
+        };
+        let is_first_state_logged = rest.first() == Some(&1);
         let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
         let cluster = ClusterConfig {
             voters: ids(voters),
@@ -196,7 +207,8 @@ impl Checkpoint {
         };
         let at = Position::new(Term::new(term), Index::new(index));
         let at = Snapshot { at, cluster: Arc::new(cluster) };
-        Ok(Self { at, records: Records::from_rows(records), cluster_id, feature_level })
+        let records = Records::from_rows(records);
+        Ok(Self { at, records, cluster_id, feature_level, is_first_state_logged })
     }
 }
 
@@ -211,7 +223,9 @@ pub(crate) struct StateWriter {
 
 impl StateWriter {
     fn create(path: &Path, checkpoint: &Checkpoint) -> io::Result<Self> {
-        let file = BufWriter::new(File::create(path)?);
+        // A backup lacks the protection of the data directory.
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+        let file = BufWriter::new(file?);
         let mut writer = Self { file, piece: Vec::new(), frame: Vec::new(), length_bytes: 0 };
         writer.write_frame(&(), &checkpoint.encode()?)?;
         Ok(writer)

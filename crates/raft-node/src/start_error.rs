@@ -41,6 +41,12 @@ pub enum StartError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// The directory was restored from a backup, but the other members already run without it:
+    /// they began empty, or with another backup.
+    RestoredDifferently {
+        /// The data directory.
+        dir: PathBuf,
+    },
     /// The node cannot rejoin after losing its data directory.
     Rejoin(RejoinError),
     /// The node bootstrapped a second cluster after it lost its data directory, and clients have
@@ -81,6 +87,13 @@ impl fmt::Display for StartError {
                 f,
                 "the state's database has data, but {} has no log: use the right directory, or \
                  remove the database to let this node rejoin",
+                dir.display()
+            ),
+            Self::RestoredDifferently { dir } => write!(
+                f,
+                "{} was restored from a backup, but the other members already run without that \
+                 backup. To use it, stop them, and restore it on each into an empty directory, \
+                 which discards their commands. To keep their state, remove this directory",
                 dir.display()
             ),
             Self::Rejoin(error) => error.fmt(f),

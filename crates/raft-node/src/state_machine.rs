@@ -3,6 +3,9 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 
+use crate::digest::digest_of_bytes;
+use crate::typed_hooks::TypedHooks;
+
 /// An in-memory state machine. It is identical on every node, because each applies the same
 /// commands in the same order.
 ///
@@ -12,6 +15,21 @@ use std::io::{self, Read, Write};
 pub trait StateMachine: Sized + Send + 'static {
     /// The result of a command.
     type Answer: Send + 'static;
+
+    /// The version of the program's commands, which members exchange. Increase it when you add a
+    /// command, or a part of one: see [Changing commands and
+    /// states](crate#changing-commands-and-states).
+    const VERSION: u16 = 0;
+
+    #[doc(hidden)]
+    const TYPED: Option<TypedHooks<Self>> = None;
+
+    /// Returns the first [version](Self::VERSION) that applies this command as this one does. The
+    /// command is rejected while a member may run an earlier one. By default that holds for all
+    /// commands, so an upgraded node accepts none until the upgrade is complete.
+    fn required_version(_command: &[u8]) -> u16 {
+        Self::VERSION
+    }
 
     /// Applies a committed command. The result is returned to the proposer.
     fn apply(&mut self, command: &[u8]) -> Self::Answer;
@@ -43,6 +61,17 @@ pub trait StateMachine: Sized + Send + 'static {
     /// continue during a save.
     fn snapshot_view(&self) -> View<'_> {
         View::blocking(|mut file| self.save(&mut file))
+    }
+
+    /// Returns a hash that is equal for equal states, by default of the bytes that
+    /// [`save`](Self::save) writes. If those depend on the order of a `HashMap`, return
+    /// [`digest_of`](crate::digest_of) the state instead.
+    ///
+    /// # Errors
+    ///
+    /// If the state cannot be serialised.
+    fn content_digest(&self) -> io::Result<u64> {
+        digest_of_bytes(|mut file| self.save(&mut file))
     }
 }
 

@@ -4,7 +4,9 @@ use std::io::{self, Read};
 
 use raft_core::Index;
 
+use crate::digest::digest_of_bytes;
 use crate::state_machine::{StateMachine, View};
+use crate::typed_hooks::TypedHooks;
 
 /// The general form of a replicated state, which a [`Node`](crate::Node) runs. Every
 /// [`StateMachine`] is one. Implement it directly for a state that
@@ -26,6 +28,17 @@ pub trait StateStore: Send + 'static {
     /// that come with it. A crash may undo whole transactions, back to the last
     /// [`sync`](Self::sync).
     const IS_DURABLE: bool = false;
+
+    /// See [`StateMachine::VERSION`].
+    const VERSION: u16 = 0;
+
+    #[doc(hidden)]
+    const TYPED: Option<TypedHooks<Self>> = None;
+
+    /// See [`StateMachine::required_version`].
+    fn required_version(_command: &[u8]) -> u16 {
+        Self::VERSION
+    }
 
     /// Applies committed commands, and returns one result for each. A batch may be empty.
     ///
@@ -49,6 +62,16 @@ pub trait StateStore: Send + 'static {
     ///
     /// If the snapshot cannot be read or is invalid. The state must then be unchanged.
     fn load(&mut self, snapshot: &mut dyn Read, checkpoint: &[u8]) -> io::Result<()>;
+
+    /// Returns a hash that is equal for equal states, by default of the bytes that a
+    /// [view](Self::view) writes.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed.
+    fn content_digest(&self) -> io::Result<u64> {
+        digest_of_bytes(|file| self.view()?.write(file))
+    }
 
     /// For a [durable](Self::IS_DURABLE) state: makes all transactions durable, so that the log can
     /// be compacted.
@@ -101,6 +124,16 @@ impl<'a> Batch<'a> {
 
 impl<S: StateMachine> StateStore for S {
     type Output = S::Answer;
+    const VERSION: u16 = <S as StateMachine>::VERSION;
+    const TYPED: Option<TypedHooks<Self>> = <S as StateMachine>::TYPED;
+
+    fn required_version(command: &[u8]) -> u16 {
+        <S as StateMachine>::required_version(command)
+    }
+
+    fn content_digest(&self) -> io::Result<u64> {
+        StateMachine::content_digest(self)
+    }
 
     fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<S::Answer>> {
         Ok(self.apply_batch(batch.commands))

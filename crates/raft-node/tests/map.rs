@@ -1,10 +1,13 @@
-//! The examples `map`, `disk-map` and `ledger`, each as three processes that are killed in turn.
+//! The examples `map`, `disk-map` and `ledger`, each as three processes that are killed in turn,
+//! and the upgrade to `ledger-v2`.
 //! This program is the test, and also the examples: Cargo does not tell a test where they are.
 
 #[path = "../examples/disk-map.rs"]
 mod disk_map;
 #[path = "../examples/ledger.rs"]
 mod ledger;
+#[path = "../examples/ledger-v2.rs"]
+mod ledger_v2;
 #[path = "../examples/map.rs"]
 mod map;
 
@@ -26,6 +29,7 @@ impl Process {
     fn start((variable, port): (&str, u16), id: usize, dir: &Path, rejoins: bool) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
         command.arg(id.to_string()).arg(dir.join(id.to_string())).env(variable, port.to_string());
+        command.env("LEDGER_PORT", port.to_string());
         command.args(rejoins.then_some("rejoin"));
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("it can be started");
@@ -81,6 +85,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return map::main();
     } else if is_set("DISK_MAP_PORT") {
         return disk_map::main();
+    } else if is_set("LEDGER_V2") {
+        return ledger_v2::main();
     } else if is_set("LEDGER_PORT") {
         return ledger::main();
     }
@@ -89,6 +95,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("both maps survive the death of each node, and the loss of a disk");
     a_ledger_moves_no_money_twice();
     println!("a ledger applies each transfer once, whichever node is killed");
+    a_ledger_is_upgraded_and_rolled_back_under_load();
+    println!("a ledger is upgraded node by node, and rolled back half-way");
     Ok(())
 }
 
@@ -127,6 +135,49 @@ fn a_ledger_moves_no_money_twice() {
         assert_eq!(ask(node, "bob"), (3 * TRANSFERS).to_string());
         assert_eq!(ask(node, "large bob alice 999"), "InsufficientFunds");
     }
+}
+
+fn a_ledger_is_upgraded_and_rolled_back_under_load() {
+    const OLD: &str = "LEDGER_PORT";
+    const NEW: &str = "LEDGER_V2";
+    const TRANSFERS: usize = 100;
+    let dir = tempfile::tempdir().expect("a directory for tests");
+    let port = free_ports();
+    let start = |version, id| Process::start((version, port), id, dir.path(), false);
+    let mut nodes: Vec<Process> = (1..=3).map(|id| start(OLD, id)).collect();
+    assert_eq!(ask(&mut nodes, "seed bank alice 10000"), "Paid { left: -10000 }");
+    let steps = [(1, NEW), (2, NEW), (2, OLD), (1, OLD), (3, NEW), (1, NEW), (2, NEW)];
+    for (step, (id, version)) in steps.into_iter().enumerate() {
+        // All nodes work through the same transfers while one of them is replaced.
+        let lines: Vec<_> = (0..TRANSFERS).map(|it| format!("t{step}-{it} alice bob 1")).collect();
+        for node in &mut nodes {
+            lines.iter().for_each(|line| node.send(line));
+        }
+        nodes[id - 1].answers.nth(TRANSFERS / 4);
+        drop(nodes.remove(id - 1));
+        let mut replaced = start(version, id);
+        let receipts: Vec<_> =
+            lines.iter().map(|line| ask(std::slice::from_mut(&mut replaced), line)).collect();
+        for node in &mut nodes {
+            for (receipt, other) in receipts.iter().zip(&mut node.answers) {
+                let other = other.expect("it is text");
+                let is_unknown = other.contains("timed out") || other.contains("may or may not");
+                assert!(other == *receipt || is_unknown, "{other}, and not {receipt}");
+            }
+        }
+        if version == NEW && step + 1 < steps.len() {
+            for line in ["fee alice bob 1 5", "close close bob"] {
+                let response = replaced.ask(line);
+                assert!(response.starts_with("error: "), "{response}");
+            }
+        }
+        nodes.insert(id - 1, replaced);
+    }
+    let paid = steps.len() * TRANSFERS + 1;
+    assert_eq!(ask(&mut nodes, "fee alice bob 1 5"), format!("Paid {{ left: {} }}", 9995 - paid));
+    assert_eq!(ask(&mut nodes, "close close bob"), format!("Closed {{ returned: {paid} }}"));
+    let comparison = ask(&mut nodes, "compare");
+    assert!(comparison.starts_with("all states are equal"), "{comparison}");
 }
 
 fn a_map_survives(variable: &str) {

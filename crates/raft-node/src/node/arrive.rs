@@ -8,10 +8,11 @@ use pacing::LogThrottle;
 use raft_lifecycle::{Bootstrap, Contents, Marks, Plan, Reason};
 use raft_storage::Options;
 
+use super::envelope::Envelope;
 use super::start::bind;
 use crate::inquirer::{Inquirer, network_timing};
 use crate::markers::{Markers, SUPERSEDED};
-use crate::member::{FEATURE_LEVEL, NodeCommand, TIMELINE};
+use crate::member::{NodeCommand, TIMELINE};
 use crate::rejoin::{Rejoin, RejoinError};
 use crate::saved_state::StateFile;
 use crate::settings::Settings;
@@ -41,6 +42,7 @@ pub(super) fn arrive(
     listener: TcpListener,
     log_options: &Options,
     has_database: bool,
+    feature_level: u32,
 ) -> Result<Start, StartError> {
     let (dir, markers) = (&settings.dir, Markers::new(&settings.dir));
     let mut intent = settings.intent();
@@ -72,6 +74,11 @@ pub(super) fn arrive(
         decision.former.map(|former| markers.remember(former)).transpose()?;
         let reason = match decision.plan {
             Plan::Found(mut place) | Plan::Enter(mut place) if is_restored => {
+                let unreadable = |source| StartError::State { file: file.path().into(), source };
+                let own = file.open_existing().map_err(unreadable)?.checkpoint.records.timeline();
+                if own.zip(place.marks.timeline).is_some_and(|(own, theirs)| own != theirs) {
+                    return Err(StartError::RestoredDifferently { dir: dir.clone() });
+                }
                 // The backup does not say which cluster this one replaces, only that it does.
                 place.marks.lineage.succeed(intent.cluster_id);
                 markers.store(&place.marks)?;
@@ -88,7 +95,7 @@ pub(super) fn arrive(
                 if let Some(rejoin) = Rejoin::begin(dir, file.path(), true, true)? {
                     let rejoin = rejoin.reached_at(settings.own_address());
                     let rejoin = rejoin.secured(settings.security.clone());
-                    rejoin.finish(log_options, network, FEATURE_LEVEL, timeout, |_| None)?;
+                    rejoin.finish(log_options, network, feature_level, timeout, |_| None)?;
                 }
                 let (listener, marks) = (bind(&listen)?, markers.marks()?);
                 return Ok(Start { listener, inquirer: None, marks, enters: false });
@@ -127,6 +134,7 @@ pub(super) fn arrive(
 }
 
 fn is_of_client(command: &[u8]) -> bool {
+    let (_, command) = Envelope::open(command);
     !matches!(NodeCommand::decode(command), Ok(NodeCommand::Record { id: TIMELINE, .. }))
 }
 

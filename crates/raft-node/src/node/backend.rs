@@ -11,24 +11,27 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use log::warn;
-use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
+use raft_core::{Entries, Entry, Index, NodeId, Payload, SendSnapshot, Snapshot};
 
 use super::changes::Published;
+use super::comparison::{Message, Report, StateDigest, is_recent};
 use super::dispatcher::{Dispatcher, Waiter};
-use super::in_loop::{InLoop, NeedsSnapshots, Query};
-use super::job::Outcome;
+use super::envelope::Envelope;
+use super::in_loop::{InLoop, Notice, Query};
+use super::job::{Outcome, Route};
 use super::replicated::{Applied, Replicated};
 use super::saver::Saver;
 use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
 use crate::backend::Backend;
-use crate::member::Member;
+use crate::member::{Member, Tag};
 use crate::problem::Problem;
-use crate::replica::{ClusterVersion, Event, PendingQuery};
+use crate::replica::{Call, ClusterVersion, Event, PendingQuery};
 use crate::saved_state::{Pieces, StateFile};
 use crate::settings::Settings;
 use crate::state_machine::Writer;
 use crate::state_store::StateStore;
+use crate::typed_hooks::Pressure;
 
 /// How much an entry counts towards the next save, in addition to its size: its place in the log.
 const BYTES_PER_ENTRY: u64 = 32;
@@ -69,6 +72,8 @@ pub(super) struct StateBackend<S: StateStore> {
     retry_at: Option<Instant>,
     /// The snapshot that was prepared for another node.
     prepared: Option<(Snapshot, Pieces)>,
+    /// What the event loop was last told about the results of a typed state.
+    pressure: Pressure,
     outlets: Outlets<S>,
 }
 
@@ -97,7 +102,7 @@ impl<S: StateStore> StateBackend<S> {
         outlets: Outlets<S>,
     ) -> Self {
         let stored = replicated.checkpoint.index();
-        let backend = Self {
+        let mut backend = Self {
             replicated,
             own: settings.id,
             started_with: settings.members.clone(),
@@ -112,10 +117,12 @@ impl<S: StateStore> StateBackend<S> {
             needs_file: false,
             retry_at: None,
             prepared: None,
+            pressure: Pressure::default(),
             outlets,
         };
         backend.report_progress();
         backend.report_members();
+        backend.report_pressure();
         backend
     }
 
@@ -142,14 +149,30 @@ impl<S: StateStore> StateBackend<S> {
         if self.delays_new_members() {
             return;
         }
-        if records.has_members() {
-            self.notify(Event::Notice(NeedsSnapshots));
+        if self.needs_snapshots() && self.stored > Index::ZERO {
+            self.notify(Event::Notice(Notice::NeedsSnapshots));
             self.notify(Event::Stored(self.stored));
         }
         self.notify(Event::PeersChanged(records.peers(self.own, cluster, &self.started_with)));
     }
 
-    /// A new member must not be reached before the log can be cut: see [`NeedsSnapshots`].
+    fn report_pressure(&mut self) {
+        let Some(typed) = S::TYPED else { return };
+        let pressure = (typed.pressure)(&self.replicated.state);
+        if std::mem::replace(&mut self.pressure, pressure) != pressure {
+            self.notify(Event::Notice(Notice::Pressure(pressure)));
+        }
+    }
+
+    /// See [`Notice::NeedsSnapshots`]. Whether the first state is logged shows with the first
+    /// change. A new member of an earlier release would not read it.
+    fn needs_snapshots(&self) -> bool {
+        let checkpoint = &self.replicated.checkpoint;
+        checkpoint.records.has_members()
+            || self.changed > Index::ZERO && !checkpoint.is_first_state_logged
+    }
+
+    /// A new member must not be reached before the log can be cut.
     fn delays_new_members(&self) -> bool {
         self.stored == Index::ZERO && self.replicated.checkpoint.records.has_members()
     }
@@ -164,7 +187,7 @@ impl<S: StateStore> StateBackend<S> {
             limit_bytes.saturating_add(step_bytes * rank)
         };
         self.unsaved_bytes > limit_bytes && self.unsaved_bytes > own_limit_bytes()
-            || self.delays_new_members()
+            || self.stored == Index::ZERO && self.needs_snapshots()
     }
 
     /// Finishes the save in progress, and begins the one that is due.
@@ -197,7 +220,7 @@ impl<S: StateStore> StateBackend<S> {
             self.unsaved_bytes = 0;
         }
         lock(&self.outlets.progress).is_saving = true;
-        let Replicated { state, checkpoint } = &self.replicated;
+        let Replicated { state, checkpoint, .. } = &self.replicated;
         let saved = match state.view().map(|view| view.0) {
             Ok(Writer::Blocking(write)) => self.file.save(checkpoint, |file| write(file)),
             Ok(Writer::Background(write)) => {
@@ -248,11 +271,11 @@ impl<S: StateStore> StateBackend<S> {
     }
 
     fn on_stored(&mut self, index: Index) {
-        let had_delayed = self.delays_new_members();
+        let is_first = self.stored == Index::ZERO;
         self.stored = index;
         lock(&self.outlets.progress).saves += 1;
         self.report_progress();
-        if had_delayed {
+        if is_first {
             self.report_members();
         }
     }
@@ -272,6 +295,28 @@ impl<S: StateStore> StateBackend<S> {
             }
         }
         self.contents.is_some()
+    }
+
+    /// Takes part in a comparison of the states. A node that fails to do so has no digest in it.
+    fn compare(&self, tag: Option<Tag>, message: Message) {
+        let dispatcher = &self.outlets.dispatcher;
+        if let Some(tag) = tag {
+            dispatcher.on_applied(tag, Outcome::Changed);
+        }
+        let id = match message {
+            Message::Report(report) => return dispatcher.on_report(report),
+            Message::Request { id, unix_seconds } if is_recent(unix_seconds) => id,
+            Message::Request { .. } => return,
+        };
+        let digest = match self.replicated.state.content_digest() {
+            Ok(value) => StateDigest { version: S::VERSION, value },
+            Err(error) => return warn!("cannot hash the state for a comparison: {error}"),
+        };
+        let report = Report { id, member: self.own.get(), index: self.applied().get(), digest };
+        if let Ok(command) = Message::Report(report).command() {
+            let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
+            dispatcher.begin(request, |_| Ok(()), drop);
+        }
     }
 
     /// Returns true if the node has stopped long enough ago. A slow state machine may have hours of
@@ -294,30 +339,36 @@ impl<S: StateStore> Backend for StateBackend<S> {
         if self.skips_work() {
             return Ok(());
         }
-        let applied = self.replicated.apply(entries);
-        let Applied { outputs, changes_members } =
-            applied.map_err(|error| Problem::StateFailed(error.to_string()))?;
         self.unsaved_bytes += entries.size_bytes() as u64 + BYTES_PER_ENTRY * entries.len() as u64;
-        if changes_members || !outputs.is_empty() {
-            self.changed = self.applied();
-        }
-        // Before any response, so that the status is never behind a result.
-        self.report_progress();
-        if changes_members {
-            self.report_members();
-        }
         let mut waiters = waiters.into_iter().peekable();
-        for (index, tag, output) in outputs {
-            if let Some(tag) = tag {
-                self.outlets.dispatcher.on_applied(tag, output);
-                continue;
+        // A comparison needs the state at its own index.
+        for entries in entries.split_inclusive(is_comparison) {
+            let Applied { outputs, changes_members, comparisons } =
+                self.replicated.apply(entries)?;
+            if changes_members || !outputs.is_empty() {
+                self.changed = self.applied();
             }
-            while let Some((_, waiter)) = waiters.next_if(|(at, _)| *at < index) {
-                waiter.succeed(Outcome::Changed);
+            // Before any response, so that the status is never behind a result.
+            self.report_progress();
+            self.report_pressure();
+            if changes_members {
+                self.report_members();
             }
-            // The clients of other nodes wait there.
-            if let Some((_, waiter)) = waiters.next_if(|(at, _)| *at == index) {
-                waiter.succeed(Outcome::Applied(output));
+            for (index, tag, output) in outputs {
+                if let Some(tag) = tag {
+                    self.outlets.dispatcher.on_applied(tag, Outcome::Applied(output));
+                    continue;
+                }
+                while let Some((_, waiter)) = waiters.next_if(|(at, _)| *at < index) {
+                    waiter.succeed(Outcome::Changed);
+                }
+                // The clients of other nodes wait there.
+                if let Some((_, waiter)) = waiters.next_if(|(at, _)| *at == index) {
+                    waiter.succeed(Outcome::Applied(output));
+                }
+            }
+            for (tag, message) in comparisons {
+                self.compare(tag, message);
             }
         }
         waiters.for_each(|(_, waiter)| waiter.succeed(Outcome::Changed));
@@ -401,6 +452,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         (self.stored, self.changed, self.unsaved_bytes) = (index, index, 0);
         self.report_progress();
         self.report_members();
+        self.report_pressure();
         self.outlets.dispatcher.on_snapshot(self.replicated.checkpoint.at.at.term);
         Ok(())
     }
@@ -417,6 +469,10 @@ impl<S: StateStore> Backend for StateBackend<S> {
 
     /// A state file in a directory whose log is gone would prevent a rejoin.
     fn stop_after_halt(self) {}
+}
+
+fn is_comparison(entry: &Entry) -> bool {
+    matches!(&entry.payload, Payload::Command(command) if Envelope::has_comparison(command))
 }
 
 fn failed(what: &str, error: &io::Error) -> Problem {

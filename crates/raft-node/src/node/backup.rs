@@ -11,8 +11,9 @@ use std::sync::mpsc::sync_channel;
 use raft_core::{ClusterConfig, Index, Position, Term};
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered};
 
-use super::Node;
+use super::levels::SUBMISSIONS;
 use super::replicated::Replicated;
+use super::{Node, lock};
 use crate::member::{Member, Records, TIMELINE};
 use crate::replica::RequestError;
 use crate::saved_state::{Checkpoint, StateFile};
@@ -25,7 +26,8 @@ const READ_BYTES: usize = 4 << 20;
 
 impl<S: StateStore> Node<S> {
     /// Writes a backup that has every command that completed before this call, and returns its last
-    /// index. It works on any node. The file appears only when it is complete and durable.
+    /// index. It works on any node. The file appears only when it is complete and durable, and
+    /// only its owner can read it. Concurrent backups of one node take turns.
     ///
     /// With a [background view](crate::View), the calling thread writes it while commands continue.
     /// [`Settings::timeout`] covers only the time until the writing begins.
@@ -34,9 +36,10 @@ impl<S: StateStore> Node<S> {
     ///
     /// If there is no leader, or the file cannot be written.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<Index, BackupError> {
-        let path = path.as_ref();
+        // An earlier backup must not replace a later one.
+        let (path, _turn) = (path.as_ref(), lock(&self.backups));
         let (file, (sender, begun)) = (StateFile::at(path), sync_channel(1));
-        let read = self.read_replicated(move |Replicated { state, checkpoint }| {
+        let read = self.read_replicated(move |Replicated { state, checkpoint, .. }| {
             let checkpoint = checkpoint.clone();
             let rest = state.view().and_then(|view| match view.0 {
                 Writer::Background(write) => Ok(Some(write)),
@@ -82,6 +85,10 @@ pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, B
     }
     let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
     checkpoint.at.at = old.at.at;
+    if old.feature_level > SUBMISSIONS {
+        // The state has things that earlier versions cannot read.
+        checkpoint.feature_level = old.feature_level;
+    }
     checkpoint.records = with_timeline(&old, &checkpoint);
     FileDisk::create(dir).map_err(io::Error::other).map_err(in_file(dir))?;
     // An error while reading is the backup's, although it ends the save.
@@ -157,7 +164,7 @@ fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Ind
     let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
     options.background = false;
     let (mut log, recovered) = Log::open(disk, &options).map_err(io::Error::other)?;
-    let mut replicated = Replicated { state, checkpoint };
+    let mut replicated = Replicated::new(state, checkpoint);
     let resumed = replicated.resume(&StateFile::new(dir))?;
     let at = replicated.checkpoint.at.at;
     if resumed.is_none() || at.index < recovered.start.index {
@@ -167,7 +174,7 @@ fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Ind
     let last = if holds(&recovered, at) { recovered.last.index } else { at.index };
     while replicated.checkpoint.index() < last {
         let entries = log.read(replicated.checkpoint.index().next(), last, READ_BYTES);
-        replicated.apply(&entries.map_err(io::Error::other)?)?;
+        replicated.apply(&entries.map_err(io::Error::other)?).map_err(io::Error::other)?;
     }
     Ok((replicated, recovered.commit.max(at.index)))
 }

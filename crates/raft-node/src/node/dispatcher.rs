@@ -4,21 +4,24 @@
 //! event loop from within a callback. The queue to the loop is unbounded for that reason, and the
 //! number of requests is limited here instead.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use raft_core::{Limits, NodeId, Rejection, Term};
+use raft_core::{Command, Limits, NodeId, Rejection, Term};
 use raft_net_tcp::Requests;
 
 use super::changes::Published;
+use super::comparison::Report;
+use super::envelope::{Envelope, shortfall};
 use super::forwarding::{Forwarding, Responder, Verdict};
 use super::in_loop::{InLoop, Query, Response};
 use super::job::{Job, Outcome, Route};
+use super::levels::Levels;
 use super::lock;
 use super::pending::Expiring;
 use super::submissions::Submissions;
@@ -43,6 +46,9 @@ pub(super) struct Dispatcher<S: StateStore> {
     own: NodeId,
     timeout: Duration,
     published: Arc<Published>,
+    levels: Arc<Mutex<Levels>>,
+    /// The comparisons that wait for reports, by their ids.
+    comparisons: Mutex<HashMap<u64, mpsc::Sender<Report>>>,
     /// `None` when the loop has ended.
     to_loop: Mutex<Option<Sender<Event<InLoop<S>>>>>,
     /// Cloned by every open job.
@@ -85,6 +91,7 @@ impl<S: StateStore> Dispatcher<S> {
         own: NodeId,
         timeout: Duration,
         published: Arc<Published>,
+        levels: Arc<Mutex<Levels>>,
         to_loop: Sender<Event<InLoop<S>>>,
     ) -> Arc<Self> {
         let timer = Timer { jobs: VecDeque::new(), retries: Vec::new(), failures: Vec::new() };
@@ -93,6 +100,8 @@ impl<S: StateStore> Dispatcher<S> {
             // The clock cannot represent every duration.
             timeout: timeout.min(Duration::from_hours(24 * 365)),
             published,
+            levels,
+            comparisons: Mutex::default(),
             to_loop: Mutex::new(Some(to_loop)),
             open_jobs: Arc::new(()),
             timer: Mutex::new(timer),
@@ -113,7 +122,8 @@ impl<S: StateStore> Dispatcher<S> {
                 this.on_verdicts(leader, verdicts);
             }
         };
-        self.forwarding.get_or_init(|| Forwarding::new(network.clone(), Arc::new(on_verdicts)));
+        self.forwarding
+            .get_or_init(|| Forwarding::new(network.clone(), Arc::new(on_verdicts), self.timeout));
         network.accept(move |member, stream| {
             let (Some(this), Some(member)) = (accepting.upgrade(), member) else { return };
             let Some(forwarding) = this.forwarding.get() else { return };
@@ -123,6 +133,9 @@ impl<S: StateStore> Dispatcher<S> {
                 let target = Target::Follower(responder.clone(), number);
                 if this.is_full() {
                     _ = responder.send((number, Verdict::Busy));
+                } else if let Err(reason) = verify::<S>(&command) {
+                    let member = this.own.get();
+                    _ = responder.send((number, Verdict::Unreadable { member, reason }));
                 } else if !this.send(target, this.timeout, Call::Write(command)) {
                     _ = responder.send((number, Verdict::NotLeader));
                 }
@@ -151,6 +164,28 @@ impl<S: StateStore> Dispatcher<S> {
             self.attempt(&job);
         }
         job
+    }
+
+    /// Begins a request with a command of the program.
+    pub(super) fn begin_command<T>(
+        self: &Arc<Self>,
+        command: &[u8],
+        route: Route,
+        convert: impl FnOnce(Outcome<'_, S>) -> Result<T, RequestError> + Send + 'static,
+        done: impl FnOnce(Result<T, RequestError>) + Send + 'static,
+    ) -> Arc<Job<S>> {
+        let sealed = Envelope::of::<S>(command)
+            .and_then(|envelope| seal(envelope.as_ref(), NodeCommand::for_state(command)));
+        let request = |call| (call, route, self.deadline());
+        match sealed {
+            Ok(command) => self.begin(request(Call::Write(command)), convert, done),
+            Err(why) => {
+                let (request, counted) = (request(Call::Local(Query::Read)), Arc::default());
+                let job = Arc::new(Job::new(request, counted, convert, done));
+                self.fail_later(&job, why);
+                job
+            }
+        }
     }
 
     fn is_full(self: &Arc<Self>) -> bool {
@@ -197,6 +232,8 @@ impl<S: StateStore> Dispatcher<S> {
 
     /// Sends a command with a tag to the current leader.
     fn submit(self: &Arc<Self>, job: &Arc<Job<S>>, command: &[u8]) {
+        let (mut envelope, command) = Envelope::open(command);
+        let command = NodeCommand::decode(command).map_or(&[][..], |it| it.payload());
         let (size_bytes, limit_bytes) = (command.len(), Limits::default().max_proposal_bytes);
         if size_bytes > limit_bytes {
             let why = Rejection::TooLarge { size_bytes, limit_bytes };
@@ -205,11 +242,27 @@ impl<S: StateStore> Dispatcher<S> {
         if self.closed_at.get().is_some() {
             return self.fail_later(job, RequestError::ShuttingDown);
         }
-        let begun = self.published.leader().and_then(|(leader, term)| {
-            Some((leader, lock(&self.submissions).begin(term, Arc::clone(job))?))
-        });
-        let Some((leader, tag)) = begun else { return self.retry(job, NO_LEADER) };
-        let command = NodeCommand::submitted(tag, command);
+        let Some((leader, term)) = self.published.leader() else {
+            return self.retry(job, NO_LEADER);
+        };
+        // A leader of an earlier release would not even reject an envelope.
+        if let Some(level) = envelope.as_ref().map(|it| it.level).filter(|_| leader != self.own) {
+            let Some(has) = lock(&self.levels).of_peer(leader) else {
+                return self.retry(job, NO_LEADER);
+            };
+            if has < level && envelope.take_if(|it| it.is_optional()).is_none() {
+                let reason = shortfall(has, level);
+                return self
+                    .fail_later(job, RequestError::UpgradePending { member: leader, reason });
+            }
+        }
+        let Some(tag) = lock(&self.submissions).begin(term, Arc::clone(job)) else {
+            return self.retry(job, NO_LEADER);
+        };
+        let command = match seal(envelope.as_ref(), NodeCommand::submitted(tag, command)) {
+            Ok(command) => command,
+            Err(why) => return self.fail_later(job, why),
+        };
         let is_sent = if leader == self.own {
             self.send(Target::Submission(tag.number), job.time_left(), Call::Write(command))
         } else {
@@ -228,28 +281,49 @@ impl<S: StateStore> Dispatcher<S> {
                 has_commit = true;
                 continue;
             }
-            let Some(job) = lock(&self.submissions).take(number) else { continue };
-            match verdict {
-                Verdict::OldMember | Verdict::UnmetMember if leader == self.own => {
-                    if let Some(Call::Write(command)) = job.begin_attempt() {
-                        self.send_job(&job, Call::Write(NodeCommand::for_state(&command)));
-                    }
-                }
-                Verdict::OldMember => self.fail_later(&job, RequestError::Elsewhere(leader)),
-                Verdict::UnmetMember => self.retry(&job, RequestError::Elsewhere(leader)),
-                Verdict::TooLarge { size_bytes, limit_bytes } => {
-                    let [size_bytes, limit_bytes] =
-                        [size_bytes, limit_bytes].map(|it| it.try_into().unwrap_or(usize::MAX));
-                    let why = Rejection::TooLarge { size_bytes, limit_bytes };
-                    self.fail_later(&job, RequestError::Rejected(why));
-                }
-                Verdict::Busy => self.retry(&job, RequestError::Busy),
-                Verdict::NoSpace => self.retry(&job, RequestError::NoSpace),
-                Verdict::NotLeader | Verdict::Committed => self.retry(&job, NO_LEADER),
+            let job = lock(&self.submissions).take(number);
+            if let Some(job) = job {
+                self.on_rejected(&job, leader, verdict);
             }
         }
         if has_commit {
             self.ask_for_commit();
+        }
+    }
+
+    fn on_rejected(self: &Arc<Self>, job: &Arc<Job<S>>, leader: NodeId, verdict: Verdict) {
+        match verdict {
+            Verdict::OldMember | Verdict::UnmetMember if leader == self.own => {
+                // Without its tag, every release reads the command.
+                if let Some(call) = job.begin_attempt() {
+                    self.send_job(job, call);
+                }
+            }
+            Verdict::OldMember => self.fail_later(job, RequestError::Elsewhere(leader)),
+            Verdict::UnmetMember => self.retry(job, RequestError::Elsewhere(leader)),
+            Verdict::Unreadable { member, reason } => {
+                let member = NodeId::new(member);
+                self.fail_later(job, RequestError::UpgradePending { member, reason });
+            }
+            Verdict::Silent { member } => {
+                let reason = "it does not respond, and may return with an earlier version".into();
+                let why = RequestError::UpgradePending { member: NodeId::new(member), reason };
+                // A new leader has not heard from any member yet.
+                if job.route == Route::Once {
+                    self.fail_later(job, why);
+                } else {
+                    self.retry(job, why);
+                }
+            }
+            Verdict::TooLarge { size_bytes, limit_bytes } => {
+                let [size_bytes, limit_bytes] =
+                    [size_bytes, limit_bytes].map(|it| it.try_into().unwrap_or(usize::MAX));
+                let why = Rejection::TooLarge { size_bytes, limit_bytes };
+                self.fail_later(job, RequestError::Rejected(why));
+            }
+            Verdict::Busy => self.retry(job, RequestError::Busy),
+            Verdict::NoSpace => self.retry(job, RequestError::NoSpace),
+            Verdict::NotLeader | Verdict::Committed => self.retry(job, NO_LEADER),
         }
     }
 
@@ -264,11 +338,22 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     /// Returns a result to its request, if this node submitted the command.
-    pub(super) fn on_applied(&self, tag: Tag, output: S::Output) {
+    pub(super) fn on_applied(&self, tag: Tag, outcome: Outcome<'_, S>) {
         let job = lock(&self.submissions).take_applied(tag);
         if let Some(job) = job {
-            job.succeed(Outcome::Applied(output));
+            job.succeed(outcome);
         }
+    }
+
+    /// Sets or removes the receiver of the reports for a comparison.
+    pub(super) fn expect_reports(&self, id: u64, receiver: Option<mpsc::Sender<Report>>) {
+        let mut comparisons = lock(&self.comparisons);
+        comparisons.remove(&id);
+        comparisons.extend(receiver.map(|it| (id, it)));
+    }
+
+    pub(super) fn on_report(&self, report: Report) {
+        lock(&self.comparisons).get(&report.id).map(|receiver| receiver.send(report));
     }
 
     /// Ends the attempts of earlier terms. All results up to an entry of this term were returned.
@@ -374,6 +459,9 @@ impl<S: StateStore> Waiter<S> {
                 dispatcher.retry(&job, why);
             }
             (Target::Job(job), Response::Failed(why)) => job.fail(why),
+            (Target::Job(job), Response::Unsupported(verdict)) => {
+                dispatcher.on_rejected(&job, dispatcher.own, verdict);
+            }
             (Target::Submission(number), response) => {
                 let verdicts = verdict(response).map(|verdict| (number, verdict));
                 dispatcher.on_verdicts(dispatcher.own, verdicts.into_iter().collect());
@@ -381,10 +469,20 @@ impl<S: StateStore> Waiter<S> {
             (Target::Follower(responder, number), response) => {
                 _ = verdict(response).map(|verdict| responder.send((number, verdict)));
             }
-            // Only commands with a tag are unsupported.
-            (Target::Job(_), Response::Unsupported(_)) | (Target::Nobody, _) => {}
+            (Target::Nobody, _) => {}
         }
     }
+}
+
+fn seal(envelope: Option<&Envelope>, command: Command) -> Result<Command, RequestError> {
+    envelope.map_or(Ok(command.clone()), |envelope| envelope.seal(&command))
+}
+
+/// Checks that this node could apply a follower's command. A leader that committed one that it
+/// cannot read would halt, together with all members of its version.
+fn verify<S: StateStore>(command: &[u8]) -> Result<(), String> {
+    let (Some(envelope), command) = Envelope::open(command) else { return Ok(()) };
+    envelope.verify::<S>(NodeCommand::decode(command)?.payload())
 }
 
 /// Returns the verdict on a submitted command, or `None` if only the log can tell its outcome.

@@ -3,14 +3,16 @@
 //! A follower sends each command in a frame, and the leader returns a [`Verdict`]. Frames may be
 //! lost with their connection, but are never sent twice: `submissions` decides about retries. Each
 //! end of a connection has a thread that reads and one that writes, so no other thread blocks.
+//!
+//! A firewall may forget an idle connection, and drop its bytes from then on. So a follower sends
+//! nothing on a connection on which it has not received anything for a while, and opens a new one.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::Shutdown;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use log::{debug, warn};
 use raft_core::{Command, Limits, NodeId, Term};
@@ -20,6 +22,7 @@ use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 use wire::transport::Transport;
 
+use super::envelope::Envelope;
 use super::lock;
 use crate::member::NodeCommand;
 
@@ -32,6 +35,10 @@ const WRITE_BYTES: usize = 256 << 10;
 /// A connection that accepts no bytes for this long is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The bounds of the silence after which a connection is replaced.
+const MIN_SILENCE: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(30);
+
 /// The pause after a failed attempt to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -39,7 +46,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 const COMMAND: u8 = 0;
 
 /// The leader's response to a command. All but the first guarantee that it is not applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Committed,
     NotLeader,
@@ -53,6 +60,15 @@ pub(super) enum Verdict {
     OldMember,
     /// The leader does not know which release a member runs.
     UnmetMember,
+    /// This member cannot read a command in an envelope. Earlier releases send no such commands.
+    Unreadable {
+        member: u64,
+        reason: String,
+    },
+    /// This member is down, and may be unable to read a command in an envelope.
+    Silent {
+        member: u64,
+    },
 }
 
 /// Receives a leader's verdicts, each with the number of its attempt.
@@ -65,6 +81,7 @@ pub(super) type Responder = handoff::Sender<(u64, Verdict)>;
 pub(super) struct Forwarding {
     network: Requests,
     on_verdicts: OnVerdicts,
+    max_silence: Duration,
     /// `None` when the node has stopped.
     connections: Mutex<Option<Connections>>,
 }
@@ -94,8 +111,12 @@ impl Drop for Closing {
 }
 
 impl Forwarding {
-    pub(super) fn new(network: Requests, on_verdicts: OnVerdicts) -> Self {
-        Self { network, on_verdicts, connections: Mutex::new(Some(Connections::default())) }
+    /// `timeout` is that of a request. The request after one that has timed out gets a new
+    /// connection.
+    pub(super) fn new(network: Requests, on_verdicts: OnVerdicts, timeout: Duration) -> Self {
+        let max_silence = (timeout / 2).clamp(MIN_SILENCE, MAX_SILENCE);
+        let connections = Mutex::new(Some(Connections::default()));
+        Self { network, on_verdicts, max_silence, connections }
     }
 
     /// Queues a command for the leader of `term`. Returns false if it will not be sent.
@@ -114,26 +135,29 @@ impl Forwarding {
         let (commands, queue) = handoff::bounded(MAX_QUEUED);
         let connection = Arc::new(Mutex::new(None));
         let (network, on_verdicts) = (self.network.clone(), Arc::clone(&self.on_verdicts));
-        let weak = Arc::downgrade(&connection);
+        let (weak, max_silence) = (Arc::downgrade(&connection), self.max_silence);
         thread::Builder::new().name("forward".into()).spawn(move || {
-            while let Ok(first) = queue.recv() {
-                let (unsent, verdict) = match network.connect(leader) {
+            let mut unsent = None;
+            while let Some(first) = unsent.take().or_else(|| queue.recv().ok()) {
+                let verdict = match network.connect(leader) {
                     Ok(stream) => {
                         let Some(slot) = weak.upgrade() else { return };
                         *lock(&slot) = Some(Closing(Arc::clone(&stream)));
                         drop(slot);
                         let report = |verdicts| on_verdicts(leader, verdicts);
-                        (forward(&stream, first, &queue, &report), Verdict::NotLeader)
+                        unsent = forward(&stream, first, &queue, max_silence, &report);
+                        continue;
                     }
-                    Err(RequestsError::Unsupported) => (Some(first), Verdict::OldMember),
+                    Err(RequestsError::Unsupported) => Verdict::OldMember,
                     Err(error) => {
                         debug!("cannot forward commands: {error}");
                         thread::sleep(CONNECT_PAUSE);
-                        (Some(first), Verdict::NotLeader)
+                        Verdict::NotLeader
                     }
                 };
-                let unsent = unsent.into_iter().chain(queue.try_iter().take(MAX_QUEUED));
-                on_verdicts(leader, unsent.map(|(number, _)| (number, verdict)).collect());
+                let rejected = std::iter::once(first).chain(queue.try_iter().take(MAX_QUEUED));
+                let rejected = rejected.map(|(number, _)| (number, verdict.clone()));
+                on_verdicts(leader, rejected.collect());
             }
         })?;
         Ok(Link { term, commands, _connection: connection })
@@ -159,9 +183,8 @@ impl Forwarding {
                 // Anything but a submitted command could stop every node that applies it.
                 frames.iter().all(|frame| match frame.split_first() {
                     Some((&COMMAND, bytes)) if network.is_member(follower) => {
-                        let Ok(NodeCommand::Submitted(tag, _)) = NodeCommand::decode(bytes) else {
-                            return false;
-                        };
+                        let command = NodeCommand::decode(Envelope::open(bytes).1);
+                        let Ok(NodeCommand::Submitted(tag, _)) = command else { return false };
                         propose(bytes.into(), tag.number, &responder);
                         true
                     }
@@ -192,40 +215,46 @@ fn warn_of(error: &io::Error) {
     warn!("cannot start a thread to forward commands: {error}");
 }
 
-/// Sends commands until the connection or the queue is closed. Returns a command that was taken
-/// from the queue and not sent.
+/// Sends commands until the queue is closed, or the connection is closed or silent. Returns a
+/// command that was taken from the queue and not sent.
 fn forward(
     stream: &Arc<dyn Transport>,
     first: (u64, Command),
     queue: &handoff::Receiver<(u64, Command)>,
+    max_silence: Duration,
     report: &(dyn Fn(Vec<(u64, Verdict)>) + Sync),
 ) -> Option<(u64, Command)> {
-    let is_closed = AtomicBool::new(false);
+    // `None` when the connection is closed.
+    let heard_at = Mutex::new(Some(Instant::now()));
     thread::scope(|scope| {
         let read = || {
             read_frames(&**stream, |frames| {
+                *lock(&heard_at) = Some(Instant::now());
                 let verdicts = frames.iter().map(|frame| codec::decode_all(frame));
                 verdicts.collect::<Result<_, _>>().map(report).is_ok()
             });
-            is_closed.store(true, Ordering::Relaxed);
+            *lock(&heard_at) = None;
         };
         // The scope waits for the reader, which ends when this is dropped.
         let _closing = Closing(Arc::clone(stream));
         if let Err(error) = thread::Builder::new().name("verdicts".into()).spawn_scoped(scope, read)
         {
             warn_of(&error);
-            return Some(first);
+            report(vec![(first.0, Verdict::Busy)]);
+            return None;
         }
         let mut next = first;
-        // A command that is written to a closed connection would have an unknown outcome.
-        while !is_closed.load(Ordering::Relaxed) {
+        loop {
             if !write_frames(&**stream, next, queue, |out, it| write_frame(out, &COMMAND, &[&it.1]))
             {
                 return None;
             }
             next = queue.recv().ok()?;
+            // A command that is written to a dead connection would have an unknown outcome.
+            if lock(&heard_at).is_none_or(|at| at.elapsed() > max_silence) {
+                return Some(next);
+            }
         }
-        Some(next)
     })
 }
 

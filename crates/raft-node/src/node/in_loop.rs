@@ -1,20 +1,23 @@
 //! [`InLoop`]: the part of a [`Node`](super::Node) that runs in the event loop.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use raft_core::{ClusterConfig, Command, Index, NodeId, PeerStatus, RoleChange, RoleKind, Time};
+use raft_core::{ClusterConfig, Command, NodeId, RoleChange, RoleKind, Time};
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
+use super::envelope::{Envelope, Purpose, shortfall};
+use super::first_state::FirstState;
 use super::forwarding::Verdict;
-use crate::member::{FEATURE_LEVEL, NodeCommand};
-use crate::replica::{
-    Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError, is_running,
-};
+use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
+use super::lock;
+use super::ticker::Ticker;
+use crate::member::NodeCommand;
+use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
 use crate::state_store::StateStore;
+use crate::typed_hooks::Pressure;
 
 /// A request that changes no state.
 #[derive(Clone, Copy, Debug)]
@@ -31,62 +34,102 @@ pub(super) enum Query {
 #[derive(Debug)]
 pub(super) enum Response {
     Failed(RequestError),
-    /// A submitted command may not enter the log, because of a member's release.
+    /// A submitted command may not enter the log, because of a member's feature level.
     Unsupported(Verdict),
     /// The status does not wait for the apply thread, which may be saving or hang.
     Status(Box<NodeStatus>),
 }
 
-/// The cluster has got a new member. It does not know the state with which the founders began, so
-/// the log alone would give it another state.
+/// What the apply thread tells the loop.
 #[derive(Debug)]
-pub(super) struct NeedsSnapshots;
+pub(super) enum Notice {
+    /// A node with an empty log may not know the state with which the founders began, so the log
+    /// alone would give it another state.
+    NeedsSnapshots,
+    Pressure(Pressure),
+}
 
 pub(super) struct InLoop<S> {
     /// The random name that this node gives the timeline if it founds the cluster.
     timeline: u64,
+    first_state: FirstState,
     is_founding: bool,
     needs_snapshots: bool,
-    /// The feature levels of the peers, until all members are known to read submitted commands.
-    levels: Option<BTreeMap<NodeId, u32>>,
+    levels: Arc<Mutex<Levels>>,
+    ticker: Ticker,
     published: Arc<Published>,
     state: PhantomData<fn(S)>,
 }
 
-impl<S> InLoop<S> {
+impl<S: StateStore> InLoop<S> {
     pub(super) fn new(
         timeline: u64,
-        may_have_old_members: bool,
+        first_state: FirstState,
+        levels: Arc<Mutex<Levels>>,
         published: Arc<Published>,
     ) -> Self {
         Self {
             timeline,
+            first_state,
             is_founding: false,
             needs_snapshots: false,
-            levels: may_have_old_members.then(BTreeMap::new),
+            levels,
+            ticker: Ticker::default(),
             published,
             state: PhantomData,
         }
     }
 
-    /// Checks that every member can read a submitted command. Applying the first one raises the
-    /// cluster's feature level, and from then on the network rejects earlier releases.
-    fn check_members(&self, status: &dyn Fn() -> NodeStatus) -> Result<(), Response> {
-        let Some(levels) = &self.levels else { return Ok(()) };
-        let raft = status().raft;
-        let others = raft.cluster.members().filter(|id| *id != raft.id);
-        let known: Vec<_> = others.map(|id| levels.get(&id)).collect();
-        // A member that is down may return with an earlier release than it has announced.
-        let responds = |it: &PeerStatus| it.matched > Index::ZERO && is_running(it.id, &raft);
-        if raft.role != RoleKind::Leader {
-            Err(Response::Unsupported(Verdict::NotLeader))
-        } else if known.iter().flatten().any(|level| **level < FEATURE_LEVEL) {
-            Err(Response::Unsupported(Verdict::OldMember))
-        } else if known.contains(&None) || !raft.peers.iter().all(responds) {
-            Err(Response::Unsupported(Verdict::UnmetMember))
-        } else {
-            Ok(())
+    /// Checks that every member can read a command, and takes it out of its envelope if that helps.
+    fn check_members(
+        &mut self,
+        command: &mut Command,
+        status: &dyn Fn() -> NodeStatus,
+    ) -> Result<(), Response> {
+        let (envelope, inner) = Envelope::open(command);
+        let is_submitted = NodeCommand::is_submitted(inner);
+        let level = match &envelope {
+            Some(envelope) => envelope.level,
+            None if is_submitted => SUBMISSIONS,
+            None => return Ok(()),
+        };
+        let levels = lock(&self.levels);
+        let raft = (!levels.has_reached(level)).then(|| status().raft);
+        // Elsewhere the core rejects the command, and names the leader.
+        let obstacle = raft.filter(|it| it.role == RoleKind::Leader);
+        let obstacle = obstacle.and_then(|raft| levels.obstacle(level, &raft));
+        drop(levels);
+        let verdict = match (obstacle, envelope) {
+            (None, envelope) => {
+                self.ticker.has_command |=
+                    envelope.is_some_and(|it| matches!(it.purpose, Purpose::Typed(_)));
+                return Ok(());
+            }
+            (Some(Obstacle::Outdated(..)), None) => Verdict::OldMember,
+            (Some(Obstacle::Silent(_)), None) => Verdict::UnmetMember,
+            (Some(_), Some(envelope)) if envelope.is_optional() => {
+                *command = inner.into();
+                return self.check_members(command, status);
+            }
+            (Some(Obstacle::Outdated(member, has)), Some(_)) => {
+                Verdict::Unreadable { member: member.get(), reason: shortfall(has, level) }
+            }
+            (Some(Obstacle::Silent(member)), Some(_)) => Verdict::Silent { member: member.get() },
+        };
+        Err(Response::Unsupported(verdict))
+    }
+
+    /// Returns the first command of a cluster.
+    fn founding_command(&mut self) -> Option<Command> {
+        let FirstState(first_state) = std::mem::take(&mut self.first_state);
+        let command = NodeCommand::timeline(self.timeline, &first_state).encode().ok()?;
+        // A new cluster begins at the level of its founders, so that one of them may fail before
+        // the first command. A program that needs no envelopes can still return to 0.1.2.
+        let level = lock(&self.levels).of_founders(level_of(S::VERSION));
+        if level > ENVELOPES || level == ENVELOPES && S::TYPED.is_some() {
+            return Envelope { level, purpose: Purpose::Plain }.seal(&command).ok();
         }
+        Some(command)
     }
 }
 
@@ -94,7 +137,7 @@ impl<S: StateStore> Application for InLoop<S> {
     type Waiter = Waiter<S>;
     type Query = Query;
     type Error = Response;
-    type Notice = NeedsSnapshots;
+    type Notice = Notice;
 
     fn explain(&self, why: RequestError) -> Response {
         Response::Failed(why)
@@ -115,15 +158,16 @@ impl<S: StateStore> Application for InLoop<S> {
     ) -> Result<(), Response> {
         match call {
             Call::Local(Query::Status) => Err(Response::Status(Box::new(status()))),
-            Call::Write(command) if NodeCommand::is_submitted(command) => {
-                self.check_members(status)
-            }
+            Call::Write(command) => self.check_members(command, status),
             _ => Ok(()),
         }
     }
 
-    fn notice(&mut self, NeedsSnapshots: NeedsSnapshots) {
-        self.needs_snapshots = true;
+    fn notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::NeedsSnapshots => self.needs_snapshots = true,
+            Notice::Pressure(pressure) => self.ticker.pressure = pressure,
+        }
     }
 
     fn needs_snapshots(&self) -> bool {
@@ -131,13 +175,11 @@ impl<S: StateStore> Application for InLoop<S> {
     }
 
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
-        if let Some(levels) = &mut self.levels {
-            levels.insert(peer, feature_level);
-        }
+        lock(&self.levels).on_introduced(peer, feature_level);
     }
 
     fn cluster_changed(&mut self, cluster: ClusterVersion) {
-        self.levels.take_if(|_| cluster.feature_level >= FEATURE_LEVEL);
+        lock(&self.levels).on_raised(cluster.feature_level);
     }
 
     fn role_changed(&mut self, RoleChange { role, term, leader }: RoleChange) {
@@ -148,10 +190,20 @@ impl<S: StateStore> Application for InLoop<S> {
         self.is_founding = true;
     }
 
-    fn due_command(&mut self, _: Time, _: &ClusterConfig) -> Option<Command> {
+    fn leads(&mut self) {
+        self.ticker.on_elected();
+    }
+
+    fn due_command(&mut self, now: Time, _: &ClusterConfig) -> Option<Command> {
+        // Each command is put in front of the earlier ones, and the founding must come first.
+        if let Some(typed) = S::TYPED
+            && let Some((elapsed, pressure)) = self.ticker.due(now)
+        {
+            let tick = NodeCommand::for_state(&(typed.tick)(elapsed, pressure)?);
+            return Envelope { level: ENVELOPES, purpose: Purpose::Plain }.seal(&tick).ok();
+        }
         // Only a leader without any command in its log does this, so no log gets two names.
-        let is_due = std::mem::take(&mut self.is_founding);
-        is_due.then(|| NodeCommand::timeline(self.timeline).encode().ok()).flatten()
+        std::mem::take(&mut self.is_founding).then(|| self.founding_command())?
     }
 }
 

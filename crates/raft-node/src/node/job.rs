@@ -35,7 +35,7 @@ pub(super) enum Route {
     Once,
     /// On this node, until it knows a leader and nothing temporary is in the way.
     Retried,
-    /// Through whichever node leads. The call is a write of the program's bare command.
+    /// Through whichever node leads. The call is a write, and each attempt adds a tag to it.
     Submitted,
 }
 

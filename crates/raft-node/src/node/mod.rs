@@ -2,22 +2,28 @@
 //!
 //! This file has its API. Every call becomes a `job`, which the `dispatcher` sends to the event
 //! loop or, through `forwarding`, to the leader. `in_loop` is the node's part of the event loop,
-//! and `backend` its part of the apply thread.
+//! and `backend` its part of the apply thread. `levels` and `envelope` keep a command out of the
+//! log until every member can read it.
 
 mod arrive;
 mod backend;
 mod backup;
 mod changes;
+mod comparison;
 mod dispatcher;
+mod envelope;
+mod first_state;
 mod forwarding;
 mod in_loop;
 mod job;
+mod levels;
 mod pending;
 mod replicated;
 mod saver;
 mod start;
 mod status;
 mod submissions;
+mod ticker;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -32,7 +38,9 @@ use raft_core::{Command, NodeId, Rejection};
 pub use self::backup::{BackupError, Recovery, recover, restore};
 use self::changes::Published;
 pub use self::changes::{Changes, ClusterState};
+pub use self::comparison::{Comparison, StateDigest};
 use self::dispatcher::Dispatcher;
+pub use self::envelope::check_readable;
 use self::in_loop::{InLoop, Query};
 use self::job::{Outcome, Route};
 pub use self::pending::Pending;
@@ -66,6 +74,8 @@ pub struct Node<S: StateStore> {
     events: Sender<Event<InLoop<S>>>,
     problems: ProblemHandler,
     is_dropped: Arc<AtomicBool>,
+    /// Held during a backup.
+    backups: Mutex<()>,
     /// The thread that waits for the engine, and the timer, which ends after it.
     threads: Vec<JoinHandle<()>>,
 }
@@ -91,16 +101,16 @@ impl<S: StateStore> Node<S> {
     /// [may run an old release](crate::Settings::may_have_old_members), this works like
     /// [`propose`](Self::propose).
     pub fn submit(&self, command: impl Into<Command>) -> Pending<S::Output> {
-        self.submit_and(command.into(), Ok)
+        self.submit_and(&command.into(), Ok)
     }
 
     pub(crate) fn submit_and<T: Send + 'static>(
         &self,
-        command: Command,
+        command: &[u8],
         convert: fn(S::Output) -> Result<T, RequestError>,
     ) -> Pending<T> {
-        let request = (Call::Write(command), Route::Submitted, self.dispatcher.deadline());
-        self.request(request, move |outcome| output(outcome).and_then(convert))
+        let convert = move |outcome: Outcome<'_, S>| output(outcome).and_then(convert);
+        Pending::new(|done| self.dispatcher.begin_command(command, Route::Submitted, convert, done))
     }
 
     /// Proposes a command and waits for its result. Only the leader accepts proposals; on other
@@ -110,8 +120,9 @@ impl<S: StateStore> Node<S> {
     ///
     /// If the command is rejected or its outcome is unknown: see [`RequestError::may_be_applied`].
     pub fn propose(&self, command: impl Into<Command>) -> Result<S::Output, RequestError> {
-        let call = Call::Write(NodeCommand::for_state(&command.into()));
-        self.request((call, Route::Retried, self.dispatcher.deadline()), output).wait()
+        let command = command.into();
+        Pending::new(|done| self.dispatcher.begin_command(&command, Route::Retried, output, done))
+            .wait()
     }
 
     /// Proposes a command and calls `done` with the result. It never blocks, and makes a single
@@ -122,8 +133,7 @@ impl<S: StateStore> Node<S> {
         command: impl Into<Command>,
         done: impl FnOnce(Result<S::Output, RequestError>) + Send + 'static,
     ) {
-        let call = Call::Write(NodeCommand::for_state(&command.into()));
-        self.dispatcher.begin((call, Route::Once, self.dispatcher.deadline()), output, done);
+        self.dispatcher.begin_command(&command.into(), Route::Once, output, done);
     }
 
     /// Performs a linearizable read, on any node: it sees every command that completed before this

@@ -4,13 +4,20 @@ use std::io;
 
 use raft_core::{Entry, Index, Payload};
 
-use crate::member::{FEATURE_LEVEL, NodeCommand, Tag};
+use super::comparison::Message;
+use super::envelope::{Envelope, Purpose, shortfall};
+use super::first_state::FirstState;
+use super::levels::{SUBMISSIONS, level_of};
+use crate::member::{NodeCommand, TIMELINE, Tag};
+use crate::problem::Problem;
 use crate::saved_state::{Checkpoint, StateFile, StateReader};
 use crate::state_store::{Batch, StateStore};
 
 pub(super) struct Replicated<S> {
     pub(super) state: S,
     pub(super) checkpoint: Checkpoint,
+    /// The digest of the state before the first command, if it was computed at the start.
+    pub(super) first_digest: Option<u64>,
 }
 
 /// The effects of a batch of entries.
@@ -18,9 +25,14 @@ pub(super) struct Applied<O> {
     /// The result of each command, with its index and its tag.
     pub(super) outputs: Vec<(Index, Option<Tag>, O)>,
     pub(super) changes_members: bool,
+    pub(super) comparisons: Vec<(Option<Tag>, Message)>,
 }
 
 impl<S: StateStore> Replicated<S> {
+    pub(super) fn new(state: S, checkpoint: Checkpoint) -> Self {
+        Self { state, checkpoint, first_digest: None }
+    }
+
     /// Returns the checkpoint of a durable state that is not new.
     pub(super) fn stored_checkpoint(state: &S) -> io::Result<Option<Checkpoint>> {
         let stored = if S::IS_DURABLE { state.stored_checkpoint()? } else { None };
@@ -34,6 +46,7 @@ impl<S: StateStore> Replicated<S> {
             if stored.cluster_id != self.checkpoint.cluster_id {
                 return Err(io::Error::other("its database belongs to another cluster"));
             }
+            Self::check_level(&stored)?;
             self.checkpoint = stored;
             return Ok(Some(0));
         }
@@ -46,8 +59,18 @@ impl<S: StateStore> Replicated<S> {
         reader.finish().map(Some)
     }
 
+    fn check_level(Checkpoint { feature_level, .. }: &Checkpoint) -> io::Result<()> {
+        let own = level_of(S::VERSION);
+        if *feature_level > own {
+            let why = shortfall(own, *feature_level);
+            return Err(io::Error::other(format!("this node must be upgraded: {why}")));
+        }
+        Ok(())
+    }
+
     /// Replaces the state. After an error it is unchanged.
     pub(super) fn load(&mut self, reader: &mut StateReader) -> io::Result<()> {
+        Self::check_level(&reader.checkpoint)?;
         // Earlier releases do not store the cluster's id.
         let cluster_id = self.checkpoint.cluster_id;
         let checkpoint = Checkpoint { cluster_id, ..reader.checkpoint.clone() };
@@ -57,14 +80,15 @@ impl<S: StateStore> Replicated<S> {
     }
 
     /// Applies entries. After an error the state may be half changed.
-    pub(super) fn apply(&mut self, entries: &[Entry]) -> io::Result<Applied<S::Output>> {
+    pub(super) fn apply(&mut self, entries: &[Entry]) -> Result<Applied<S::Output>, Problem> {
         let (mut indexes, mut tags, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let mut changes_members = false;
-        let Checkpoint { at, records, feature_level, .. } = &mut self.checkpoint;
+        let (mut changes_members, mut comparisons) = (false, Vec::new());
+        let Checkpoint { at, records, feature_level, is_first_state_logged, .. } =
+            &mut self.checkpoint;
         for entry in entries {
             at.at = entry.at;
-            let command = match &entry.payload {
-                Payload::Command(command) => NodeCommand::decode(command),
+            let (envelope, command) = match &entry.payload {
+                Payload::Command(command) => Envelope::open(command),
                 Payload::Noop => continue,
                 Payload::Config(cluster) => {
                     records.follow(cluster);
@@ -72,31 +96,51 @@ impl<S: StateStore> Replicated<S> {
                     continue;
                 }
             };
-            let undecodable = |why| io::Error::other(format!("cannot decode a command: {why}"));
-            let (tag, command) = match command.map_err(undecodable)? {
+            let index = entry.at.index;
+            let unreadable =
+                |why| Problem::Incompatible(format!("the command at index {index}: {why}"));
+            let command = NodeCommand::decode(command).map_err(unreadable)?;
+            // Its node may have sent it again, to the leader of a later term.
+            if matches!(command, NodeCommand::Submitted(tag, _) if tag.term != entry.at.term) {
+                continue;
+            }
+            if let Some(envelope) = &envelope {
+                envelope.verify::<S>(command.payload()).map_err(unreadable)?;
+                *feature_level = envelope.level.max(*feature_level);
+            }
+            let (tag, command) = match command {
                 NodeCommand::ForState(command) => (None, command),
-                // Its node may have sent it again, to the leader of a later term.
-                NodeCommand::Submitted(tag, _) if tag.term != entry.at.term => continue,
                 NodeCommand::Submitted(tag, command) => {
-                    *feature_level = FEATURE_LEVEL.max(*feature_level);
+                    *feature_level = SUBMISSIONS.max(*feature_level);
                     (Some(tag), command)
                 }
-                NodeCommand::Record { id, member, is_new } => {
+                NodeCommand::Record { id, mut member, is_new } => {
+                    if id == TIMELINE && member.context.len() > size_of::<u64>() {
+                        let first = FirstState(member.context.split_off(size_of::<u64>()));
+                        *is_first_state_logged = first.adopt(&mut self.state, self.first_digest)?;
+                    }
                     records.record(id, member, is_new);
                     changes_members = true;
                     continue;
                 }
             };
-            indexes.push(entry.at.index);
+            if envelope.is_some_and(|it| it.purpose == Purpose::Comparison) {
+                let message = wire::codec::decode_all(command);
+                comparisons.push((tag, message.map_err(|why| unreadable(why.to_string()))?));
+                continue;
+            }
+            indexes.push(index);
             tags.push(tag);
             commands.push(command);
         }
-        let checkpoint = if S::IS_DURABLE { self.checkpoint.encode()? } else { Vec::new() };
-        let batch = Batch { indexes: &indexes, commands: &commands, checkpoint: &checkpoint };
-        let outputs = self.state.apply_committed(&batch)?;
+        let failed = |error: io::Error| Problem::StateFailed(error.to_string());
+        let checkpoint = if S::IS_DURABLE { self.checkpoint.encode() } else { Ok(Vec::new()) };
+        let checkpoint = &checkpoint.map_err(failed)?;
+        let batch = Batch { indexes: &indexes, commands: &commands, checkpoint };
+        let outputs = self.state.apply_committed(&batch).map_err(failed)?;
         let outputs = indexes.into_iter().zip(tags).zip(outputs);
         let outputs = outputs.map(|((index, tag), output)| (index, tag, output)).collect();
-        Ok(Applied { outputs, changes_members })
+        Ok(Applied { outputs, changes_members, comparisons })
     }
 
     /// Writes the state to `file` on this thread, and returns its size.
@@ -144,7 +188,7 @@ mod tests {
             Entry { at: Position::new(Term::new(3), Index::new(index)), payload }
         };
         let checkpoint = Checkpoint::at_the_beginning(1, ClusterConfig::default());
-        let mut replicated = Replicated { state: Indexes, checkpoint };
+        let mut replicated = Replicated::new(Indexes, checkpoint);
         let applied = replicated.apply(&[entry(1, 1), entry(2, 3), entry(3, 2)]).unwrap();
         assert_eq!(applied.outputs.iter().map(|(.., index)| *index).collect::<Vec<_>>(), [2]);
         assert_eq!(replicated.checkpoint.index(), Index::new(3));

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use log::{error, info};
-use raft_core::{NodeId, Raft, RoleKind, Time};
+use raft_core::{Index, NodeId, Raft, RoleKind, Time};
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Options};
 
@@ -16,13 +16,14 @@ use super::arrive::{Start, arrive};
 use super::backend::{Outlets, StateBackend};
 use super::changes::Published;
 use super::dispatcher::{Dispatcher, Waiter};
+use super::first_state::FirstState;
 use super::in_loop::{InLoop, Response};
+use super::levels::{Levels, SUBMISSIONS, level_of};
 use super::replicated::Replicated;
 use super::status::Progress;
 use crate::clock::Clock;
 use crate::engine::{Engine, Parts};
 use crate::event_loop::unbounded_queues;
-use crate::member::FEATURE_LEVEL;
 use crate::peers::PeerSettings;
 use crate::replica::{Event, Replica, Request, RequestError};
 use crate::saved_state::{Checkpoint, StateFile};
@@ -35,9 +36,10 @@ use crate::state_store::StateStore;
 const ROUND_TRIPS_PER_ELECTION: u32 = 3;
 
 impl<S: StateStore> Node<S> {
-    /// Starts the node. `empty` is the initial state of a new cluster; a restarted node resumes
-    /// from its own state, and a joining node receives the state from its peers. A member that has
-    /// lost its data directory rejoins, which requires all other members to be running.
+    /// Starts the node. `empty` is the first state of a new cluster, in which that of the first
+    /// leader counts. A restarted node resumes from its own state, and a joining node receives the
+    /// state from its peers. A member that has lost its data directory rejoins, which requires all
+    /// other members to be running.
     ///
     /// # Errors
     ///
@@ -50,12 +52,13 @@ impl<S: StateStore> Node<S> {
         let listen = listener.local_addr()?;
         let log_options = Options::new(id, settings.cluster_id(), &*settings.cluster);
         let has_database = Replicated::stored_checkpoint(&empty).map_err(unreadable)?.is_some();
+        let feature_level = level_of(S::VERSION);
         let Start { listener, inquirer, marks, enters } =
-            arrive(&settings, &file, listener, &log_options, has_database)?;
+            arrive(&settings, &file, listener, &log_options, has_database, feature_level)?;
         settings.joins |= enters;
         let members = settings.bootstrap_members();
         let checkpoint = Checkpoint::at_the_beginning(settings.cluster_id(), members);
-        let mut replicated = Replicated { state: empty, checkpoint };
+        let mut replicated = Replicated::new(empty, checkpoint);
         let saved_bytes = replicated.resume(&file).map_err(unreadable)?;
         let Checkpoint { at, records, .. } = replicated.checkpoint.clone();
         let peers = records.peers(id, &at.cluster, &settings.members);
@@ -68,13 +71,16 @@ impl<S: StateStore> Node<S> {
             return Err(StartError::StateMissing { file: file.path().to_owned() });
         }
         let saved_bytes = settle(&mut replicated, &file, saved_bytes)?;
-        let (replica, published) = replica(&settings, &opened, &replicated.checkpoint)?;
+        let floor = if settings.may_have_old_members { 0 } else { SUBMISSIONS };
+        let levels = Levels::new(replicated.checkpoint.feature_level.max(floor));
+        let levels = Arc::new(Mutex::new(levels));
+        let (replica, published) = replica(&settings, &opened, &mut replicated, &levels)?;
         let mut network = settings.network(listen, peers);
         let (directory, path) = (DirectoryId::new(opened.log.id()), settings.dir.clone());
         network.directory = Some(Directory { id: directory, path, rejoins: false });
         let (senders, inbox) = unbounded_queues();
-        let dispatcher =
-            Dispatcher::new(id, settings.timeout, Arc::clone(&published), senders.clients.clone());
+        let (timeout, to_loop) = (settings.timeout, senders.clients.clone());
+        let dispatcher = Dispatcher::new(id, timeout, Arc::clone(&published), levels, to_loop);
         let outlets = Outlets {
             events: senders.inside.clone(),
             dispatcher: Arc::clone(&dispatcher),
@@ -89,7 +95,7 @@ impl<S: StateStore> Node<S> {
             peers: PeerSettings {
                 listener,
                 network,
-                feature_level: FEATURE_LEVEL,
+                feature_level,
                 longest_round_trip: settings.election_timeout.0 / ROUND_TRIPS_PER_ELECTION,
             },
             cluster: replicated.checkpoint.version(),
@@ -136,6 +142,7 @@ impl<S: StateStore> Node<S> {
             published: Arc::clone(&published),
             progress,
             is_dropped: Arc::new(AtomicBool::new(false)),
+            backups: Mutex::default(),
             threads: Vec::new(),
         };
         let (problems, timer) = (node.problems.clone(), Arc::clone(&dispatcher));
@@ -189,7 +196,7 @@ fn settle<S: StateStore>(
         // From now on, the members with which the cluster began are known from here.
         None => {
             if S::IS_DURABLE {
-                replicated.apply(&[])?;
+                replicated.apply(&[]).map_err(io::Error::other)?;
             }
             replicated.store(file)
         }
@@ -199,14 +206,18 @@ fn settle<S: StateStore>(
 fn replica<S: StateStore>(
     settings: &Settings,
     opened: &OpenedLog,
-    checkpoint: &Checkpoint,
+    Replicated { state, checkpoint, first_digest }: &mut Replicated<S>,
+    levels: &Arc<Mutex<Levels>>,
 ) -> Result<(Replica<InLoop<S>>, Arc<Published>), StartError> {
     let boot = boot(&opened.recovered, (*checkpoint.at.cluster).clone(), checkpoint.at.at);
     let raft = Raft::restore(settings.core_config(), boot, Time::ZERO)?;
     info!("{} starts with its log up to {}", settings.id, opened.recovered.last);
     let published = Published::new(raft.term());
-    let may_be_old = settings.may_have_old_members && checkpoint.feature_level < FEATURE_LEVEL;
-    let application = InLoop::new(seed(settings.id), may_be_old, Arc::clone(&published));
+    let may_found = !settings.joins && raft.status().last.index == Index::ZERO;
+    let first_state = if may_found { FirstState::of(state)? } else { FirstState::default() };
+    *first_digest = first_state.digest();
+    let application =
+        InLoop::new(seed(settings.id), first_state, Arc::clone(levels), Arc::clone(&published));
     let (_, longest) = settings.election_timeout;
     let mut replica = Replica::new(raft, application, longest, settings.log_retention)
         .electing_at_start(settings.heartbeat_interval);

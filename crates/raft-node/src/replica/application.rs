@@ -201,6 +201,20 @@ pub enum RequestError {
     InvalidCommand(String),
     /// A different command was applied with the same idempotency key.
     KeyReused,
+    /// The recent idempotency keys and their results fill their
+    /// [space](crate::TypedState::REMEMBERED_BYTES). Retry when some have expired.
+    TooManyKeys,
+    /// The command with this idempotency key was applied earlier, but its result cannot be read,
+    /// for this reason. A retry fails in the same way.
+    ResultLost(String),
+    /// A member may be unable to apply the command. Retry when all members are upgraded and
+    /// running.
+    UpgradePending {
+        /// That member.
+        member: NodeId,
+        /// What it lacks.
+        reason: String,
+    },
     /// The request timed out.
     TimedOut {
         /// How long the client waited.
@@ -215,7 +229,7 @@ impl RequestError {
     /// never will be, so it is safe to retry.
     pub fn may_be_applied(&self) -> bool {
         match self {
-            Self::LeadershipLost | Self::Interrupted => true,
+            Self::LeadershipLost | Self::Interrupted | Self::ResultLost(_) => true,
             Self::TimedOut { may_be_applied, .. } => *may_be_applied,
             _ => false,
         }
@@ -275,6 +289,19 @@ impl fmt::Display for RequestError {
             Self::KeyReused => {
                 write!(f, "a different command was applied with this key: use a new key")
             }
+            Self::TooManyKeys => write!(
+                f,
+                "there is no space to remember another key: try again later, or increase \
+                 `REMEMBERED_BYTES`"
+            ),
+            Self::ResultLost(why) => {
+                write!(f, "the command was applied earlier, but its result cannot be read: {why}")
+            }
+            Self::UpgradePending { member, reason } => write!(
+                f,
+                "{member} may be unable to apply the command ({reason}): try again when all \
+                 members are upgraded and running"
+            ),
             Self::TimedOut { waited, may_be_applied: true } => {
                 write!(f, "timed out after {waited:.1?}: the command may still be applied")
             }

@@ -1,12 +1,13 @@
 //! Backups, recovery after a lost majority, and a state on disk.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use raft_node::{BackupError, Node, Settings, StartError, StateStore};
 
 use crate::disk_map::DiskMap;
-use crate::probe::probes_of;
+use crate::probe::{probes, probes_of};
 use crate::problems::leave_behind;
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
@@ -62,6 +63,50 @@ fn a_backup_is_not_restored_if_it_is_damaged_or_could_mix_two_clusters() {
     std::fs::write(&backup, &bytes[..bytes.len() - 1]).unwrap();
     assert!(matches!(restore(&settings), BackupError::File { path, .. } if path == backup));
     assert_eq!(settings.dir.read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn overlapping_backups_leave_one_intact_file_for_its_owner() {
+    let (cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
+    cluster.nodes[&1].submit(b"x").wait().unwrap();
+    let backup = cluster.dir(9);
+    let unfinished = || {
+        let names = cluster.dir.path().read_dir().unwrap().map(|it| it.unwrap().path());
+        names.filter(|path| path.extension().is_some_and(|it| it == "new")).count()
+    };
+    std::thread::scope(|scope| {
+        let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
+        for (id, controls) in (1..=2).zip(&controls) {
+            controls.saves_in_background.store(true, Ordering::Relaxed);
+            let (node, backup) = (&cluster.nodes[&id], &backup);
+            scope.spawn(move || node.backup(backup).unwrap());
+        }
+        wait_until("each writes a file of its own", || unfinished() == 2);
+        drop(closed);
+    });
+    assert_eq!(backup.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let new = restored(&backup, |_| Text::default());
+    assert_eq!(new.nodes[&1].read_local(|text| text.0.clone()), Ok(1_u64.to_le_bytes().into()));
+}
+
+#[test]
+fn a_restored_member_does_not_start_beside_members_that_began_empty() {
+    let old = Cluster::start(1);
+    old.write("backup");
+    let backup = old.dir(9);
+    old.nodes[&1].backup(&backup).unwrap();
+    let mut new = Cluster::unstarted(3, |_| Text::default());
+    let listener = new.listeners.remove(&1);
+    (2..=3).for_each(|id| new.start_node(id, |it| it.cluster = "new".to_owned()));
+    new.write("other");
+    assert!(new.nodes.values().all(|node| node.read(|_| ()).is_ok()));
+    let mut settings = settings(1, new.members.clone(), new.dir.path());
+    settings.cluster = "new".to_owned();
+    settings.listener = listener;
+    settings.bootstrap = raft_node::Bootstrap::All;
+    raft_node::restore(&backup, &settings).unwrap();
+    let error = Node::start(settings, Text::default()).unwrap_err();
+    assert!(matches!(error, StartError::RestoredDifferently { .. }), "{error}");
 }
 
 #[test]

@@ -4,7 +4,9 @@ mod backups;
 #[allow(dead_code, reason = "only the state is tested here")]
 #[path = "../../examples/disk-map.rs"]
 mod disk_map;
+mod first_states;
 mod founding;
+mod once;
 #[path = "../../../wire-tls/tests/pki.rs"]
 mod pki;
 mod probe;
@@ -12,6 +14,7 @@ mod problems;
 mod released;
 mod requests;
 mod slow;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -1,13 +1,17 @@
 //! Commands at any node, notifications and metrics.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use raft_core::Rejection;
 use raft_node::{NodeId, RequestError, RoleKind};
 
 use crate::probe::probes;
-use crate::{Cluster, TIMEOUT, wait_until};
+use crate::{Cluster, TIMEOUT, Text, wait_until};
 
 #[test]
 fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
@@ -155,5 +159,66 @@ fn metrics_are_prometheus_text() {
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let (name, value) = line.split_once(' ').unwrap();
         assert!(name.starts_with("raft_") && value.parse::<f64>().is_ok(), "{line}");
+    }
+}
+
+/// Relays connections to `inside`. Each call of the result makes it drop the bytes of those on
+/// which a command has passed, as a firewall does that has forgotten them.
+fn firewall(outside: TcpListener, inside: SocketAddr, command: &'static [u8]) -> impl Fn() {
+    let generation = Arc::new(AtomicU64::new(0));
+    let current = Arc::clone(&generation);
+    let relay = move |mut from: &TcpStream, mut to: &TcpStream, current: &AtomicU64| {
+        let (mut bytes, mut used_in) = (vec![0; 1 << 16], None);
+        while let Ok(length @ 1..) = from.read(&mut bytes) {
+            let now = current.load(Ordering::SeqCst);
+            // The first byte of a frame's body tells forwarded commands from those in an append.
+            if length < 100
+                && bytes[..length].ends_with(command)
+                && bytes[wire::frame::HEADER_BYTES] == 0
+            {
+                used_in.get_or_insert(now);
+            }
+            if used_in.is_none_or(|it| it == now) {
+                _ = to.write_all(&bytes[..length]);
+            }
+        }
+        _ = to.shutdown(Shutdown::Both);
+    };
+    std::thread::spawn(move || {
+        for caller in outside.incoming().flatten() {
+            let (Ok(node), current) = (TcpStream::connect(inside), Arc::clone(&current)) else {
+                continue;
+            };
+            std::thread::spawn(move || {
+                std::thread::scope(|scope| {
+                    scope.spawn(|| relay(&caller, &node, &current));
+                    relay(&node, &caller, &current);
+                });
+            });
+        }
+    });
+    move || _ = generation.fetch_add(1, Ordering::SeqCst)
+}
+
+#[test]
+fn a_follower_replaces_a_connection_that_a_firewall_has_forgotten() {
+    let mut cluster = Cluster::unstarted(2, |_| Text::default());
+    let inside = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = inside.local_addr().unwrap();
+    let forget = firewall(cluster.listeners.insert(1, inside).unwrap(), address, b"forwarded");
+    for id in 1..=2 {
+        cluster.start_node(id, |settings| {
+            settings.may_have_old_members = false;
+            settings.never_leads = id == 2;
+            settings.timeout = Duration::from_secs(2);
+            // A new term would replace the connection too.
+            settings.election_timeout = (Duration::from_secs(2), Duration::from_secs(3));
+        });
+    }
+    for _ in 0..2 {
+        wait_until("a command is applied", || {
+            cluster.nodes[&2].submit(b"forwarded").wait().is_ok()
+        });
+        forget();
     }
 }

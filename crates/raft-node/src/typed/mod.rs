@@ -3,36 +3,68 @@
 //! Values are MessagePack with named fields. Unlike a positional format, it lets the next version
 //! of a program add a field with `#[serde(default)]`, and still read its log.
 
-use std::collections::{HashMap, VecDeque};
+mod commands;
+mod results;
+
+use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::Deref;
+use std::time::Duration;
 
+use log::warn;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::commands::Decoded;
+use self::results::{Limits, Results, Saved, Tick};
+use crate::digest::digest_of;
 use crate::node::{Node, Pending};
 use crate::replica::RequestError;
 use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::state_machine::{StateMachine, View};
+use crate::typed_hooks::{Pressure, TICK_INTERVAL, TypedHooks};
 
 /// The first byte of a command. It begins neither MessagePack nor UTF-8.
 const MARK: u8 = 0xc1;
 
+/// What a tick begins with: no key, and no MessagePack.
+const TICK: [u8; 3] = [MARK, 0, MARK];
+
 /// An in-memory state whose commands, results and snapshots are Rust values. Start its node with
 /// [`Node::start_typed`].
 ///
-/// A node that cannot decode a committed command stops, because skipping it would change its state.
-/// So upgrade all nodes before you execute a new kind of command.
+/// A node never applies a command of which it would ignore a part. Before you change these types,
+/// read [Changing commands and states](crate#changing-commands-and-states).
 pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned;
     /// The result of a command.
     type Output: Serialize + DeserializeOwned + Clone + Send + 'static;
 
-    /// For how many of the latest [`execute_once`](Node::execute_once) calls the key and the result
-    /// are kept. It must be the same on every node.
+    /// The version of the commands, which members exchange. Increase it when you add a variant or a
+    /// field.
+    const VERSION: u16 = 0;
+
+    /// The minimum time for which [`execute_once`](Node::execute_once) remembers a key. Only the
+    /// time in which the cluster has a leader counts.
+    const REMEMBERED_FOR: Duration = Duration::from_mins(1);
+
+    /// Older keys are remembered too, up to this number of keys, while there is space.
     const REMEMBERED_KEYS: usize = 100_000;
+
+    /// The space for keys and their results, in memory and in snapshots. Each takes 128 bytes more
+    /// than its encoded size. If the keys of the last [`REMEMBERED_FOR`](Self::REMEMBERED_FOR)
+    /// exceed it, new ones are rejected.
+    const REMEMBERED_BYTES: usize = 64 << 20;
+
+    /// Returns the first [version](Self::VERSION) that applies this command as this one does. The
+    /// command is rejected while a member may run an earlier one. By default that holds for all
+    /// commands, so an upgraded node accepts none until the upgrade is complete.
+    fn required_version(_command: &Self::Command) -> u16 {
+        Self::VERSION
+    }
 
     /// Applies a committed command. It must be deterministic: see [`StateMachine`].
     fn apply(&mut self, command: Self::Command) -> Self::Output;
@@ -48,48 +80,13 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
 #[derive(Debug)]
 pub struct Typed<T: TypedState> {
     state: T,
-    results: Results<T::Output>,
-}
-
-/// The results of the latest commands with a key.
-struct Results<O> {
-    /// The key, the checksum of the command, and its result; oldest first.
-    rows: VecDeque<(String, u32, O)>,
-    /// The number of each key's row, counting the forgotten ones too.
-    numbers: HashMap<String, usize>,
-    forgotten: usize,
-}
-
-impl<O> Results<O> {
-    fn new(rows: VecDeque<(String, u32, O)>) -> Self {
-        let numbers = rows.iter().map(|(key, ..)| key.clone()).zip(0..).collect();
-        Self { rows, numbers, forgotten: 0 }
-    }
-
-    fn get(&self, key: &str) -> Option<&(String, u32, O)> {
-        self.rows.get(self.numbers.get(key)?.wrapping_sub(self.forgotten))
-    }
-
-    fn add(&mut self, key: &str, checksum: u32, output: O, limit: usize) {
-        self.numbers.insert(key.to_owned(), self.forgotten.wrapping_add(self.rows.len()));
-        self.rows.push_back((key.to_owned(), checksum, output));
-        for (oldest, ..) in self.rows.drain(..self.rows.len().saturating_sub(limit)) {
-            self.numbers.remove(&oldest);
-            self.forgotten = self.forgotten.wrapping_add(1);
-        }
-    }
-}
-
-impl<O> std::fmt::Debug for Results<O> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} results", self.rows.len())
-    }
+    results: Results,
 }
 
 impl<T: TypedState> Typed<T> {
     /// Wraps a state, for example for `raft-node-sim` or [`recover`](crate::recover).
     pub fn new(state: T) -> Self {
-        Self { state, results: Results::new(VecDeque::new()) }
+        Self { state, results: Results::default() }
     }
 
     /// Returns the bytes of a command, with the key of [`execute_once`](Node::execute_once) if
@@ -112,9 +109,57 @@ impl<T: TypedState> Typed<T> {
         rmp_serde::from_slice::<T::Command>(&bytes[start..]).map_err(invalid)?;
         Ok(bytes)
     }
+
+    fn decode(command: &[u8]) -> Result<Decoded<'_, T::Command>, String> {
+        Decoded::new(split(command).ok_or(NOT_TYPED)?.1)
+    }
+
+    fn limits() -> Limits {
+        // A key has the time of the last tick before it.
+        let min_millis = millis(T::REMEMBERED_FOR.saturating_add(TICK_INTERVAL));
+        Limits { min_millis, keys: T::REMEMBERED_KEYS, bytes: T::REMEMBERED_BYTES }
+    }
+
+    fn tick(elapsed: Duration, pressure: Pressure) -> Option<Vec<u8>> {
+        let tick = Tick { elapsed_millis: millis(elapsed), limits: Self::limits(), pressure };
+        let mut bytes = TICK.to_vec();
+        wire::codec::encode(&mut bytes, &tick).ok().map(|()| bytes)
+    }
+
+    fn apply_once(
+        &mut self,
+        key: &str,
+        checksum: u32,
+        decoded: Decoded<'_, T::Command>,
+    ) -> Result<T::Output, RequestError> {
+        let fingerprint = decoded.fingerprint();
+        if let Some(row) = self.results.get(key) {
+            let is_equal =
+                row.checksum == checksum || fingerprint.is_some() && row.fingerprint == fingerprint;
+            return match rmp_serde::from_slice(&row.output) {
+                _ if !is_equal => Err(RequestError::KeyReused),
+                _ if row.output.is_empty() => Err(RequestError::ResultLost(NOT_KEPT.to_owned())),
+                output => output.map_err(|error| RequestError::ResultLost(error.to_string())),
+            };
+        }
+        if self.results.is_full() {
+            return Err(RequestError::TooManyKeys);
+        }
+        let output = self.state.apply(decoded.command);
+        let encoded = rmp_serde::to_vec_named(&output).unwrap_or_default();
+        self.results.add(key, (checksum, fingerprint), &encoded, Self::limits());
+        Ok(output)
+    }
 }
 
-fn invalid(why: impl std::fmt::Display) -> RequestError {
+const NOT_TYPED: &str = "it is not a typed command";
+const NOT_KEPT: &str = "it could not be serialised, or exceeded `REMEMBERED_BYTES`";
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+fn invalid(why: impl fmt::Display) -> RequestError {
     RequestError::InvalidCommand(why.to_string())
 }
 
@@ -136,39 +181,72 @@ fn write<W: Write + ?Sized>(file: &mut W, value: &impl Serialize) -> io::Result<
 impl<T: TypedState> StateMachine for Typed<T> {
     type Answer = Result<T::Output, RequestError>;
 
+    const VERSION: u16 = T::VERSION;
+    const TYPED: Option<TypedHooks<Self>> = Some(TypedHooks {
+        ignorable_fields: |command| Self::decode(command)?.ignorable_fields(),
+        verify: |command, ignorable| Self::decode(command)?.verify(ignorable),
+        pressure: |typed| typed.results.pressure(Self::limits()),
+        tick: Self::tick,
+    });
+
+    fn required_version(command: &[u8]) -> u16 {
+        // An unversioned program is spared the decoding.
+        let decoded = (T::VERSION > 0).then(|| Self::decode(command).ok()).flatten();
+        decoded.map_or(T::VERSION, |it| T::required_version(&it.command))
+    }
+
     fn apply(&mut self, command: &[u8]) -> Self::Answer {
-        let (key, value) = split(command).ok_or_else(|| invalid("it is not a typed command"))?;
-        let checksum = wire::checksum(value);
-        if let Some((_, known, output)) = self.results.get(key) {
-            return (*known == checksum).then(|| output.clone()).ok_or(RequestError::KeyReused);
+        if let Some(tick) = command.strip_prefix(&TICK) {
+            self.results.tick(wire::codec::decode_all(tick).map_err(invalid)?);
+            // Nobody waits for a tick.
+            return Err(RequestError::Interrupted);
         }
-        let command = rmp_serde::from_slice(value).unwrap_or_else(|error| {
+        let (key, value) = split(command).ok_or_else(|| invalid(NOT_TYPED))?;
+        let decoded = Decoded::new(value).unwrap_or_else(|error| {
             panic!("another version of this program wrote a command that this one lacks: {error}")
         });
-        let output = self.state.apply(command);
-        if !key.is_empty() {
-            self.results.add(key, checksum, output.clone(), T::REMEMBERED_KEYS);
+        if key.is_empty() {
+            return Ok(self.state.apply(decoded.command));
         }
-        Ok(output)
+        self.apply_once(key, wire::checksum(value), decoded)
     }
 
     fn save(&self, file: &mut impl Write) -> io::Result<()> {
-        write(file, &(&self.state, &self.results.rows))
+        write(file, &self.results.saved(&self.state, T::VERSION))
     }
 
     fn restore(file: &mut impl Read) -> io::Result<Self> {
-        let (state, rows) = rmp_serde::from_read(file).map_err(io::Error::other)?;
-        Ok(Self { state, results: Results::new(rows) })
+        let mut ignored = BTreeSet::new();
+        let saved = serde_ignored::deserialize(&mut rmp_serde::Deserializer::new(file), |path| {
+            if let serde_ignored::Path::Map { key, .. } = path {
+                ignored.insert(key);
+            }
+        });
+        let (state, results, version) = Saved::into_parts(saved.map_err(io::Error::other)?);
+        // Not an error: the fields may be unused, or skipped on purpose.
+        if version == T::VERSION && !ignored.is_empty() {
+            warn!(
+                "this program ignores the fields {ignored:?} of a snapshot, although it has the \
+                 same `VERSION` as its writer. If they are in use, its state now differs from that \
+                 of the other nodes: check with `compare_states`"
+            );
+        }
+        Ok(Self { state, results })
     }
 
     fn snapshot_view(&self) -> View<'_> {
         match self.state.cheap_copy() {
             Some(state) => {
-                let copy = (state, self.results.rows.clone());
+                let copy = self.results.saved(state, T::VERSION);
                 View::background(move |file| write(file, &copy))
             }
             None => View::blocking(|mut file| self.save(&mut file)),
         }
+    }
+
+    /// The results are left out: each version of a program encodes its own.
+    fn content_digest(&self) -> io::Result<u64> {
+        digest_of(&(&self.state, self.results.keys().collect::<Vec<_>>()))
     }
 }
 
@@ -199,16 +277,17 @@ impl<T: TypedState> Node<Typed<T>> {
 
     /// Like [`execute`](Self::execute), but with an idempotency key of 1 to 255 bytes. If a command
     /// with this key was applied before, this returns its result and changes nothing. So the caller
-    /// may retry after any error, on any node, for the next [`TypedState::REMEMBERED_KEYS`] keys.
+    /// may retry after any error, on any node, for at least [`TypedState::REMEMBERED_FOR`].
     ///
-    /// It fails with [`RequestError::KeyReused`] if the earlier command was encoded differently.
+    /// It fails with [`RequestError::KeyReused`] if the earlier command was a different one, and
+    /// with [`RequestError::TooManyKeys`] if there is no space for a new key.
     pub fn execute_once(&self, key: &str, command: &T::Command) -> Pending<T::Output> {
         self.execute_encoded(Typed::<T>::encode(Some(key), command))
     }
 
     fn execute_encoded(&self, command: Result<Vec<u8>, RequestError>) -> Pending<T::Output> {
         match command {
-            Ok(command) => self.submit_and(command.into(), |result| result),
+            Ok(command) => self.submit_and(&command, |result| result),
             Err(why) => Pending::failed(why),
         }
     }

@@ -1,0 +1,103 @@
+//! [`Program`]: one version of the state machine under test, without its types. So the nodes of one
+//! cluster can run different versions.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::io;
+
+use raft_node::StateMachine;
+
+use crate::parts::rng::Rng;
+use crate::parts::violation::Violation;
+
+pub(crate) struct Program<'a> {
+    pub(crate) version: u16,
+    empty: Box<dyn Fn() -> Box<dyn State> + 'a>,
+    restore: fn(&[u8]) -> io::Result<Box<dyn State>>,
+    /// Generates the next command of a client.
+    pub(crate) command: &'a dyn Fn(&mut Rng) -> Vec<u8>,
+    pub(crate) required_version: fn(&[u8]) -> u16,
+    /// Checks that the other version reads all of a command of this one.
+    pub(crate) check_readable: fn(&[u8]) -> Result<(), String>,
+}
+
+impl<'a> Program<'a> {
+    pub(crate) fn new<S: StateMachine<Answer: Debug + PartialEq>, Other: StateMachine>(
+        empty: &'a impl Fn() -> S,
+        command: &'a impl Fn(&mut Rng) -> Vec<u8>,
+    ) -> Self {
+        Self {
+            version: S::VERSION,
+            empty: Box::new(|| Box::new(empty())),
+            restore: |mut bytes| Ok(Box::new(S::restore(&mut bytes)?)),
+            command,
+            required_version: S::required_version,
+            check_readable: raft_node::simulation::check_readable::<S, Other>,
+        }
+    }
+
+    /// Returns the state after these commands.
+    pub(crate) fn after(&self, commands: &[Vec<u8>]) -> Box<dyn State> {
+        let mut state = (self.empty)();
+        commands.iter().for_each(|command| drop(state.apply(command)));
+        state
+    }
+
+    /// Returns the state that was saved as these bytes.
+    pub(crate) fn restore(&self, bytes: &[u8]) -> Result<Box<dyn State>, Violation> {
+        (self.restore)(bytes).map_err(|error| Violation {
+            rule: "`restore` reads what `save` has written",
+            detail: error.to_string(),
+        })
+    }
+}
+
+/// A [`StateMachine`].
+pub(crate) trait State {
+    fn apply(&mut self, command: &[u8]) -> Box<dyn Answer>;
+    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn Answer>>;
+    fn save(&self) -> Result<Vec<u8>, Violation>;
+    fn save_view(&self) -> Result<Vec<u8>, Violation>;
+    fn digest(&self) -> Result<u64, Violation>;
+}
+
+impl<S: StateMachine<Answer: Debug + PartialEq>> State for S {
+    fn apply(&mut self, command: &[u8]) -> Box<dyn Answer> {
+        Box::new(StateMachine::apply(self, command))
+    }
+
+    fn apply_batch(&mut self, commands: &[&[u8]]) -> Vec<Box<dyn Answer>> {
+        let answers = StateMachine::apply_batch(self, commands);
+        answers.into_iter().map(|answer| Box::new(answer) as _).collect()
+    }
+
+    fn save(&self) -> Result<Vec<u8>, Violation> {
+        let mut bytes = Vec::new();
+        written(StateMachine::save(self, &mut bytes)).map(|()| bytes)
+    }
+
+    fn save_view(&self) -> Result<Vec<u8>, Violation> {
+        let mut bytes = Vec::new();
+        written(self.snapshot_view().write(&mut bytes)).map(|()| bytes)
+    }
+
+    fn digest(&self) -> Result<u64, Violation> {
+        written(self.content_digest())
+    }
+}
+
+fn written<T>(result: io::Result<T>) -> Result<T, Violation> {
+    let rule = "`save` fails only on I/O errors";
+    result.map_err(|error| Violation { rule, detail: error.to_string() })
+}
+
+/// The result of a command.
+pub(crate) trait Answer: Any + Debug {
+    fn is_equal(&self, other: &dyn Answer) -> bool;
+}
+
+impl<T: Any + Debug + PartialEq> Answer for T {
+    fn is_equal(&self, other: &dyn Answer) -> bool {
+        (other as &dyn Any).downcast_ref() == Some(self)
+    }
+}

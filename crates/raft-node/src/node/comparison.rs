@@ -1,0 +1,146 @@
+//! [`Comparison`]: whether the members have equal states.
+//!
+//! Both the request and the reports are submitted like commands. So every member hashes its state
+//! at the same index, and no further protocol is needed.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::mpsc;
+use std::time::{Duration, Instant, SystemTime};
+
+use raft_core::{Command, Index, NodeId};
+use serde::{Deserialize, Serialize};
+use wire::codec;
+
+use super::Node;
+use super::envelope::{Envelope, Purpose};
+use super::job::Route;
+use super::levels::ENVELOPES;
+use crate::member::NodeCommand;
+use crate::replica::{Call, RequestError};
+use crate::startup::seed;
+use crate::state_store::StateStore;
+
+/// A node that replays an older request does not hash its state for it. The margin is for clocks
+/// that differ.
+const MAX_AGE: Duration = Duration::from_mins(10);
+
+/// The digests of the members' states at one log index. It displays as a sentence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// The index after which the states were hashed.
+    pub index: Index,
+    /// The digest of each member, or `None` if it has not reported in time.
+    pub digests: BTreeMap<NodeId, Option<StateDigest>>,
+}
+
+/// What one member has reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StateDigest {
+    /// The [version](StateStore::VERSION) of its program.
+    pub version: u16,
+    /// The [digest](StateStore::content_digest) of its state.
+    pub value: u64,
+}
+
+impl Comparison {
+    /// Returns true if two members of the same version have different states. Other versions are
+    /// not compared, because their states may have other fields.
+    pub fn has_diverged(&self) -> bool {
+        let digests = || self.digests.values().flatten();
+        digests().any(|a| digests().any(|b| a.version == b.version && a.value != b.value))
+    }
+
+    /// Returns true if all members have reported, and have the same version and state.
+    pub fn is_equal(&self) -> bool {
+        let first = self.digests.values().flatten().next();
+        first.is_some() && self.digests.values().all(|digest| digest.as_ref() == first)
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_equal() {
+            return write!(f, "all states are equal at index {}", self.index);
+        }
+        let verdict = if self.has_diverged() { "differ" } else { "were not all compared" };
+        write!(f, "the states {verdict} at index {}", self.index)?;
+        self.digests.iter().try_for_each(|(id, digest)| match digest {
+            Some(StateDigest { version, value }) => {
+                write!(f, "; {id} has {value:016x} in version {version}")
+            }
+            None => write!(f, "; {id} has not reported"),
+        })
+    }
+}
+
+/// A command in an envelope with [`Purpose::Comparison`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    Request { id: u64, unix_seconds: u64 },
+    Report(Report),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The id of the request.
+    pub(super) id: u64,
+    pub(super) member: u64,
+    pub(super) index: u64,
+    pub(super) digest: StateDigest,
+}
+
+impl Message {
+    pub(super) fn command(&self) -> Result<Command, RequestError> {
+        let mut bytes = Vec::new();
+        let encoded = codec::encode(&mut bytes, self);
+        encoded.map_err(|error| RequestError::InvalidCommand(error.to_string()))?;
+        Envelope { level: ENVELOPES, purpose: Purpose::Comparison }
+            .seal(&NodeCommand::for_state(&bytes))
+    }
+}
+
+fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Returns true if somebody may still wait for a request of this time.
+pub(super) fn is_recent(requested_unix_seconds: u64) -> bool {
+    unix_seconds().saturating_sub(requested_unix_seconds) < MAX_AGE.as_secs()
+}
+
+impl<S: StateStore> Node<S> {
+    /// Lets every member [hash](StateStore::content_digest) its state at the same log index, and
+    /// returns the digests. It works on any node, and finds an `apply` that is not deterministic.
+    ///
+    /// Commands wait while the states are hashed. A member that is down, or needs longer than
+    /// [`Settings::timeout`](crate::Settings::timeout), has no digest.
+    ///
+    /// # Errors
+    ///
+    /// If there is no leader, or a member may run a release of this crate without this call.
+    pub fn compare_states(&self) -> Result<Comparison, RequestError> {
+        let (id, deadline) = (seed(self.id), self.dispatcher.deadline());
+        let command = Message::Request { id, unix_seconds: unix_seconds() }.command()?;
+        let (sender, reports) = mpsc::channel();
+        self.dispatcher.expect_reports(id, Some(sender));
+        let request = (Call::Write(command), Route::Submitted, deadline);
+        let compared = self.request(request, |_| Ok(())).wait().map(|()| {
+            let members = self.published.current().members.into_keys();
+            let mut comparison =
+                Comparison { index: Index::ZERO, digests: members.map(|id| (id, None)).collect() };
+            while comparison.digests.values().any(Option::is_none)
+                && let Ok(Report { member, index, digest, .. }) =
+                    reports.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            {
+                comparison.index = Index::new(index);
+                comparison.digests.insert(NodeId::new(member), Some(digest));
+            }
+            comparison
+        });
+        self.dispatcher.expect_reports(id, None);
+        compared
+    }
+}
