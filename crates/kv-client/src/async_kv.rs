@@ -15,6 +15,7 @@ use crate::config::{Config, Options};
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::namespace::Namespace;
+use crate::pages::Pager;
 use crate::resolve::{Resolution, Unanswered};
 use crate::session::Session;
 use crate::shared::Shared;
@@ -180,17 +181,15 @@ impl AsyncKv {
         self.pairs(Range::prefix(prefix.as_ref()))
     }
 
-    /// Like [`list`](Self::list), for any range. The stream ends after the first error.
+    /// Like [`list`](Self::list), for any range. See [`Kv::pairs`](crate::Kv::pairs).
     pub fn pairs(&self, range: Range) -> ResultStream<KeyValue> {
-        let start = (self.clone(), Some(range), vec::IntoIter::default());
+        let start = (self.clone(), Pager::At(range), vec::IntoIter::default());
         ResultStream::new(stream::try_unfold(start, |(kv, mut next, mut page)| async move {
             loop {
                 if let Some(pair) = page.next() {
                     return Ok(Some((pair, (kv, next, page))));
                 }
-                let Some(range) = next.take() else { return Ok(None) };
-                let answer = kv.range(&range).await?;
-                next = answer.continuation(range);
+                let Some(answer) = next.next(&mut kv.session()).await? else { return Ok(None) };
                 page = answer.reply.kvs.into_iter();
             }
         }))

@@ -301,7 +301,8 @@ impl Survey {
             let best = self.silent.into_iter().min_by_key(|(_, why)| waiting_reason(why).is_none());
             let (address, reason) = best.unwrap_or_default();
             let reason = with_hint(&reason);
-            return Err(Error::Unavailable { waited: deadline.allowed(), address, reason });
+            let waited = deadline.allowed().min(NODE_TIMEOUT);
+            return Err(Error::Unavailable { waited, address, reason });
         };
         // A node that is behind lists members that have left, and a removed one lists itself.
         let (_, current) = self.latest.unwrap_or_default();

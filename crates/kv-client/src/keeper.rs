@@ -3,16 +3,19 @@
 //! 1. A holder must know that its lease may have ended *before* another one can act on it. So the
 //!    holder counts from the moment when it sent the last renewal that succeeded, and only nine
 //!    tenths of the time to live: the clocks of two machines may differ by a few percent.
-//! 2. One background task renews all leases of a client, and many in one request.
+//! 2. One background task schedules the renewals of a client, and many share a request. But no
+//!    lease suffers from another: each has its own timeout, and one that is denied is renewed
+//!    alone.
 //! 3. A lease that the server no longer knows has ended for good.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use event_listener::Event;
 use kv_proto::lease::MAX_RENEWALS;
-use kv_proto::{LeaseCommand, LeaseId, LeaseReply};
+use kv_proto::{LeaseCommand, LeaseId, LeaseReply, RpcError};
 use log::warn;
 
 use crate::background::{self, locked, within};
@@ -38,6 +41,8 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 pub(crate) struct State {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
+    /// The timeout of a renewal.
+    timeout: Duration,
     times: Mutex<Times>,
     ended: Event,
 }
@@ -55,6 +60,10 @@ pub(crate) struct Times {
     pub(crate) is_expiry_final: bool,
     /// The latest renewal has failed.
     is_failing: bool,
+    /// A renewal is in flight.
+    is_renewing: bool,
+    /// The latest renewal was denied, which may be due to any lease in its request.
+    is_suspect: bool,
     /// The server has confirmed the end.
     pub(crate) is_gone: bool,
 }
@@ -66,9 +75,12 @@ impl Times {
 }
 
 impl State {
-    /// Creates the state of a lease whose grant was sent at this time.
-    pub(crate) fn new(id: LeaseId, ttl: Duration, sent: Duration) -> Self {
-        let state = Self { id, ttl, times: Mutex::default(), ended: Event::new() };
+    /// Creates the state of a lease whose grant was sent at this time. A renewal may take up to
+    /// `timeout`.
+    pub(crate) fn new(id: LeaseId, ttl: Duration, sent: Duration, timeout: Duration) -> Self {
+        // A node that hangs must leave time for another attempt.
+        let timeout = timeout.min(ttl / RENEWALS_PER_LIFE);
+        let state = Self { id, ttl, timeout, times: Mutex::default(), ended: Event::new() };
         state.confirm(sent);
         state
     }
@@ -131,8 +143,8 @@ impl State {
 pub(crate) struct Keeper {
     shared: Arc<Shared>,
     leases: Mutex<Leases>,
-    /// A new lease is due before the task would wake up.
-    added: Event,
+    /// A lease may be due before the task would wake up.
+    changed: Event,
 }
 
 #[derive(Debug, Default)]
@@ -143,42 +155,60 @@ struct Leases {
 
 impl Keeper {
     pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self { shared, leases: Mutex::default(), added: Event::new() })
+        Arc::new(Self { shared, leases: Mutex::default(), changed: Event::new() })
     }
 
-    pub(crate) fn add(self: &Arc<Self>, options: Options, state: &Arc<State>) {
+    pub(crate) fn add(self: &Arc<Self>, state: &Arc<State>) {
         let mut leases = locked(&self.leases);
         leases.states.push(Arc::downgrade(state));
         let was_running = mem::replace(&mut leases.is_running, true);
         drop(leases);
         if !was_running {
-            background::spawn(Arc::clone(self).renew_all(options));
+            background::spawn(Arc::clone(self).renew_all());
         } else if state.times().renew_at < since_boot() + LONGEST_WAIT {
-            self.added.notify(usize::MAX);
+            self.changed.notify(usize::MAX);
         }
     }
 
     /// Renews leases until there are none.
-    async fn renew_all(self: Arc<Self>, options: Options) {
+    async fn renew_all(self: Arc<Self>) {
         loop {
-            let added = self.added.listen();
+            let changed = self.changed.listen();
             let states = self.states();
-            let Some(next) = states.iter().map(|state| state.times().renew_at).min() else {
+            if states.is_empty() {
                 return;
-            };
+            }
             let now = since_boot();
+            let waiting = || states.iter().filter(|state| !state.times().is_renewing);
+            let next = waiting().map(|state| state.times().renew_at).min().unwrap_or(Duration::MAX);
             if next > now {
-                within(next.saturating_sub(now).min(LONGEST_WAIT), added).await;
+                within(next.saturating_sub(now).min(LONGEST_WAIT), changed).await;
                 continue;
             }
-            let shortest_ttl = states.iter().map(|state| state.ttl).min().unwrap_or_default();
-            // Leases that are due soon are renewed in the same request.
-            let is_due = |it: &Arc<State>| it.times().renew_at <= now + it.ttl / ATTEMPTS_PER_LIFE;
-            let due: Vec<_> = states.into_iter().filter(is_due).collect();
-            for due in due.chunks(MAX_RENEWALS) {
-                renew(&self.shared, options, due, shortest_ttl).await;
+            let mut groups = BTreeMap::<_, Vec<_>>::new();
+            for state in waiting() {
+                let mut times = state.times();
+                // Leases that are due soon are renewed in the same request.
+                let lead =
+                    if times.is_suspect { Duration::ZERO } else { state.ttl / ATTEMPTS_PER_LIFE };
+                if times.renew_at <= now + lead {
+                    times.is_renewing = true;
+                    let group = (state.timeout, times.is_suspect.then_some(state.id));
+                    groups.entry(group).or_default().push(Arc::clone(state));
+                }
+            }
+            for due in groups.into_values() {
+                background::spawn(Arc::clone(&self).renew_group(due));
             }
         }
+    }
+
+    async fn renew_group(self: Arc<Self>, due: Vec<Arc<State>>) {
+        for due in due.chunks(MAX_RENEWALS) {
+            renew(&self.shared, due).await;
+            due.iter().for_each(|state| state.times().is_renewing = false);
+        }
+        self.changed.notify(usize::MAX);
     }
 
     /// Returns the leases that have not ended. If there are none, the task must exit.
@@ -191,21 +221,19 @@ impl Keeper {
     }
 }
 
-/// Renews these leases with one request.
-pub(crate) async fn renew(
-    shared: &Arc<Shared>,
-    options: Options,
-    due: &[Arc<State>],
-    shortest_ttl: Duration,
-) {
-    // A node that hangs must leave time for another attempt, also for leases that are due later.
-    let timeout = (shortest_ttl / RENEWALS_PER_LIFE).min(options.timeout);
+/// Renews leases that have the same timeout with one request.
+pub(crate) async fn renew(shared: &Arc<Shared>, due: &[Arc<State>]) {
+    let timeout = due.first().map_or(Duration::ZERO, |state| state.timeout);
     let mut session = Session::new(Arc::clone(shared), Options { timeout });
     session.priority = Priority::Urgent;
     let ids: Vec<_> = due.iter().map(|state| state.id).collect();
     let sent = since_boot();
     let answer = session.change_leases(&LeaseCommand::Renew { ids }).await;
+    let is_denied = answer.as_ref().is_err_and(|it| it.rpc_error() == Some(RpcError::NotPermitted));
+    due.iter().for_each(|state| state.times().is_suspect = is_denied);
     match answer.map(|answer| answer.reply) {
+        // They are still due.
+        _ if is_denied && due.len() > 1 => {}
         Ok(LeaseReply::Renewed { ttl_millis }) if ttl_millis.len() == due.len() => {
             for (state, ttl_millis) in due.iter().zip(ttl_millis) {
                 if ttl_millis > 0 {
@@ -234,7 +262,9 @@ pub(crate) async fn renew(
                 times.renew_at = now + state.ttl / ATTEMPTS_PER_LIFE;
                 if times.remaining() < state.ttl / 2 && !mem::replace(&mut times.is_failing, true) {
                     drop(times);
-                    warn!("lost contact with the cluster, so lease {} may expire: {why}", state.id);
+                    let what =
+                        if is_denied { "renewal denied" } else { "lost contact with the cluster" };
+                    warn!("{what}, so lease {} may expire: {why}", state.id);
                 }
             }
         }
@@ -247,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_holder_counts_nine_tenths_of_the_time_to_live_from_the_sending_of_a_renewal() {
-        let state = State::new(LeaseId::new(7), Duration::from_secs(30), Duration::from_secs(100));
+        let (ttl, sent) = (Duration::from_secs(30), Duration::from_secs(100));
+        let state = State::new(LeaseId::new(7), ttl, sent, Duration::MAX);
         assert_eq!(state.times().safe_until, Duration::from_secs(127));
     }
 }

@@ -104,15 +104,17 @@ impl AsyncKv {
             )));
         };
         let ttl = Duration::from_millis(ttl_millis);
-        let state = Arc::new(State::new(id, ttl, sent));
+        // Nobody waits for a renewal, so a caller's haste is no reason to give up on one.
+        let timeout = self.options().timeout.max(self.parts.shared.connector.config.timeout);
+        let state = Arc::new(State::new(id, ttl, sent, timeout));
         // Created first, so that the lease is revoked if this future is dropped from here on.
         let lease =
             Lease { holder: Arc::new(Holder { kv: self.clone(), state: Arc::clone(&state) }) };
         // A grant that had to wait for an election has used up much of the time that is certain.
         if state.times().renew_at <= since_boot() {
-            renew(&self.parts.shared, *self.options(), std::slice::from_ref(&state), ttl).await;
+            renew(&self.parts.shared, std::slice::from_ref(&state)).await;
         }
-        self.parts.keeper.add(*self.options(), &state);
+        self.parts.keeper.add(&state);
         Ok(lease)
     }
 }

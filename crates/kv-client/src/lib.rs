@@ -95,6 +95,7 @@ mod subscription;
 mod transport;
 mod turns;
 pub mod txn;
+mod updates;
 mod version;
 pub mod watch;
 mod watches;
@@ -123,6 +124,7 @@ pub use recipes::{AsyncElection, Election, Held, Leader, Leadership, Wait};
 pub use resolve::{Resolution, Unanswered};
 pub use stream::ResultStream;
 pub use txn::{AsyncTxn, Txn};
+pub use updates::Update;
 pub use watch::{Changes, Watcher};
 #[cfg(feature = "tls")]
 pub use wire_tls as tls;

@@ -9,6 +9,7 @@
 //!    The time in which a large request or response is still passing does not count.
 //! 4. A link that has been silent is retired, and takes no new calls: a router may have forgotten
 //!    it, and the system would need many minutes to notice. Its requests still get their responses.
+//!    A caller with little time leaves it earlier, without retiring it for the others.
 //! 5. The connection closes when the link is dropped.
 //!
 //! A link does not retry, choose nodes, or know what a watch is.
@@ -62,6 +63,9 @@ const OWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) trait Listener: fmt::Debug + Send + Sync {
     fn receive(&self, response: RpcResponse);
 }
+
+/// After how much silence a caller leaves a link, and after how much it also retires it.
+pub(crate) type SilenceLimits = (Duration, Duration);
 
 /// A connection to one node, which may still be opening.
 #[derive(Debug)]
@@ -215,8 +219,9 @@ impl Link {
         locked(&self.0.state).is_retired = true;
     }
 
-    /// Waits for the handshake. Fails if the node is silent for `limit`, even since earlier.
-    pub(crate) async fn ready(&self, limit: Duration) -> Result<&Welcome, OpenError> {
+    /// Waits for the handshake. Fails if the node is silent for too long, even since earlier.
+    pub(crate) async fn ready(&self, limits: SilenceLimits) -> Result<&Welcome, OpenError> {
+        let (limit, _) = limits;
         if self.0.opened.get().is_none() {
             let waited = locked(&self.0.state).silent_since.elapsed();
             within(limit.saturating_sub(waited), self.until(|_| self.0.opened.get())).await;
@@ -225,9 +230,7 @@ impl Link {
             Some(opened) => opened.as_ref().map_err(Clone::clone)?,
             None => return Err(ConnectionError::TimedOut.into()),
         };
-        let mut state = locked(&self.0.state);
-        if state.probed_at.is_some_and(|at| at.elapsed() >= limit / 2) {
-            state.is_retired = true;
+        if locked(&self.0.state).has_timed_out(limits) {
             return Err(ConnectionError::TimedOut.into());
         }
         Ok(&socket.welcome)
@@ -254,15 +257,16 @@ impl Link {
         }
     }
 
-    /// Waits until the node has owed a response for `limit` without sending anything, and retires
-    /// the link. Returns false if the deadline passes first.
+    /// Waits until the node has owed a response for too long without sending anything. Returns
+    /// false if the deadline passes first.
     ///
     /// After half of that time, the node is asked for its status. If it responds, it is merely
     /// slow, and the others probably are too; or it is partitioned, and will return an error.
-    pub(crate) async fn silence(&self, limit: Duration, deadline: &Deadline) -> bool {
+    pub(crate) async fn silence(&self, limits: SilenceLimits, deadline: &Deadline) -> bool {
+        let (limit, _) = limits;
         let half = limit / 2;
         while let Some(left) = deadline.remaining() {
-            let waited = {
+            let pause = {
                 let mut state = locked(&self.0.state);
                 let silent = if state.in_flight > 0 { state.silent_since } else { Instant::now() };
                 if state.probed_at.is_none() && silent.elapsed() >= half {
@@ -270,13 +274,12 @@ impl Link {
                     self.0.ask_for_members(&mut state);
                     self.0.flush(&mut state);
                 }
-                if state.probed_at.is_some_and(|at| at.elapsed() >= half) {
-                    state.is_retired = true;
+                if state.has_timed_out(limits) {
                     return true;
                 }
-                state.probed_at.unwrap_or(silent).elapsed()
+                state.time_left(limit).unwrap_or_else(|| half.saturating_sub(silent.elapsed()))
             };
-            sleep(half.saturating_sub(waited).min(left)).await;
+            sleep(pause.min(left)).await;
         }
         false
     }
@@ -573,6 +576,19 @@ impl Inner {
 }
 
 impl State {
+    /// Returns how much longer a node that was asked for a sign of life may be silent. A caller
+    /// with a shorter limit may have asked it early.
+    fn time_left(&self, limit: Duration) -> Option<Duration> {
+        let for_probe = (limit / 2).saturating_sub(self.probed_at?.elapsed());
+        Some(for_probe.max(limit.saturating_sub(self.silent_since.elapsed())))
+    }
+
+    /// Returns true if the caller should leave the link, and retires it if that is due.
+    fn has_timed_out(&mut self, (to_leave, to_retire): SilenceLimits) -> bool {
+        self.is_retired |= self.time_left(to_retire) == Some(Duration::ZERO);
+        self.time_left(to_leave) == Some(Duration::ZERO)
+    }
+
     fn end_silence(&mut self) {
         (self.silent_since, self.probed_at) = (Instant::now(), None);
     }

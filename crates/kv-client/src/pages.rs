@@ -1,24 +1,31 @@
 //! Pagination of ranges that exceed the response size limit.
 
-use kv_proto::{Range, RangeReply};
+use std::collections::HashSet;
+
+use kv_proto::{Direction, KeyValue, Range, RangeOptions, RangeReply, SortBy};
 
 use crate::answer::Answer;
+use crate::background::block_on;
 use crate::client::Client;
 use crate::error::Error;
+use crate::session::Session;
 
 /// An iterator over the pages of a range, which share one revision and so form a consistent
-/// snapshot. Stops after the first error. Any order but ascending by key yields only one page.
+/// snapshot. It yields every pair of the range, or stops after an error.
+///
+/// A server can continue a range only in the order of the keys. In any other order, the second page
+/// has all remaining pairs, which the client sorts in memory.
 #[derive(Debug)]
 pub struct Pages<'a> {
     client: &'a mut Client,
-    /// The next request, or `None` at the end.
-    next: Option<Range>,
+    pager: Pager,
 }
 
 impl Client {
-    /// Reads a whole range in pages, at the first page's revision. Each page has its own timeout.
+    /// Reads a whole range in pages, at the first page's revision. Each request has its own
+    /// timeout.
     pub fn pages(&mut self, range: Range) -> Pages<'_> {
-        Pages { client: self, next: Some(range) }
+        Pages { client: self, pager: Pager::At(range) }
     }
 
     /// Reads all key-value pairs under `prefix`, in pages.
@@ -31,27 +38,103 @@ impl Iterator for Pages<'_> {
     type Item = Result<Answer<RangeReply>, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let range = self.next.take()?;
-        let answer = match self.client.range(&range) {
-            Ok(answer) => answer,
-            Err(error) => return Some(Err(error)),
-        };
-        self.next = answer.continuation(range);
-        Some(Ok(answer))
+        block_on(self.pager.next(&mut self.client.session)).transpose()
     }
 }
 
-impl Answer<RangeReply> {
-    /// Returns the request for the rest of `range`, if this is an incomplete answer to it.
-    pub(crate) fn continuation(&self, mut range: Range) -> Option<Range> {
-        let next_key = self.reply.next_key.as_ref().filter(|_| self.reply.more)?;
-        // A faulty server could return a key at or before the current one, and the client would
-        // then read the same page for ever.
-        if **next_key <= *range.key {
-            return None;
+/// What is left of a range.
+#[derive(Debug)]
+pub(crate) enum Pager {
+    At(Range),
+    /// A range in another order than that of the keys, without these keys of its first page.
+    Unsorted(Range, HashSet<Vec<u8>>),
+    /// The last page was incomplete, and does not say where the next one begins.
+    Stuck,
+    Done,
+}
+
+impl Pager {
+    pub(crate) async fn next(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<Option<Answer<RangeReply>>, Error> {
+        match std::mem::replace(self, Self::Done) {
+            Self::Unsorted(range, seen) => sorted_rest(session, range, &seen).await.map(Some),
+            other => {
+                let Some(range) = other.request()? else { return Ok(None) };
+                let page = session.range(&range).await?;
+                *self = Self::after(range, &page);
+                Ok(Some(page))
+            }
         }
-        range.key = next_key.to_vec();
-        range.options.revision.get_or_insert(self.header.revision);
-        Some(range)
     }
+
+    fn request(self) -> Result<Option<Range>, Error> {
+        match self {
+            Self::At(range) | Self::Unsorted(range, _) => Ok(Some(range)),
+            Self::Stuck => Err(Error::Server(kv_proto::Error::malformed(
+                "the range has more pairs, but its response does not say where they begin",
+            ))),
+            Self::Done => Ok(None),
+        }
+    }
+
+    fn after(mut range: Range, Answer { header, reply }: &Answer<RangeReply>) -> Self {
+        if !reply.more || range.options.count_only {
+            return Self::Done;
+        }
+        range.options.revision.get_or_insert(header.revision);
+        if range.options.sort_by != SortBy::Key {
+            return Self::Unsorted(range, reply.kvs.iter().map(|it| it.key.to_vec()).collect());
+        }
+        // With a key that is no progress, the client would read the same page for ever.
+        let is_inside = |key: &[u8]| key > &*range.key;
+        match (range.options.direction, &reply.next_key, reply.kvs.last()) {
+            (Direction::Ascending, Some(next), _) if is_inside(next) => range.key = next.to_vec(),
+            // As the end of a range, a zero byte would mean all keys.
+            (Direction::Descending, _, Some(KeyValue { key, .. }))
+                if is_inside(key) && **key != [0] && **key != *range.range_end =>
+            {
+                range.range_end = key.to_vec();
+            }
+            _ => return Self::Stuck,
+        }
+        Self::At(range)
+    }
+}
+
+/// Reads a range in the order of its keys, and sorts the pairs that are not `seen`.
+async fn sorted_rest(
+    session: &mut Session,
+    mut range: Range,
+    seen: &HashSet<Vec<u8>>,
+) -> Result<Answer<RangeReply>, Error> {
+    let RangeOptions { sort_by, direction, keys_only, revision, consistency, .. } = range.options;
+    let needs_values = !keys_only || sort_by == SortBy::Value;
+    range.options =
+        RangeOptions { revision, consistency, keys_only: !needs_values, ..RangeOptions::default() };
+    let mut all = session.range(&range).await?;
+    let mut rest = Pager::after(range, &all);
+    while let Some(range) = rest.request()? {
+        let page = session.range(&range).await?;
+        rest = Pager::after(range, &page);
+        all.reply.kvs.extend(page.reply.kvs);
+    }
+    let RangeReply { mut kvs, count, .. } = all.reply;
+    kvs.retain(|pair| !seen.contains(&*pair.key));
+    // Equal pairs stay in the order of their keys.
+    kvs.sort_by(|a, b| {
+        let order = match sort_by {
+            SortBy::Key => a.key.cmp(&b.key),
+            SortBy::Version => a.version.cmp(&b.version),
+            SortBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
+            SortBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+            SortBy::Value => a.value.cmp(&b.value),
+        };
+        if direction == Direction::Descending { order.reverse() } else { order }
+    });
+    if keys_only {
+        kvs.iter_mut().for_each(|pair| pair.value = [].into());
+    }
+    Ok(Answer { header: all.header, reply: RangeReply { kvs, count, more: false, next_key: None } })
 }

@@ -89,6 +89,7 @@ impl Session {
 
     /// Creates a session on the shared links.
     pub(crate) fn new(shared: Arc<Shared>, options: Options) -> Self {
+        shared.note_timeout(options.timeout);
         Self {
             endpoints: shared.endpoints(),
             shared,
@@ -319,7 +320,7 @@ impl Session {
             let decision = retry.after(failure.as_attempt());
             if decision != Decision::Retry {
                 self.choose_next_endpoint(&failure);
-                self.shared.note_move(&address, &self.endpoints);
+                self.note_move(&address, &failure);
                 return match (decision, failure, call) {
                     (Decision::Return, Failure::Rejected(error), _) => Ok(Ending::Rejected(error)),
                     (_, Failure::Rejected(error), Rpc::Outcome(_)) => Err(error.into()),
@@ -330,7 +331,7 @@ impl Session {
             let is_free = failure.redirect().is_some() && free_redirects > 0;
             free_redirects -= u32::from(is_free);
             route = self.choose_route(&route, &failure);
-            self.shared.note_move(&address, &self.endpoints);
+            self.note_move(&address, &failure);
             let is_free = is_free || matches!(route, Route::Forwarded);
             let pause = if is_free {
                 Duration::ZERO
@@ -349,6 +350,14 @@ impl Session {
             }
             best = Some(failed);
             sleep(pause).await;
+        }
+    }
+
+    /// Lets new calls follow this one away from `address`, unless they would have waited there.
+    fn note_move(&self, address: &str, failure: &Failure) {
+        let is_silent = matches!(failure, Failure::TimedOut | Failure::NoResponse(_));
+        if !(is_silent && self.shared.is_hasty(self.options.timeout, address)) {
+            self.shared.note_move(address, &self.endpoints);
         }
     }
 

@@ -4,6 +4,7 @@
 //!    Of a revision that came in part, it knows the number of changes, and skips these.
 //! 2. The connection is shared, so it cannot wait for a watch that is not read. Such a watch pauses
 //!    instead: it is cancelled at the server, and created again when its events have been taken.
+//! 3. It still takes the events that are in flight, or the server would have to send them again.
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -12,8 +13,12 @@ use kv_proto::{Event, Revision, Watch};
 
 use crate::error::Error;
 
-/// A watch with this much unread takes no event of a further revision.
-const MAX_UNREAD_BYTES: usize = 1 << 20;
+/// A watch with this much unread pauses at the next revision.
+const PAUSE_BYTES: usize = 1 << 20;
+
+/// A watch with this much unread takes no event of a further revision. The buffers of a server and
+/// of both sockets usually hold less.
+const MAX_UNREAD_BYTES: usize = 16 << 20;
 
 /// The memory of an event besides its keys and values.
 const EVENT_BYTES: usize = 256;
@@ -29,9 +34,11 @@ pub(crate) struct Subscription {
     repeated: usize,
     events: VecDeque<Event>,
     unread_bytes: usize,
-    is_paused: bool,
+    pub(crate) is_paused: bool,
     /// The ID of the watch on the current link.
     pub(crate) request: Option<u64>,
+    /// The node was asked to cancel that request, and has not confirmed it yet.
+    pub(crate) is_cancelling: bool,
     /// The reader waits for the next report of progress.
     pub(crate) wants_progress: bool,
     /// Why it has ended. The reader gets this after the events.
@@ -52,6 +59,7 @@ impl Subscription {
             unread_bytes: 0,
             is_paused: false,
             request: None,
+            is_cancelling: false,
             wants_progress: false,
             end: None,
             waker: None,
@@ -76,7 +84,7 @@ impl Subscription {
         !self.events.is_empty()
     }
 
-    /// Takes the events of a response. Returns false if the watch has paused.
+    /// Takes the events of a response. Returns false if the watch takes no more of them.
     pub(crate) fn receive(&mut self, events: Vec<Event>) -> bool {
         for event in events {
             let revision = event.kv.mod_revision;
@@ -87,9 +95,11 @@ impl Subscription {
                 (self.next, self.received, self.repeated) = (revision, 0, 0);
             }
             // Only between revisions: the server would send all of a large one again and again.
-            if self.received == 0 && self.unread_bytes >= MAX_UNREAD_BYTES {
+            if self.received == 0 && self.unread_bytes >= PAUSE_BYTES {
                 self.is_paused = true;
-                return false;
+                if self.unread_bytes >= MAX_UNREAD_BYTES {
+                    return false;
+                }
             }
             if self.repeated > 0 {
                 self.repeated -= 1;
@@ -146,6 +156,19 @@ mod tests {
             lease: None,
         };
         Event::new(EventKind::Put, kv, None)
+    }
+
+    #[test]
+    fn a_paused_watch_takes_the_events_in_flight() {
+        let mut watch = Subscription::new(Watch::key("k"), Revision::new(5));
+        let medium = |revision| {
+            let mut event = large(revision);
+            event.kv.value = vec![0; PAUSE_BYTES].into();
+            vec![event]
+        };
+        assert!(watch.receive(medium(5)) && !watch.is_paused, "its reader may be prompt");
+        assert!(watch.receive(medium(6)) && watch.receive(medium(7)) && watch.is_paused);
+        assert_eq!(std::iter::from_fn(|| watch.pop()).count(), 3);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
-use crate::link::{Link, Priority};
+use crate::link::{Link, Priority, SilenceLimits};
 use crate::shared::Shared;
 
 /// How long a rejected client waits for the addresses of the other nodes. A node can reject a
@@ -22,7 +22,7 @@ use crate::shared::Shared;
 /// to another one. A later attempt requests them again.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A call that is almost out of time must not retire a link that all others use.
+/// Even a call that is almost out of time gives a node this long.
 const MIN_SILENCE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -84,10 +84,10 @@ impl Transport {
             }
             Self::Shared(slot) => {
                 *slot = None;
-                let (limit, left) =
-                    (silence_limit(deadline), deadline.remaining().unwrap_or_default());
-                let link = shared.link(address, limit);
-                let node = within(left, link.ready(limit)).await.ok_or(Failure::TimedOut)??.into();
+                let (limits, left) =
+                    (silence_limits(shared, deadline), deadline.remaining().unwrap_or_default());
+                let link = shared.link(address, limits.1);
+                let node = within(left, link.ready(limits)).await.ok_or(Failure::TimedOut)??.into();
                 *slot = Some(link);
                 Ok(node)
             }
@@ -107,7 +107,7 @@ impl Transport {
             Self::Shared(None) => Err(Failure::TimedOut),
             Self::Shared(Some(link)) => {
                 let deadline = request.deadline;
-                let result = exchange_on(link, request).await;
+                let result = exchange_on(link, request, silence_limits(shared, &deadline)).await;
                 let Err(Failure::Rejected(error)) = &result else { return result };
                 if error.needs_login() && config.login().is_some() {
                     // A new link logs in once for all calls. The policy retries this error there.
@@ -123,11 +123,15 @@ impl Transport {
     }
 }
 
-async fn exchange_on(link: &Link, request: Request<'_>) -> Result<Answer<RpcReply>, Failure> {
+async fn exchange_on(
+    link: &Link,
+    request: Request<'_>,
+    limits: SilenceLimits,
+) -> Result<Answer<RpcReply>, Failure> {
     let Request { call, deadline, may_resend, priority } = request;
     let mut response = link.request(call, &deadline, priority)?;
     let timeout = async {
-        if link.silence(silence_limit(&deadline), &deadline).await && !may_resend {
+        if link.silence(limits, &deadline).await && !may_resend {
             sleep(deadline.remaining().unwrap_or_default()).await;
         }
         None
@@ -136,9 +140,9 @@ async fn exchange_on(link: &Link, request: Request<'_>) -> Result<Answer<RpcRepl
     result.unwrap_or_else(|| Err(response.time_out()))
 }
 
-/// Returns how long a node may be silent before a call with this deadline leaves it.
-fn silence_limit(deadline: &Deadline) -> Duration {
-    deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE)
+fn silence_limits(shared: &Shared, deadline: &Deadline) -> SilenceLimits {
+    let to_leave = deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE);
+    (to_leave, to_leave.max(shared.patience()))
 }
 
 fn members_deadline(deadline: &Deadline) -> Deadline {

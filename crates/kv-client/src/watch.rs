@@ -1,8 +1,8 @@
 //! Watches that survive reconnects and failovers.
 //!
-//! All watches of a client share one connection. Each buffers up to about 1 MiB of unread events,
-//! or one whole revision. Beyond that it leaves them at the server until the buffer is read, so a
-//! slow reader delays nobody else.
+//! All watches of a client share one connection. One with 1 MiB of unread events takes those that
+//! are in flight, and leaves the rest at the server until it is read. So a slow reader delays
+//! nobody else.
 
 use std::future::poll_fn;
 use std::iter;
@@ -79,6 +79,7 @@ impl Kv {
     }
 
     /// Yields the existing keys as put events, followed by every later change. An error ends it.
+    /// For a local cache, [`follow_updates`](Self::follow_updates) is easier.
     ///
     /// # Errors
     ///

@@ -169,9 +169,9 @@ impl Watches {
     async fn supervise(self: &Arc<Self>) {
         let mut endpoints = self.shared.endpoints();
         let (mut backoff, mut rejections) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), 0);
-        let limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
-        let limit = limit.clamp(PING_INTERVAL, CHECK_INTERVAL);
         loop {
+            let limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
+            let limit = limit.max(self.shared.patience()).clamp(PING_INTERVAL, CHECK_INTERVAL);
             let link = self.shared.link(endpoints.current(), limit);
             let newer = async { Departure::NewerLeader(self.shared.newer_leader(&link).await) };
             let departure = self.stay_at(&link, limit).or(newer).await;
@@ -205,7 +205,8 @@ impl Watches {
     /// Creates the watches at a node, and waits for a reason to leave it.
     async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, limit: Duration) -> Departure {
         // The link's own timeout may be that of a far more patient call.
-        let version = match link.ready(self.shared.connect_timeout(limit)).await {
+        let limit_to_connect = self.shared.connect_timeout(limit);
+        let version = match link.ready((limit_to_connect, limit_to_connect)).await {
             Ok(welcome) => welcome.version,
             Err(error) => return error.into(),
         };
@@ -225,7 +226,7 @@ impl Watches {
         };
         let closed = async { link.closed().await.to_string() };
         let silent = async {
-            while !link.silence(limit, &Deadline::after(Duration::MAX)).await {}
+            while !link.silence((limit, limit), &Deadline::after(Duration::MAX)).await {}
             ConnectionError::TimedOut.to_string()
         };
         let pings = async {
@@ -276,6 +277,7 @@ impl Listener for Watches {
         let waker = match response.into_result() {
             Ok((header, RpcReply::Watch(reply))) => state.receive(key, header.revision, reply),
             Ok(_) => None,
+            Err(_) if state.all.get(&key).is_some_and(|it| it.is_cancelling) => state.restart(key),
             Err(error) => {
                 let can_log_in = self.shared.connector.config.credentials.is_some();
                 state.fail(key, error, can_log_in)
@@ -323,13 +325,32 @@ impl State {
         self.by_request.insert(id, key);
     }
 
-    /// Cancels a watch at the node.
+    /// Cancels a watch at the node, and ignores its further responses.
     fn cancel(&mut self, key: u64) {
-        let Some(id) = self.all.get_mut(&key).and_then(|it| it.request.take()) else { return };
-        self.by_request.remove(&id);
-        if let Some(link) = &self.link {
+        self.request_cancellation(key);
+        self.forget(key);
+    }
+
+    fn request_cancellation(&mut self, key: u64) {
+        let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&key)) else { return };
+        if let Some(id) = watch.request
+            && !mem::replace(&mut watch.is_cancelling, true)
+        {
             let _ = link.send(id, Rpc::EndWatch);
         }
+    }
+
+    fn forget(&mut self, key: u64) {
+        let Some(watch) = self.all.get_mut(&key) else { return };
+        watch.is_cancelling = false;
+        watch.request.take().and_then(|id| self.by_request.remove(&id));
+    }
+
+    /// Creates a watch again whose request has ended, unless it is still paused.
+    fn restart(&mut self, key: u64) -> Option<Waker> {
+        self.forget(key);
+        self.create(key);
+        None
     }
 
     fn receive(&mut self, key: u64, revision: Revision, reply: WatchReply) -> Option<Waker> {
@@ -338,10 +359,15 @@ impl State {
             WatchReply::Events { events, continues } => {
                 (self.has_accepted, self.has_advanced) = (true, true);
                 let waker = watch.waker.take();
-                if !watch.receive(events) {
-                    self.cancel(key);
-                } else if !continues {
+                let has_all = watch.receive(events);
+                if has_all && !continues {
                     watch.complete(revision);
+                }
+                if watch.is_paused {
+                    self.request_cancellation(key);
+                }
+                if !has_all {
+                    self.forget(key);
                 }
                 waker
             }
@@ -350,6 +376,8 @@ impl State {
                 // Other readers have no interest in it, and there may be thousands.
                 mem::take(&mut watch.wants_progress).then(|| watch.waker.take())?
             }
+            // If it is more than the confirmation, the next request finds that out.
+            WatchReply::Ended(_) if watch.is_cancelling => self.restart(key),
             WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
                 let error = watch.compacted(compacted);
                 self.end(key, error)

@@ -108,7 +108,8 @@ fn a_server_that_never_ends_a_list_does_not_keep_the_client_for_ever() {
         })),
         _ => Play::Hang,
     });
-    assert_eq!(client(&[&server.address]).list(b"a").count(), 1);
+    let pages: Vec<_> = client(&[&server.address]).list(b"a").map(|page| page.is_ok()).collect();
+    assert_eq!(pages, [true, false]);
 }
 
 #[test]

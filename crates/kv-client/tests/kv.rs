@@ -274,3 +274,37 @@ fn an_observer_completes_the_read_that_follows_a_change() -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[test]
+fn pairs_come_completely_in_every_order() -> Result<(), Error> {
+    use kv_client::kv_proto::{Direction, Range, SortBy};
+    let server = Fake::real_store();
+    let kv = Kv::new([&server.address])?.namespace("shop/");
+    for number in [7, 3, 9, 0, 3, 5, 1, 9, 3, 8] {
+        kv.put([number], [number % 4])?;
+    }
+    use SortBy::{CreateRevision, Key, ModRevision, Value, Version};
+    for sort_by in [Key, Version, CreateRevision, ModRevision, Value] {
+        for (direction, keys_only) in [(Direction::Ascending, true), (Direction::Descending, false)]
+        {
+            let mut range = Range::prefix(b"");
+            range.options.sort_by = sort_by;
+            range.options.direction = direction;
+            range.options.keys_only = keys_only;
+            let expected = kv.range(&range)?.reply.kvs;
+            for limit in 1..=3 {
+                range.options.limit = Some(limit);
+                let mut pairs = kv.pairs(range.clone());
+                let first = pairs.next();
+                // All pages are of one revision.
+                kv.put("later", "")?;
+                assert_eq!(
+                    first.into_iter().chain(pairs).collect::<Result<Vec<_>, _>>()?,
+                    expected
+                );
+                kv.delete("later")?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::kv_proto::{Direction, KeyValue, Range, Revision, SortBy};
+use kv_client::kv_proto::Range;
 use kv_client::{Answer, Client};
 
 use crate::args::commands::{GetArgs, ListArgs};
@@ -88,11 +88,6 @@ fn read(
     let limit = view.limit.unwrap_or(u64::MAX);
     let mut printer = PairPrinter::new(format, shown);
     let mut total = 0;
-    if !range.options.is_by_key_ascending() {
-        let (revision, count, pairs) = sorted(client, &range, limit)?;
-        written(printer.add(out, revision, count, &pairs).and_then(|()| printer.end(out)))?;
-        return Ok(pairs.len() as u64);
-    }
     // The limit of the request applies to each page, so the total is limited here.
     for page in client.pages(range) {
         if interrupt::is_pending() {
@@ -109,50 +104,4 @@ fn read(
     }
     written(printer.end(out))?;
     Ok(total)
-}
-
-/// Reads a range in another order than that of the keys. The server sorts it, unless it does not
-/// fit one answer.
-fn sorted(
-    client: &mut Client,
-    range: &Range,
-    limit: u64,
-) -> Result<(Revision, u64, Vec<KeyValue>), Failure> {
-    let Answer { header, reply } = client.range(range)?;
-    let is_whole = !reply.more || reply.kvs.len() as u64 >= limit;
-    if is_whole {
-        return Ok((header.revision, reply.count, reply.kvs));
-    }
-    let mut all = range.clone();
-    let (sort_by, is_descending) =
-        (all.options.sort_by, all.options.direction == Direction::Descending);
-    all.options.sort_by = SortBy::default();
-    all.options.direction = Direction::default();
-    all.options.limit = None;
-    // Without the values they could not be sorted by value.
-    all.options.keys_only &= sort_by != SortBy::Value;
-    // The list starts over at its own revision: the one above may be compacted by now.
-    let (mut pairs, mut first) = (Vec::new(), None);
-    for page in client.pages(all) {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
-        let page = page?;
-        first.get_or_insert((page.header.revision, page.reply.count));
-        pairs.extend(page.reply.kvs);
-    }
-    let (revision, count) = first.unwrap_or((header.revision, reply.count));
-    // Equal pairs stay in the order of their keys.
-    pairs.sort_by(|a, b| {
-        let order = match sort_by {
-            SortBy::Key => a.key.cmp(&b.key),
-            SortBy::Version => a.version.cmp(&b.version),
-            SortBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
-            SortBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
-            SortBy::Value => a.value.cmp(&b.value),
-        };
-        if is_descending { order.reverse() } else { order }
-    });
-    pairs.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-    Ok((revision, count, pairs))
 }

@@ -97,7 +97,9 @@ impl AsyncBarrier {
                 return Ok(true);
             }
             let (watch, revision) = (Watch::key(&*self.key), answer.header.revision);
-            if !queue::wait_for_delete(&self.kv, watch, revision, None, &deadline).await? {
+            if !queue::wait_for_delete(&self.kv, (&[watch], |_| true), revision, None, &deadline)
+                .await?
+            {
                 return Ok(false);
             }
         }

@@ -84,17 +84,21 @@
 //! # let server = fake::Fake::real_store();
 //! # let kv = Kv::new([server.address.as_str()])?;
 //! # use std::collections::BTreeSet;
+//! # use kv_client::Update;
 //! // Each instance registers a key that exists as long as the instance does.
 //! let lease = kv.lease(Duration::from_secs(10))?;
 //! kv.put_leased("services/web/10.0.0.7:80", "", &lease)?;
 //! // The others follow these keys.
 //! let mut instances = BTreeSet::new();
-//! for event in kv.follow(Watch::prefix(b"services/web/"))? {
-//!     let event = event?;
-//!     match event.kind {
-//!         EventKind::Put => instances.insert(event.kv.key),
-//!         EventKind::Delete => instances.remove(&event.kv.key),
-//!     };
+//! for update in kv.follow_updates(Watch::prefix(b"services/web/"))? {
+//!     match update? {
+//!         Update::Listed { pairs, .. } => {
+//!             instances = pairs.into_iter().map(|pair| pair.key).collect();
+//!         }
+//!         Update::Changed(it) if it.kind == EventKind::Put => _ = instances.insert(it.kv.key),
+//!         Update::Changed(it) => _ = instances.remove(&it.kv.key),
+//!         _ => {}
+//!     }
 //! #   break;
 //! }
 //! # assert_eq!(instances.len(), 1);

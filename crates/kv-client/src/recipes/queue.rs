@@ -1,8 +1,9 @@
 //! The wait queue shared by all locks and elections.
 
+use std::task::Poll;
 use std::time::Duration;
 
-use futures_lite::{FutureExt, future};
+use futures_lite::{FutureExt, StreamExt, future};
 use kv_proto::{
     Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, LeaseId, Operation,
     OperationReply, Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction,
@@ -23,6 +24,10 @@ use crate::recipes::wait::Limit;
 /// The pause before a failed request is retried. It doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Up to this number of permits, a waiter watches single keys. The number of watches on one
+/// connection is limited.
+const MAX_WATCHED_KEYS: usize = 32;
 
 /// Returns the pauses between the attempts of a recipe.
 pub(super) fn backoff() -> Backoff {
@@ -170,38 +175,52 @@ async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Res
         {
             report(&first);
         }
-        let watch = match &*older {
-            [predecessor] => Watch::key(&*predecessor.key),
-            _ => Watch::prefix(&request.others),
+        // It cannot be the caller's turn while all of these exist. Watching only them spares the
+        // waiters at the end of a long queue the news from its front.
+        let watches = if older.len() <= MAX_WATCHED_KEYS {
+            older.iter().map(|entry| Watch::key(&*entry.key)).collect()
+        } else {
+            vec![Watch::prefix(&request.others)]
         };
-        if !wait_for_delete(kv, watch, revision, Some(lease), wait).await? {
+        let is_awaited = |key: &[u8]| older.iter().any(|entry| *entry.key == *key);
+        if !wait_for_delete(kv, (&watches, is_awaited), revision, Some(lease), wait).await? {
             return Ok(false);
         }
     }
 }
 
-/// Waits until a watched key may have been deleted after this revision: the caller has to read
-/// again. Returns whether that was in time.
+/// Waits until a key that is watched and awaited may have been deleted after this revision: the
+/// caller has to read again. Returns whether that was in time.
 ///
 /// Fails if the lease of the waiting program is known to have ended.
 pub(super) async fn wait_for_delete(
     kv: &AsyncKv,
-    mut watch: Watch,
+    (watches, is_awaited): (&[Watch], impl Fn(&[u8]) -> bool),
     revision: Revision,
     lease: Option<&Lease>,
     wait: &impl Limit,
 ) -> Result<bool, Error> {
-    watch.options.only = Some(EventKind::Delete);
-    let mut watcher = None;
+    let start = |watch: &Watch| {
+        let mut watch = watch.clone();
+        watch.options.only = Some(EventKind::Delete);
+        kv.watch_after(watch, revision)
+    };
+    let mut watchers = None;
     while let Some(left) = wait.remaining() {
-        let watcher = watcher.get_or_insert_with(|| kv.watch_after(watch.clone(), revision));
+        let watchers: &mut Vec<_> =
+            watchers.get_or_insert_with(|| watches.iter().map(start).collect());
+        let next = future::poll_fn(|context| {
+            let mut polls = watchers.iter_mut().map(|watcher| watcher.poll_next(context));
+            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
         let lost = async {
             let Some(lease) = lease else { return future::pending().await };
             lease.ended().await;
             Some(Err(ended(lease)))
         };
-        match within(left, lost.or(watcher.recv())).await.flatten() {
+        match within(left, lost.or(next)).await.flatten() {
             None => {}
+            Some(Ok(event)) if !is_awaited(&event.kv.key) => {}
             // A compaction may have discarded the deletion.
             Some(Ok(_) | Err(Error::Server(kv_proto::Error::Compacted { .. }))) => return Ok(true),
             Some(Err(error)) => return Err(error),

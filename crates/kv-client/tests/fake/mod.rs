@@ -352,7 +352,8 @@ impl Shared {
             Rpc::EndWatch => {
                 running.retain(|watch| watch.id != id);
                 self.ended_watches.fetch_add(1, Ordering::SeqCst);
-                return true;
+                let reply = RpcReply::Watch(WatchReply::Ended(kv_proto::WatchEnd::Cancelled));
+                return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
             }
             // A server without a timeline does not respond.
             Rpc::Admin(kv_proto::AdminCall::Timeline) => return true,

@@ -66,6 +66,7 @@ mod secure;
 mod semantics;
 mod service;
 mod settings;
+mod sharing;
 mod skip;
 mod snapshots;
 mod stopping;
