@@ -193,7 +193,9 @@ impl Keeper {
                     if times.is_suspect { Duration::ZERO } else { state.ttl / ATTEMPTS_PER_LIFE };
                 if times.renew_at <= now + lead {
                     times.is_renewing = true;
-                    let group = (state.timeout, times.is_suspect.then_some(state.id));
+                    // Timeouts within a factor of two share a request.
+                    let class = state.timeout.as_millis().checked_ilog2();
+                    let group = (class, times.is_suspect.then_some(state.id));
                     groups.entry(group).or_default().push(Arc::clone(state));
                 }
             }
@@ -221,9 +223,9 @@ impl Keeper {
     }
 }
 
-/// Renews leases that have the same timeout with one request.
+/// Renews leases that have similar timeouts with one request.
 pub(crate) async fn renew(shared: &Arc<Shared>, due: &[Arc<State>]) {
-    let timeout = due.first().map_or(Duration::ZERO, |state| state.timeout);
+    let timeout = due.iter().map(|state| state.timeout).min().unwrap_or_default();
     let mut session = Session::new(Arc::clone(shared), Options { timeout });
     session.priority = Priority::Urgent;
     let ids: Vec<_> = due.iter().map(|state| state.id).collect();

@@ -249,9 +249,8 @@ impl Kv {
         Pairs(self.0.list(prefix))
     }
 
-    /// Like [`list`](Self::list), for any range. It yields every pair, or ends with an error: a
-    /// `limit` is the size of each request. If the range is not sorted by key and needs several
-    /// requests, the pairs after the first one are held in memory to sort them.
+    /// Like [`list`](Self::list), for any range. It yields every pair, or ends with an error.
+    /// [`Pages`](crate::Pages) says what a `limit` means, and when pairs are sorted in memory.
     pub fn pairs(&self, range: Range) -> Pairs {
         Pairs(self.0.pairs(range))
     }

@@ -13,8 +13,9 @@ use crate::session::Session;
 /// An iterator over the pages of a range, which share one revision and so form a consistent
 /// snapshot. It yields every pair of the range, or stops after an error.
 ///
-/// A server can continue a range only in the order of the keys. In any other order, the second page
-/// has all remaining pairs, which the client sorts in memory.
+/// In ascending order of the keys, a `limit` is the size of each page. In any other order, it is
+/// the total, as for "the five oldest". A server can continue only a range that is sorted by key.
+/// Otherwise the second page has all remaining pairs, which the client sorts in memory.
 #[derive(Debug)]
 pub struct Pages<'a> {
     client: &'a mut Client,
@@ -83,6 +84,14 @@ impl Pager {
         if !reply.more || range.options.count_only {
             return Self::Done;
         }
+        if !range.options.is_by_key_ascending()
+            && let Some(limit) = &mut range.options.limit
+        {
+            *limit = limit.saturating_sub(reply.kvs.len().try_into().unwrap_or(u32::MAX));
+            if *limit == 0 {
+                return Self::Done;
+            }
+        }
         range.options.revision.get_or_insert(header.revision);
         if range.options.sort_by != SortBy::Key {
             return Self::Unsorted(range, reply.kvs.iter().map(|it| it.key.to_vec()).collect());
@@ -110,6 +119,7 @@ async fn sorted_rest(
     seen: &HashSet<Vec<u8>>,
 ) -> Result<Answer<RangeReply>, Error> {
     let RangeOptions { sort_by, direction, keys_only, revision, consistency, .. } = range.options;
+    let limit = range.options.limit.map_or(usize::MAX, |limit| limit as usize);
     let needs_values = !keys_only || sort_by == SortBy::Value;
     range.options =
         RangeOptions { revision, consistency, keys_only: !needs_values, ..RangeOptions::default() };
@@ -133,8 +143,10 @@ async fn sorted_rest(
         };
         if direction == Direction::Descending { order.reverse() } else { order }
     });
+    let more = kvs.len() > limit;
+    kvs.truncate(limit);
     if keys_only {
         kvs.iter_mut().for_each(|pair| pair.value = [].into());
     }
-    Ok(Answer { header: all.header, reply: RangeReply { kvs, count, more: false, next_key: None } })
+    Ok(Answer { header: all.header, reply: RangeReply { kvs, count, more, next_key: None } })
 }

@@ -113,10 +113,11 @@ impl Shared {
     /// Returns true if a call with this timeout has got no response from `address` merely because
     /// it gives up earlier than the others.
     pub(crate) fn is_hasty(&self, timeout: Duration, address: &str) -> bool {
-        let patience = self.patience();
-        let is_trusted =
-            |it: &Link| it.address() == address && it.is_usable() && !it.is_overdue(patience);
-        timeout / ATTEMPT_PARTS < patience && locked(&self.links).iter().any(|it| is_trusted(&it.0))
+        // An open link keeps counting the silence. One that fails to open between two calls would
+        // leave no trace.
+        let is_trusted = |it: &Link| it.address() == address && it.has_opened() && it.is_usable();
+        timeout / ATTEMPT_PARTS < self.patience()
+            && locked(&self.links).iter().any(|it| is_trusted(&it.0))
     }
 
     /// Returns how long a link may take to open, for a caller who would allow `timeout`. Other

@@ -102,6 +102,11 @@ impl Watches {
         key
     }
 
+    /// Returns the number of watches that have not ended.
+    pub(crate) fn count(&self) -> usize {
+        locked(&self.state).active
+    }
+
     pub(crate) fn remove(&self, key: u64) {
         let mut state = locked(&self.state);
         state.cancel(key);

@@ -277,13 +277,13 @@ fn an_observer_completes_the_read_that_follows_a_change() -> Result<(), Error> {
 
 #[test]
 fn pairs_come_completely_in_every_order() -> Result<(), Error> {
-    use kv_client::kv_proto::{Direction, Range, SortBy};
+    use kv_client::kv_proto::SortBy::{CreateRevision, Key, ModRevision, Value, Version};
+    use kv_client::kv_proto::{Direction, Range};
     let server = Fake::real_store();
     let kv = Kv::new([&server.address])?.namespace("shop/");
     for number in [7, 3, 9, 0, 3, 5, 1, 9, 3, 8] {
         kv.put([number], [number % 4])?;
     }
-    use SortBy::{CreateRevision, Key, ModRevision, Value, Version};
     for sort_by in [Key, Version, CreateRevision, ModRevision, Value] {
         for (direction, keys_only) in [(Direction::Ascending, true), (Direction::Descending, false)]
         {
@@ -292,8 +292,11 @@ fn pairs_come_completely_in_every_order() -> Result<(), Error> {
             range.options.direction = direction;
             range.options.keys_only = keys_only;
             let expected = kv.range(&range)?.reply.kvs;
-            for limit in 1..=3 {
-                range.options.limit = Some(limit);
+            for (max_bytes, limit) in [(1, None), (15, None), (15, Some(5)), (999, Some(2))] {
+                range.options.max_bytes = Some(max_bytes);
+                range.options.limit = limit;
+                let limit = limit.filter(|_| !range.options.is_by_key_ascending());
+                let expected = &expected[..limit.map_or(expected.len(), |it| it as usize)];
                 let mut pairs = kv.pairs(range.clone());
                 let first = pairs.next();
                 // All pages are of one revision.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kv_client::kv_proto::{PutReply, RangeReply, RpcReply};
 use kv_client::{Deadline, Error, Kv, Options};
 
-use crate::fake::{Fake, Play, Store};
+use crate::fake::{Fake, Greeting, Play, Store};
 
 const LONG: Duration = Duration::from_mins(1);
 
@@ -92,4 +92,17 @@ fn a_patient_call_whose_handshake_is_lost_holds_up_no_other_call() -> Result<(),
     let _lost = listener.accept().expect("a client");
     relay_slowly(listener, &server);
     eventually(|| kv.get("k")).map(drop)
+}
+
+#[test]
+fn rare_calls_with_a_short_timeout_leave_a_node_that_never_completes_a_handshake()
+-> Result<(), Error> {
+    let hung = Fake::start_with(2, Greeting::Silence, |_| Play::Hang);
+    let server = Fake::start(|_| Play::Reply(RpcReply::Range(RangeReply::default())));
+    let kv = Kv::new([&hung.address, &server.address])?;
+    // It has no time for a second node.
+    let hasty = kv.and_options(Options { timeout: Duration::from_millis(100) });
+    hasty.get("k").expect_err("the first node hangs");
+    assert_eq!(kv.with(|client| client.endpoints().current().to_owned()), server.address);
+    Ok(())
 }

@@ -25,9 +25,9 @@ use crate::recipes::wait::Limit;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Up to this number of permits, a waiter watches single keys. The number of watches on one
-/// connection is limited.
-const MAX_WATCHED_KEYS: usize = 32;
+/// A waiter watches several single keys only while its client stays below this number of watches,
+/// which leaves most of the server's limit to the program.
+const MAX_WATCHES: usize = 4096;
 
 /// Returns the pauses between the attempts of a recipe.
 pub(super) fn backoff() -> Backoff {
@@ -177,7 +177,8 @@ async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Res
         }
         // It cannot be the caller's turn while all of these exist. Watching only them spares the
         // waiters at the end of a long queue the news from its front.
-        let watches = if older.len() <= MAX_WATCHED_KEYS {
+        let has_budget = kv.parts.watches.count() + older.len() <= MAX_WATCHES;
+        let watches = if older.len() == 1 || has_budget {
             older.iter().map(|entry| Watch::key(&*entry.key)).collect()
         } else {
             vec![Watch::prefix(&request.others)]

@@ -15,7 +15,7 @@ use crate::node::{Cluster, wait_for};
 use crate::snapshots::wait_until_equal;
 use crate::stranger::{Stranger, write_put};
 
-fn set(cluster: &Cluster, setting: Setting, value: u64) {
+pub(crate) fn set(cluster: &Cluster, setting: Setting, value: u64) {
     let mut client = cluster.client();
     // The first attempts may come before all nodes know each other's releases.
     wait_for("the change", || {

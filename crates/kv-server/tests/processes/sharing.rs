@@ -179,3 +179,35 @@ fn a_follower_of_keys_lists_them_again_after_a_compaction() {
     kv.put("c/d", "").unwrap();
     assert_eq!(next(), Err(b'd'));
 }
+
+#[test]
+fn the_waiters_of_a_semaphore_leave_watches_for_the_rest_of_their_client() {
+    const PERMITS: usize = 32;
+    const WAITERS: usize = 200;
+    let cluster = Cluster::start(1);
+    crate::limits::set(&cluster, kv_proto::Setting::MaxStreams, 5000);
+    let kv = cluster.kv();
+    let acquire = || kv.semaphore("s", PERMITS, 5 * TIMEOUT).unwrap();
+    thread::scope(|scope| {
+        let gate: Vec<_> = (0..PERMITS).map(|_| acquire()).collect();
+        (0..WAITERS).for_each(|_| _ = scope.spawn(|| acquire().release().unwrap()));
+        wait_for("all to wait", || {
+            (kv.count("s/") == Ok((PERMITS + WAITERS) as u64)).then_some(())
+        });
+        let mut watcher = kv.watch(Watch::key("other")).unwrap();
+        kv.put("other", "").unwrap();
+        assert!(watcher.next().unwrap().is_ok());
+        drop(gate);
+    });
+}
+
+#[test]
+fn leases_with_similar_ttls_are_renewed_together() {
+    const LEASES: u64 = 200;
+    let (_cluster, kv, network) = relayed();
+    let lease = |number| kv.lease(Duration::from_millis(9000 + number)).unwrap();
+    let leases: Vec<_> = (0..LEASES).map(lease).collect();
+    let bytes = network.traffic(|| await_renewal(leases.last().unwrap()));
+    // A request of its own takes several times as much.
+    assert!(bytes < LEASES * 50, "{bytes}");
+}
