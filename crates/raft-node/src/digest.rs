@@ -3,7 +3,7 @@
 //! Maps, sets and the fields of a struct are hashed in any order, and integers at any width.
 //! Fingerprints of commands are saved, so the hash of a value must never change.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
@@ -26,8 +26,13 @@ pub(crate) fn digest_of_bytes(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut checksum = Checksum::default();
-    write(&mut checksum)?;
-    Ok(checksum.finish())
+    write(&mut checksum).map(|()| checksum.finish())
+}
+
+/// Returns the number of bytes that `write` writes.
+pub(crate) fn length_of(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<u64> {
+    let mut checksum = Checksum::default();
+    write(&mut checksum).map(|()| checksum.length)
 }
 
 #[derive(Default)]
@@ -75,16 +80,29 @@ fn of_bytes(bytes: &[u8]) -> u64 {
     checksum.finish()
 }
 
-/// Hashes values, and notes their blank fields.
+/// Hashes values, and notes what it meets in them.
 #[derive(Default)]
-pub(crate) struct Hasher<'a> {
-    /// Struct fields with these names are left out.
-    pub(crate) omitted: &'a [&'static str],
-    /// The names of the struct fields that were blank somewhere.
-    pub(crate) blank_fields: Option<RefCell<BTreeSet<&'static str>>>,
+pub(crate) struct Hasher {
+    /// Whether blank struct fields are left out, so that a new field changes no hash.
+    pub(crate) omits_blank_fields: bool,
+    /// If set, it receives the names that the types contribute.
+    pub(crate) names: Option<RefCell<BTreeSet<Name>>>,
+    /// Whether a `Some` holds nothing. MessagePack cannot tell that from `None`.
+    pub(crate) has_empty_some: Cell<bool>,
 }
 
-impl Hasher<'_> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Name {
+    /// A struct or its enum, the variant if there is one, and a field.
+    Field(&'static str, Option<&'static str>, &'static str),
+    UnitVariant(&'static str),
+}
+
+impl Hasher {
+    fn note(&self, name: Name) {
+        self.names.iter().for_each(|names| _ = names.borrow_mut().insert(name));
+    }
+
     pub(crate) fn hash(&self, value: &(impl Serialize + ?Sized)) -> Result<u64, Error> {
         value.serialize(self).map(|part| part.hash)
     }
@@ -92,7 +110,7 @@ impl Hasher<'_> {
 
 pub(crate) struct Part {
     hash: u64,
-    /// Whether a derived `Default` could return it: it is zero, empty, or a unit variant.
+    /// Whether a derived `Default` could return it: it is zero, empty, or a first unit variant.
     is_blank: bool,
 }
 
@@ -112,10 +130,16 @@ fn scalar(kind: Kind, value: u64, is_blank: bool) -> Part {
     Part { hash: combine(kind as u64, value), is_blank }
 }
 
+fn nothing() -> Part {
+    scalar(Kind::Nothing, 0, true)
+}
+
 /// A value with parts.
 pub(crate) struct Compound<'a> {
-    hasher: &'a Hasher<'a>,
+    hasher: &'a Hasher,
     kind: Kind,
+    /// The name of its type, if it has fields.
+    name: &'static str,
     variant: Option<&'static str>,
     sum: Part,
     /// The hash of the key whose value comes next.
@@ -123,8 +147,8 @@ pub(crate) struct Compound<'a> {
 }
 
 impl<'a> Compound<'a> {
-    fn new(hasher: &'a Hasher<'a>, kind: Kind, variant: Option<&'static str>) -> Self {
-        Self { hasher, kind, variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
+    fn new(hasher: &'a Hasher, kind: Kind, variant: Option<&'static str>) -> Self {
+        Self { hasher, kind, name: "", variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
     }
 
     fn add(&mut self, hash: u64, is_blank: bool) {
@@ -153,20 +177,21 @@ impl<'a> Compound<'a> {
         name: &'static str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<(), Error> {
-        if self.hasher.omitted.contains(&name) {
-            return Ok(());
-        }
+        self.hasher.note(Name::Field(self.name, self.variant, name));
         let Part { hash, is_blank } = value.serialize(self.hasher)?;
-        if let Some(names) = self.hasher.blank_fields.as_ref().filter(|_| is_blank) {
-            names.borrow_mut().insert(name);
+        if !(is_blank && self.hasher.omits_blank_fields) {
+            self.add(combine(of_bytes(name.as_bytes()), hash), is_blank);
         }
-        self.add(combine(of_bytes(name.as_bytes()), hash), is_blank);
         Ok(())
     }
 
     fn finish(self) -> Part {
         let variant = self.variant.map_or(0, |name| of_bytes(name.as_bytes()));
-        scalar(self.kind, combine(variant, self.sum.hash), self.sum.is_blank)
+        scalar(
+            self.kind,
+            combine(variant, self.sum.hash),
+            self.sum.is_blank && self.variant.is_none(),
+        )
     }
 }
 
@@ -179,7 +204,7 @@ macro_rules! widen {
     )*};
 }
 
-impl<'a> Serializer for &'a Hasher<'a> {
+impl<'a> Serializer for &'a Hasher {
     type Ok = Part;
     type Error = Error;
     type SerializeSeq = Compound<'a>;
@@ -233,11 +258,13 @@ impl<'a> Serializer for &'a Hasher<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Part, Error> {
-        Ok(Part { is_blank: false, ..value.serialize(self)? })
+        let Part { hash, .. } = value.serialize(self)?;
+        self.has_empty_some.update(|has| has || hash == nothing().hash);
+        Ok(Part { hash, is_blank: false })
     }
 
     fn serialize_unit(self) -> Result<Part, Error> {
-        Ok(scalar(Kind::Nothing, 0, true))
+        Ok(nothing())
     }
 
     fn serialize_unit_struct(self, _: &'static str) -> Result<Part, Error> {
@@ -247,10 +274,12 @@ impl<'a> Serializer for &'a Hasher<'a> {
     fn serialize_unit_variant(
         self,
         _: &'static str,
-        _: u32,
+        index: u32,
         variant: &'static str,
     ) -> Result<Part, Error> {
-        Ok(Compound::new(self, Kind::Nothing, Some(variant)).finish())
+        self.note(Name::UnitVariant(variant));
+        let part = Compound::new(self, Kind::Nothing, Some(variant)).finish();
+        Ok(Part { is_blank: index == 0, ..part })
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -309,18 +338,18 @@ impl<'a> Serializer for &'a Hasher<'a> {
         Ok(Compound::new(self, Kind::Unordered, None))
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
-        self.serialize_map(None)
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+        Ok(Compound { name, ..Compound::new(self, Kind::Unordered, None) })
     }
 
     fn serialize_struct_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         _: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Compound<'a>, Error> {
-        Ok(Compound::new(self, Kind::Unordered, Some(variant)))
+        Ok(Compound { name, ..Compound::new(self, Kind::Unordered, Some(variant)) })
     }
 }
 

@@ -32,6 +32,9 @@ pub enum Problem {
     /// This node was started with another first state than the cluster's first leader, and
     /// cannot adopt that one, because it is large or in a database.
     OtherFirstState,
+    /// Like [`OtherFirstState`](Self::OtherFirstState), but only the digests differ clearly, which
+    /// they also do for equal states that are saved as different bytes. The node continues.
+    FirstStateInDoubt,
     /// This file was removed, moved or replaced while it was in use.
     FileMissing(String),
     /// Other nodes know this node by a different data directory, so it may have lost writes that it
@@ -89,6 +92,7 @@ impl Problem {
             | Self::EarlierFounding { .. }
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. }
+            | Self::FirstStateInDoubt
             | Self::OtherCluster { .. }
             | Self::DistantPeer { .. }
             | Self::SnapshotRejected(_) => false,
@@ -115,7 +119,13 @@ impl fmt::Display for Problem {
                 f,
                 "this node was started with another first state than the cluster's first leader. \
                  Move its data away and start it with the same first state, or found the cluster \
-                 again. If the states are equal, implement `content_digest`"
+                 again"
+            ),
+            Self::FirstStateInDoubt => write!(
+                f,
+                "this node's first state has another digest than that of the cluster's first \
+                 leader. If the states differ, so do the replicas: found the cluster again. If \
+                 they are equal, implement `content_digest`"
             ),
             Self::FileMissing(file) => {
                 write!(f, "{file} was removed, moved or replaced while this node was running")

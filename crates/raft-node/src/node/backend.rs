@@ -25,13 +25,12 @@ use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
 use crate::backend::Backend;
 use crate::member::{Member, Tag};
-use crate::problem::Problem;
+use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Call, ClusterVersion, Event, PendingQuery};
 use crate::saved_state::{Pieces, StateFile};
 use crate::settings::Settings;
 use crate::state_machine::Writer;
 use crate::state_store::StateStore;
-use crate::typed_hooks::Pressure;
 
 /// How much an entry counts towards the next save, in addition to its size: its place in the log.
 const BYTES_PER_ENTRY: u64 = 32;
@@ -72,8 +71,9 @@ pub(super) struct StateBackend<S: StateStore> {
     retry_at: Option<Instant>,
     /// The snapshot that was prepared for another node.
     prepared: Option<(Snapshot, Pieces)>,
-    /// What the event loop was last told about the results of a typed state.
-    pressure: Pressure,
+    /// What the event loop was last told about the idempotency keys of a typed state.
+    are_keys_full: bool,
+    problems: ProblemHandler,
     outlets: Outlets<S>,
 }
 
@@ -117,12 +117,13 @@ impl<S: StateStore> StateBackend<S> {
             needs_file: false,
             retry_at: None,
             prepared: None,
-            pressure: Pressure::default(),
+            are_keys_full: false,
+            problems: settings.problems.clone(),
             outlets,
         };
         backend.report_progress();
         backend.report_members();
-        backend.report_pressure();
+        backend.report_keys();
         backend
     }
 
@@ -156,11 +157,11 @@ impl<S: StateStore> StateBackend<S> {
         self.notify(Event::PeersChanged(records.peers(self.own, cluster, &self.started_with)));
     }
 
-    fn report_pressure(&mut self) {
+    fn report_keys(&mut self) {
         let Some(typed) = S::TYPED else { return };
-        let pressure = (typed.pressure)(&self.replicated.state);
-        if std::mem::replace(&mut self.pressure, pressure) != pressure {
-            self.notify(Event::Notice(Notice::Pressure(pressure)));
+        let is_full = (typed.is_full)(&self.replicated.state);
+        if std::mem::replace(&mut self.are_keys_full, is_full) != is_full {
+            self.notify(Event::Notice(Notice::KeysFull(is_full)));
         }
     }
 
@@ -343,14 +344,15 @@ impl<S: StateStore> Backend for StateBackend<S> {
         let mut waiters = waiters.into_iter().peekable();
         // A comparison needs the state at its own index.
         for entries in entries.split_inclusive(is_comparison) {
-            let Applied { outputs, changes_members, comparisons } =
+            let Applied { outputs, changes_members, comparisons, warning } =
                 self.replicated.apply(entries)?;
+            warning.iter().for_each(|problem| self.problems.report(problem));
             if changes_members || !outputs.is_empty() {
                 self.changed = self.applied();
             }
             // Before any response, so that the status is never behind a result.
             self.report_progress();
-            self.report_pressure();
+            self.report_keys();
             if changes_members {
                 self.report_members();
             }
@@ -452,7 +454,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         (self.stored, self.changed, self.unsaved_bytes) = (index, index, 0);
         self.report_progress();
         self.report_members();
-        self.report_pressure();
+        self.report_keys();
         self.outlets.dispatcher.on_snapshot(self.replicated.checkpoint.at.at.term);
         Ok(())
     }

@@ -27,7 +27,8 @@ const READ_BYTES: usize = 4 << 20;
 impl<S: StateStore> Node<S> {
     /// Writes a backup that has every command that completed before this call, and returns its last
     /// index. It works on any node. The file appears only when it is complete and durable, and
-    /// only its owner can read it. Concurrent backups of one node take turns.
+    /// only its owner can read it. Concurrent backups of one node take turns. A crash may
+    /// leave an unfinished file beside it, whose name ends in `.new`.
     ///
     /// With a [background view](crate::View), the calling thread writes it while commands continue.
     /// [`Settings::timeout`] covers only the time until the writing begins.

@@ -28,8 +28,8 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command, of which a node may ignore only the fields with these names.
-    Typed(Vec<String>),
+    /// A typed command, of which a node may ignore only the fields with these ids.
+    Typed(Vec<u64>),
     /// A message of `comparison`, which the state does not see.
     Comparison,
 }

@@ -4,12 +4,15 @@
 //! Earlier releases read only the name.
 //!
 //! ```text
-//! timeline (8 bytes), digest (8 bytes); for a small state in memory then 1, and its snapshot
+//! timeline, digest, size (8 bytes each); for a small state in memory then 1, and its snapshot
 //! ```
 //!
-//! Without that snapshot, a node with another digest halts. To spare emptied members that, the log
-//! of a state in memory is cut as early as possible, so that they are sent a snapshot. That of a
-//! database is not: a snapshot would overwrite what may be the only copy of a late founder's data.
+//! Without that snapshot, a node can only compare. Equal states may be saved as different bytes, so
+//! it halts only if the sizes leave no doubt, and otherwise reports another digest.
+//!
+//! The log of such a state in memory is cut as early as possible, so that emptied members are sent
+//! a snapshot. That of a database is not: the snapshot would overwrite what may be the only copy of
+//! a late founder's data.
 
 use std::io::{self, Write};
 
@@ -18,57 +21,73 @@ use log::warn;
 use crate::problem::Problem;
 use crate::state_store::StateStore;
 
-/// Earlier releases keep the record in every checkpoint.
-const MAX_SNAPSHOT_BYTES: usize = 32 << 10;
+/// The record must fit into an entry, and into the checkpoint in which earlier releases keep it.
+const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
 
-/// The part of the record after the timeline.
-#[derive(Debug, Default)]
-pub(super) struct FirstState(pub(super) Vec<u8>);
+/// A header may make an empty snapshot this much larger than that of another version.
+const HEADER_BYTES: u64 = 4 << 10;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct FirstState {
+    digest: u64,
+    size_bytes: u64,
+    snapshot: Option<Vec<u8>>,
+}
 
 impl FirstState {
     pub(super) fn of<S: StateStore>(state: &S) -> io::Result<Self> {
-        let mut record = state.content_digest()?.to_le_bytes().to_vec();
-        if !S::IS_DURABLE {
-            let mut snapshot = IfSmall(Some(vec![1]));
-            state.view()?.write(&mut snapshot)?;
-            record.extend(snapshot.0.unwrap_or_default());
-        }
-        Ok(Self(record))
+        let snapshot = (!S::IS_DURABLE).then(Vec::new);
+        let mut first = Self { digest: state.content_digest()?, size_bytes: 0, snapshot };
+        state.view()?.write(&mut first)?;
+        Ok(first)
     }
 
-    pub(super) fn digest(&self) -> Option<u64> {
-        self.0.first_chunk().copied().map(u64::from_le_bytes)
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = [self.digest, self.size_bytes].map(u64::to_le_bytes).concat();
+        bytes.extend(self.snapshot.iter().flat_map(|snapshot| [1].iter().chain(snapshot)));
+        bytes
     }
 
-    /// Makes `state` equal to this one. `own` is its digest, if that is known. Returns false if the
-    /// log must be cut.
+    /// Returns `None` for the record of an earlier release.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let ((digest, size_bytes), rest) = wire::codec::decode(bytes).ok()?;
+        Some(Self { digest, size_bytes, snapshot: rest.strip_prefix(&[1]).map(<[u8]>::to_vec) })
+    }
+
+    /// Returns false if the log must be cut.
+    pub(super) fn allows_replay<S: StateStore>(&self) -> bool {
+        self.snapshot.is_some() || S::IS_DURABLE
+    }
+
+    /// Makes `state`, which `own` describes, equal to this one. Returns a warning if it may differ.
     pub(super) fn adopt<S: StateStore>(
         &self,
         state: &mut S,
-        own: Option<u64>,
-    ) -> Result<bool, Problem> {
-        let own = own.map_or_else(|| state.content_digest(), Ok);
-        let own = own.map_err(|error| Problem::StateFailed(error.to_string()))?;
-        let snapshot = self.0.get(size_of::<u64>()..).and_then(|rest| rest.strip_prefix(&[1]));
-        if self.digest() != Some(own) {
-            let mut snapshot =
-                snapshot.filter(|_| !S::IS_DURABLE).ok_or(Problem::OtherFirstState)?;
-            warn!("replacing this node's first state with that of the cluster's first leader");
-            state.load(&mut snapshot, &[]).map_err(|error| {
-                Problem::Incompatible(format!("the cluster's first state: {error}"))
-            })?;
+        own: &Self,
+    ) -> Result<Option<Problem>, Problem> {
+        if own.digest == self.digest {
+            return Ok(None);
         }
-        Ok(snapshot.is_some() || S::IS_DURABLE)
+        if let Some(mut snapshot) = self.snapshot.as_deref().filter(|_| !S::IS_DURABLE) {
+            warn!("replacing this node's first state with that of the cluster's first leader");
+            let unreadable =
+                |why| Problem::Incompatible(format!("the cluster's first state: {why}"));
+            return state.load(&mut snapshot, &[]).map(|()| None).map_err(unreadable);
+        }
+        let smaller = own.size_bytes.min(self.size_bytes);
+        if own.size_bytes.abs_diff(self.size_bytes) > smaller + HEADER_BYTES {
+            return Err(Problem::OtherFirstState);
+        }
+        Ok(Some(Problem::FirstStateInDoubt))
     }
 }
 
-/// Collects a snapshot until it is too large. It never fails: a `save` may panic on an error.
-struct IfSmall(Option<Vec<u8>>);
-
-impl Write for IfSmall {
+/// Measures a snapshot, and keeps a small one. It never fails: a `save` may panic on an error.
+impl Write for FirstState {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.take_if(|all| all.len() + bytes.len() > MAX_SNAPSHOT_BYTES);
-        self.0.iter_mut().for_each(|all| all.extend_from_slice(bytes));
+        self.size_bytes += bytes.len() as u64;
+        self.snapshot.take_if(|all| all.len() + bytes.len() > MAX_SNAPSHOT_BYTES);
+        self.snapshot.iter_mut().for_each(|all| all.extend_from_slice(bytes));
         Ok(bytes.len())
     }
 

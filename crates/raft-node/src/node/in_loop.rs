@@ -4,12 +4,11 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
-use raft_core::{ClusterConfig, Command, NodeId, RoleChange, RoleKind, Time};
+use raft_core::{ClusterConfig, Command, NodeId, Rejection, RoleChange, RoleKind, Time};
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
 use super::envelope::{Envelope, Purpose, shortfall};
-use super::first_state::FirstState;
 use super::forwarding::Verdict;
 use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
 use super::lock;
@@ -17,7 +16,6 @@ use super::ticker::Ticker;
 use crate::member::NodeCommand;
 use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
 use crate::state_store::StateStore;
-use crate::typed_hooks::Pressure;
 
 /// A request that changes no state.
 #[derive(Clone, Copy, Debug)]
@@ -46,13 +44,15 @@ pub(super) enum Notice {
     /// A node with an empty log may not know the state with which the founders began, so the log
     /// alone would give it another state.
     NeedsSnapshots,
-    Pressure(Pressure),
+    /// Whether the idempotency keys of a typed state exceed their space.
+    KeysFull(bool),
 }
 
 pub(super) struct InLoop<S> {
     /// The random name that this node gives the timeline if it founds the cluster.
     timeline: u64,
-    first_state: FirstState,
+    /// What it records of its first state then.
+    first_state: Vec<u8>,
     is_founding: bool,
     needs_snapshots: bool,
     levels: Arc<Mutex<Levels>>,
@@ -64,7 +64,7 @@ pub(super) struct InLoop<S> {
 impl<S: StateStore> InLoop<S> {
     pub(super) fn new(
         timeline: u64,
-        first_state: FirstState,
+        first_state: Vec<u8>,
         levels: Arc<Mutex<Levels>>,
         published: Arc<Published>,
     ) -> Self {
@@ -95,9 +95,12 @@ impl<S: StateStore> InLoop<S> {
         };
         let levels = lock(&self.levels);
         let raft = (!levels.has_reached(level)).then(|| status().raft);
-        // Elsewhere the core rejects the command, and names the leader.
-        let obstacle = raft.filter(|it| it.role == RoleKind::Leader);
-        let obstacle = obstacle.and_then(|raft| levels.obstacle(level, &raft));
+        // This node could be elected before the core gets the command.
+        if let Some(raft) = raft.as_ref().filter(|it| it.role != RoleKind::Leader) {
+            let why = Rejection::NotLeader { leader: raft.leader };
+            return Err(Response::Failed(RequestError::Rejected(why)));
+        }
+        let obstacle = raft.and_then(|raft| levels.obstacle(level, &raft));
         drop(levels);
         let verdict = match (obstacle, envelope) {
             (None, envelope) => {
@@ -121,7 +124,7 @@ impl<S: StateStore> InLoop<S> {
 
     /// Returns the first command of a cluster.
     fn founding_command(&mut self) -> Option<Command> {
-        let FirstState(first_state) = std::mem::take(&mut self.first_state);
+        let first_state = std::mem::take(&mut self.first_state);
         let command = NodeCommand::timeline(self.timeline, &first_state).encode().ok()?;
         // A new cluster begins at the level of its founders, so that one of them may fail before
         // the first command. A program that needs no envelopes can still return to 0.1.2.
@@ -166,7 +169,7 @@ impl<S: StateStore> Application for InLoop<S> {
     fn notice(&mut self, notice: Notice) {
         match notice {
             Notice::NeedsSnapshots => self.needs_snapshots = true,
-            Notice::Pressure(pressure) => self.ticker.pressure = pressure,
+            Notice::KeysFull(is_full) => self.ticker.is_full = is_full,
         }
     }
 
@@ -197,9 +200,9 @@ impl<S: StateStore> Application for InLoop<S> {
     fn due_command(&mut self, now: Time, _: &ClusterConfig) -> Option<Command> {
         // Each command is put in front of the earlier ones, and the founding must come first.
         if let Some(typed) = S::TYPED
-            && let Some((elapsed, pressure)) = self.ticker.due(now)
+            && let Some((elapsed, is_full)) = self.ticker.due(now)
         {
-            let tick = NodeCommand::for_state(&(typed.tick)(elapsed, pressure)?);
+            let tick = NodeCommand::for_state(&(typed.tick)(elapsed, is_full)?);
             return Envelope { level: ENVELOPES, purpose: Purpose::Plain }.seal(&tick).ok();
         }
         // Only a leader without any command in its log does this, so no log gets two names.

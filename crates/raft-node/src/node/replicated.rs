@@ -16,8 +16,8 @@ use crate::state_store::{Batch, StateStore};
 pub(super) struct Replicated<S> {
     pub(super) state: S,
     pub(super) checkpoint: Checkpoint,
-    /// The digest of the state before the first command, if it was computed at the start.
-    pub(super) first_digest: Option<u64>,
+    /// The state before the first command, if it was examined at the start.
+    pub(super) first: Option<FirstState>,
 }
 
 /// The effects of a batch of entries.
@@ -26,11 +26,12 @@ pub(super) struct Applied<O> {
     pub(super) outputs: Vec<(Index, Option<Tag>, O)>,
     pub(super) changes_members: bool,
     pub(super) comparisons: Vec<(Option<Tag>, Message)>,
+    pub(super) warning: Option<Problem>,
 }
 
 impl<S: StateStore> Replicated<S> {
     pub(super) fn new(state: S, checkpoint: Checkpoint) -> Self {
-        Self { state, checkpoint, first_digest: None }
+        Self { state, checkpoint, first: None }
     }
 
     /// Returns the checkpoint of a durable state that is not new.
@@ -82,7 +83,8 @@ impl<S: StateStore> Replicated<S> {
     /// Applies entries. After an error the state may be half changed.
     pub(super) fn apply(&mut self, entries: &[Entry]) -> Result<Applied<S::Output>, Problem> {
         let (mut indexes, mut tags, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut changes_members, mut comparisons) = (false, Vec::new());
+        let (mut changes_members, mut comparisons, mut warning) = (false, Vec::new(), None);
+        let failed = |error: io::Error| Problem::StateFailed(error.to_string());
         let Checkpoint { at, records, feature_level, is_first_state_logged, .. } =
             &mut self.checkpoint;
         for entry in entries {
@@ -115,9 +117,14 @@ impl<S: StateStore> Replicated<S> {
                     (Some(tag), command)
                 }
                 NodeCommand::Record { id, mut member, is_new } => {
-                    if id == TIMELINE && member.context.len() > size_of::<u64>() {
-                        let first = FirstState(member.context.split_off(size_of::<u64>()));
-                        *is_first_state_logged = first.adopt(&mut self.state, self.first_digest)?;
+                    if id == TIMELINE
+                        && let Some(first) =
+                            member.context.get(size_of::<u64>()..).and_then(FirstState::decode)
+                    {
+                        member.context.truncate(size_of::<u64>());
+                        let own = self.first.take().map_or_else(|| FirstState::of(&self.state), Ok);
+                        warning = first.adopt(&mut self.state, &own.map_err(failed)?)?;
+                        *is_first_state_logged = first.allows_replay::<S>();
                     }
                     records.record(id, member, is_new);
                     changes_members = true;
@@ -133,14 +140,13 @@ impl<S: StateStore> Replicated<S> {
             tags.push(tag);
             commands.push(command);
         }
-        let failed = |error: io::Error| Problem::StateFailed(error.to_string());
         let checkpoint = if S::IS_DURABLE { self.checkpoint.encode() } else { Ok(Vec::new()) };
         let checkpoint = &checkpoint.map_err(failed)?;
         let batch = Batch { indexes: &indexes, commands: &commands, checkpoint };
         let outputs = self.state.apply_committed(&batch).map_err(failed)?;
         let outputs = indexes.into_iter().zip(tags).zip(outputs);
         let outputs = outputs.map(|((index, tag), output)| (index, tag, output)).collect();
-        Ok(Applied { outputs, changes_members, comparisons })
+        Ok(Applied { outputs, changes_members, comparisons, warning })
     }
 
     /// Writes the state to `file` on this thread, and returns its size.

@@ -206,7 +206,7 @@ fn settle<S: StateStore>(
 fn replica<S: StateStore>(
     settings: &Settings,
     opened: &OpenedLog,
-    Replicated { state, checkpoint, first_digest }: &mut Replicated<S>,
+    Replicated { state, checkpoint, first }: &mut Replicated<S>,
     levels: &Arc<Mutex<Levels>>,
 ) -> Result<(Replica<InLoop<S>>, Arc<Published>), StartError> {
     let boot = boot(&opened.recovered, (*checkpoint.at.cluster).clone(), checkpoint.at.at);
@@ -214,8 +214,8 @@ fn replica<S: StateStore>(
     info!("{} starts with its log up to {}", settings.id, opened.recovered.last);
     let published = Published::new(raft.term());
     let may_found = !settings.joins && raft.status().last.index == Index::ZERO;
-    let first_state = if may_found { FirstState::of(state)? } else { FirstState::default() };
-    *first_digest = first_state.digest();
+    *first = may_found.then(|| FirstState::of(state)).transpose()?;
+    let first_state = first.as_ref().map(FirstState::encode).unwrap_or_default();
     let application =
         InLoop::new(seed(settings.id), first_state, Arc::clone(levels), Arc::clone(&published));
     let (_, longest) = settings.election_timeout;

@@ -4,37 +4,36 @@ use std::time::Duration;
 
 use raft_core::Time;
 
-use crate::typed_hooks::{Pressure, TICK_INTERVAL};
+use crate::typed_hooks::TICK_INTERVAL;
 
 #[derive(Debug, Default)]
 pub(super) struct Ticker {
-    /// What this node's table needs.
-    pub(super) pressure: Pressure,
+    /// Whether this node's table has no space for new keys.
+    pub(super) is_full: bool,
     /// A typed command is about to be proposed. An idle cluster writes no ticks.
     pub(super) has_command: bool,
     /// When this leader's last tick was proposed, or else its term began.
     last_at: Option<Time>,
-    last_pressure: Option<Pressure>,
+    /// What that tick has said.
+    was_full: Option<bool>,
 }
 
 impl Ticker {
     /// Starts again, because other leaders have counted the time since this node's last term.
     pub(super) fn on_elected(&mut self) {
-        *self = Self { pressure: self.pressure, ..Self::default() };
+        *self = Self { is_full: self.is_full, ..Self::default() };
     }
 
-    /// Returns the elapsed time and the pressure, if a tick is due.
-    pub(super) fn due(&mut self, now: Time) -> Option<(Duration, Pressure)> {
+    /// Returns the elapsed time and whether the table is full, if a tick is due.
+    pub(super) fn due(&mut self, now: Time) -> Option<(Duration, bool)> {
         let elapsed = now.since(*self.last_at.get_or_insert(now));
-        let has_pressure = [self.pressure, self.last_pressure.unwrap_or_default()]
-            .iter()
-            .any(|pressure| *pressure != Pressure::default());
-        let is_wanted = std::mem::take(&mut self.has_command) || has_pressure;
-        let has_news = elapsed >= TICK_INTERVAL || self.last_pressure != Some(self.pressure);
+        let has_command = std::mem::take(&mut self.has_command);
+        let is_wanted = has_command || self.is_full || self.was_full == Some(true);
+        let has_news = elapsed >= TICK_INTERVAL || self.was_full != Some(self.is_full);
         (is_wanted && has_news).then(|| {
             self.last_at = Some(now);
-            self.last_pressure = Some(self.pressure);
-            (elapsed, self.pressure)
+            self.was_full = Some(self.is_full);
+            (elapsed, self.is_full)
         })
     }
 }
@@ -60,10 +59,9 @@ mod tests {
 
     #[test]
     fn a_full_table_gets_ticks_without_commands_until_it_has_space() {
-        let pressure = Pressure { forget: 0, is_full: true };
-        let mut ticker = Ticker { pressure, ..Ticker::default() };
+        let mut ticker = Ticker { is_full: true, ..Ticker::default() };
         assert_eq!([0, 1, 1000].map(|at| due(&mut ticker, at, false)), [Some(0), None, Some(1000)]);
-        ticker.pressure = Pressure::default();
+        ticker.is_full = false;
         assert_eq!([1001, 9000].map(|at| due(&mut ticker, at, false)), [Some(1), None]);
     }
 }

@@ -287,7 +287,10 @@ impl fmt::Display for RequestError {
             Self::Panicked => write!(f, "the closure of the read panicked"),
             Self::InvalidCommand(why) => write!(f, "the command is invalid: {why}"),
             Self::KeyReused => {
-                write!(f, "a different command was applied with this key: use a new key")
+                write!(
+                    f,
+                    "a different command was applied with this key: each operation needs its own"
+                )
             }
             Self::TooManyKeys => write!(
                 f,

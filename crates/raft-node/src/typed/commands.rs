@@ -2,19 +2,21 @@
 //!
 //! serde skips unknown fields in silence, and cannot report those in flattened structs or tagged
 //! enums. So a reader encodes the command again, and looks for the parts that have not survived.
+//! Values are not compared, because equal ones may be encoded differently each time.
 //!
 //! It may lose one kind of part: a field that has its default value, and so means the same as a
-//! command without it. Only the writer knows the defaults, and lists such fields with the command.
+//! command without it. Only the writer knows the defaults, and lists them with the command.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
-use rmpv::ValueRef;
+use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::digest::{Hasher, combine};
+use super::defaults::{default_fields, field_id};
+use super::parse;
+use crate::digest::{Hasher, Name, combine, digest_of};
 
 /// A command in MessagePack, and what this version reads of it.
 pub(super) struct Decoded<'a, C> {
@@ -28,96 +30,96 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         Ok(Self { bytes, command })
     }
 
-    /// Returns a hash that is equal for equal commands, also after one has gained a field.
+    /// Returns a hash that is equal for equal commands, also after one has gained a blank field.
     pub(super) fn fingerprint(&self) -> Option<u64> {
-        Hasher { omitted: &self.default_fields(), blank_fields: None }.hash(&self.command).ok()
+        Hasher { omits_blank_fields: true, ..Hasher::default() }.hash(&self.command).ok()
     }
 
-    /// Returns the names of the fields that another version may ignore: those with their default
+    /// Returns the ids of the fields that another version may ignore: those with their default
     /// value, and those that this version does not read back itself.
-    pub(super) fn ignorable_fields(&self) -> Result<Vec<String>, String> {
-        let mut names: Vec<_> = self.default_fields().into_iter().map(str::to_owned).collect();
-        names.extend(self.lost_fields(&names)?);
-        Ok(names)
+    pub(super) fn ignorable_fields(&self) -> Result<Vec<u64>, String> {
+        let mut ids = default_fields(&self.command, self.names());
+        ids.extend(self.lost_fields(&ids)?.iter().map(|name| field_id(name, None)));
+        Ok(ids)
     }
 
     /// Checks that this version reads all but the `ignorable` fields.
-    pub(super) fn verify(&self, ignorable: &[String]) -> Result<(), String> {
+    pub(super) fn verify(&self, ignorable: &[u64]) -> Result<(), String> {
         let lost = self.lost_fields(ignorable)?.pop_first();
         lost.map_or(Ok(()), |name| Err(format!("it would ignore or change the field {name:?}")))
     }
 
-    /// Returns the fields without which the command is the same. Each candidate costs a decoding,
-    /// so only blank fields are tried.
-    fn default_fields(&self) -> Vec<&'static str> {
-        let hasher = Hasher { omitted: &[], blank_fields: Some(RefCell::default()) };
-        let Ok(hash) = hasher.hash(&self.command) else { return Vec::new() };
-        let is_default = |name: &&str| {
-            let without = rmp_serde::from_slice::<C>(&renamed(self.bytes, name));
-            without.is_ok_and(|it| Hasher::default().hash(&it).is_ok_and(|it| it == hash))
-        };
-        hasher.blank_fields.into_iter().flat_map(RefCell::into_inner).filter(is_default).collect()
+    fn names(&self) -> BTreeSet<Name> {
+        let hasher = Hasher { names: Some(RefCell::default()), ..Hasher::default() };
+        // A command that cannot be serialised is reported by `lost_fields`.
+        _ = hasher.hash(&self.command);
+        hasher.names.unwrap_or_default().into_inner()
     }
 
     /// Returns the innermost field names around the parts that decoding has lost.
-    fn lost_fields(&self, ignorable: &[String]) -> Result<BTreeSet<String>, String> {
+    fn lost_fields(&self, ignorable: &[u64]) -> Result<BTreeSet<String>, String> {
         let again = rmp_serde::to_vec_named(&self.command).map_err(|error| error.to_string())?;
         let mut lost = BTreeSet::new();
         if again == self.bytes {
             return Ok(lost);
         }
+        let (written, read) = (parse(self.bytes)?, parse(&again)?);
         // Counted without their order, which varies in maps and sets.
         let mut kept = HashMap::<u64, usize>::new();
-        visit(&parse(&again)?, 0, "", &mut |part, _| {
-            *kept.entry(part).or_default() += 1;
+        visit(&read, 0, "", &mut |path, _, _| {
+            *kept.entry(path).or_default() += 1;
             true
         });
-        visit(&parse(self.bytes)?, 0, "", &mut |part, name| {
-            let count = kept.get_mut(&part).filter(|count| **count > 0);
-            let is_kept = count.map(|count| *count -= 1).is_some();
-            if !is_kept && !ignorable.iter().any(|it| it == name) {
+        let mut report = |name: &str| {
+            if !ignorable.contains(&field_id(name, None)) {
                 lost.insert(name.to_owned());
             }
+        };
+        let mut strings = HashMap::<u64, HashSet<String>>::new();
+        visit(&written, 0, "", &mut |path, name, value| {
+            if let Some(text) = value.as_str() {
+                strings.entry(path).or_default().insert(text.to_owned());
+            }
+            let count = kept.get_mut(&path).filter(|count| **count > 0);
+            let is_kept = count.map(|count| *count -= 1).is_some();
+            if !is_kept && !ignorable.contains(&field_id(name, Some(value))) {
+                report(name);
+            }
             is_kept
+        });
+        // `#[serde(other)]` loses nothing but the name of an unknown variant.
+        let names = self.names();
+        visit(&read, 0, "", &mut |path, name, value| {
+            let is_variant =
+                |text| names.iter().any(|it| matches!(it, Name::UnitVariant(it) if *it == text));
+            if let Some((text, written)) = value.as_str().zip(strings.get(&path))
+                && !written.contains(text)
+                && is_variant(text)
+            {
+                report(name);
+            }
+            true
         });
         Ok(lost)
     }
 }
 
-/// Returns `bytes` with another name for this field, so that a decoder takes it for missing. If the
-/// name also occurs as data, the command changes, and the field merely does not count as a default.
-fn renamed(bytes: &[u8], name: &str) -> Vec<u8> {
-    let (mut bytes, encoded) = (bytes.to_vec(), rmp_serde::to_vec(name).unwrap_or_default());
-    for end in encoded.len()..=bytes.len() {
-        if !name.is_empty() && bytes[..end].ends_with(&encoded) {
-            bytes[end - name.len()..end].fill(0);
-        }
-    }
-    bytes
-}
-
-fn parse(mut bytes: &[u8]) -> Result<ValueRef<'_>, String> {
-    rmpv::decode::read_value_ref(&mut bytes).map_err(|error| error.to_string())
-}
-
-/// Calls `enter` for `value`, and for its parts if that returns true. It is passed a hash of the
-/// part and of the map keys that lead to it, and the last of those keys that is a string.
-fn visit(value: &ValueRef<'_>, path: u64, name: &str, enter: &mut impl FnMut(u64, &str) -> bool) {
-    let path = combine(path, shallow_hash(value));
-    if !enter(path, name) {
+/// Calls `enter` for `value`, and for its parts if that returns true. It is also passed a hash of
+/// the way there, and the last map key on it that is a string.
+fn visit(value: &Value, path: u64, name: &str, enter: &mut impl FnMut(u64, &str, &Value) -> bool) {
+    if !enter(path, name, value) {
         return;
     }
     match value {
-        ValueRef::Array(items) => items.iter().for_each(|item| visit(item, path, name, enter)),
-        ValueRef::Map(entries) => {
+        Value::Array(items) => items.iter().for_each(|it| visit(it, combine(path, 0), name, enter)),
+        Value::Map(entries) => {
             for (key, item) in entries {
-                if let ValueRef::String(name) = key {
-                    let path = combine(path, shallow_hash(key));
-                    visit(item, path, name.as_str().unwrap_or_default(), enter);
+                if let Some(name) = key.as_str() {
+                    visit(item, combine(path, digest_of(name).unwrap_or_default()), name, enter);
                 } else {
                     // A key may be a struct, which gains and loses fields like any other.
-                    visit(key, path, name, enter);
-                    visit(item, !path, name, enter);
+                    visit(key, combine(path, 1), name, enter);
+                    visit(item, combine(path, 2), name, enter);
                 }
             }
         }
@@ -125,27 +127,8 @@ fn visit(value: &ValueRef<'_>, path: u64, name: &str, enter: &mut impl FnMut(u64
     }
 }
 
-/// Hashes a scalar, or the kind of a collection.
-fn shallow_hash(value: &ValueRef<'_>) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    match value {
-        ValueRef::Nil => 0.hash(&mut hasher),
-        ValueRef::Array(_) => 1.hash(&mut hasher),
-        ValueRef::Map(_) => 2.hash(&mut hasher),
-        ValueRef::Boolean(it) => (3, it).hash(&mut hasher),
-        ValueRef::Integer(it) => (4, it.as_i64(), it.as_u64()).hash(&mut hasher),
-        ValueRef::F32(it) => (5, f64::from(*it).to_bits()).hash(&mut hasher),
-        ValueRef::F64(it) => (5, it.to_bits()).hash(&mut hasher),
-        ValueRef::String(it) => (6, it.as_bytes()).hash(&mut hasher),
-        ValueRef::Binary(it) | ValueRef::Ext(_, it) => (6, it).hash(&mut hasher),
-    }
-    hasher.finish()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
-
     use serde::Deserialize;
 
     use super::*;
@@ -219,6 +202,44 @@ mod tests {
             true
         }
         assert!(read_as::<Old, _>(&Later { amount: 1, notifies: false }).is_err());
+        assert_eq!(read_as::<Old, _>(&Later { amount: 1, notifies: true }), Ok(()));
+    }
+
+    #[test]
+    fn data_and_other_fields_with_the_same_name_do_not_hide_a_default() {
+        #[derive(Serialize, Deserialize)]
+        struct Order<T> {
+            fee: u64,
+            memo: String,
+            extras: HashMap<String, u64>,
+            item: T,
+        }
+        fn order<T>(item: T) -> Order<T> {
+            Order { fee: 0, memo: "fee".into(), extras: [("fee".into(), 0)].into(), item }
+        }
+        assert_eq!(read_as::<Order<Old>, _>(&order(New::default())), Ok(()));
+        assert!(read_as::<Order<Old>, _>(&order(New { fee: 1, ..New::default() })).is_err());
+        assert_eq!(fingerprint(&order(New::default())), fingerprint(&order(Old { amount: 0 })));
+    }
+
+    #[test]
+    fn a_value_that_is_encoded_differently_each_time_is_read_completely() {
+        #[derive(Clone, Serialize, Deserialize)]
+        #[serde(from = "String", into = "String")]
+        struct Letters(HashSet<char>);
+        impl From<String> for Letters {
+            fn from(text: String) -> Self {
+                Self(text.chars().collect())
+            }
+        }
+        impl From<Letters> for String {
+            fn from(letters: Letters) -> Self {
+                letters.0.into_iter().collect()
+            }
+        }
+        for _ in 0..100 {
+            assert_eq!(read_as::<Letters, _>(&Letters(['a', 'b'].into())), Ok(()));
+        }
     }
 
     #[test]

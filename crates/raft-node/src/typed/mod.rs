@@ -4,9 +4,9 @@
 //! of a program add a field with `#[serde(default)]`, and still read its log.
 
 mod commands;
+mod defaults;
 mod results;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::ops::Deref;
@@ -17,14 +17,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::commands::Decoded;
-use self::results::{Limits, Results, Saved, Tick};
-use crate::digest::digest_of;
+use self::results::{Identity, Limits, Results, Saved, Tick};
+use crate::digest::{digest_of, length_of};
 use crate::node::{Node, Pending};
 use crate::replica::RequestError;
 use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::state_machine::{StateMachine, View};
-use crate::typed_hooks::{Pressure, TICK_INTERVAL, TypedHooks};
+use crate::typed_hooks::{TICK_INTERVAL, TypedHooks};
 
 /// The first byte of a command. It begins neither MessagePack nor UTF-8.
 const MARK: u8 = 0xc1;
@@ -51,12 +51,13 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     /// time in which the cluster has a leader counts.
     const REMEMBERED_FOR: Duration = Duration::from_mins(1);
 
-    /// Older keys are remembered too, up to this number of keys, while there is space.
+    /// Older keys are remembered too, up to this number of keys. While version 0.1.2 of this crate
+    /// is a member, it must be the same on every node.
     const REMEMBERED_KEYS: usize = 100_000;
 
     /// The space for keys and their results, in memory and in snapshots. Each takes 128 bytes more
-    /// than its encoded size. If the keys of the last [`REMEMBERED_FOR`](Self::REMEMBERED_FOR)
-    /// exceed it, new ones are rejected.
+    /// than its encoded size. Beyond it, older keys give up their results. If the keys of the last
+    /// [`REMEMBERED_FOR`](Self::REMEMBERED_FOR) exceed it, new ones are rejected.
     const REMEMBERED_BYTES: usize = 64 << 20;
 
     /// Returns the first [version](Self::VERSION) that applies this command as this one does. The
@@ -74,19 +75,29 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     fn cheap_copy(&self) -> Option<Self> {
         None
     }
+
+    /// Returns a hash that is equal for equal states. The default suits all derived states.
+    /// Implement it if you serialise a `HashMap` or a `HashSet` as a list or a string.
+    ///
+    /// # Errors
+    ///
+    /// If the state cannot be serialised.
+    fn content_digest(&self) -> io::Result<u64> {
+        digest_of(self)
+    }
 }
 
 /// The [`StateMachine`] of a [`TypedState`], to which it dereferences.
 #[derive(Debug)]
 pub struct Typed<T: TypedState> {
     state: T,
-    results: Results,
+    results: Results<T::Output>,
 }
 
 impl<T: TypedState> Typed<T> {
     /// Wraps a state, for example for `raft-node-sim` or [`recover`](crate::recover).
     pub fn new(state: T) -> Self {
-        Self { state, results: Results::default() }
+        Self { state, results: Results::new() }
     }
 
     /// Returns the bytes of a command, with the key of [`execute_once`](Node::execute_once) if
@@ -120,8 +131,8 @@ impl<T: TypedState> Typed<T> {
         Limits { min_millis, keys: T::REMEMBERED_KEYS, bytes: T::REMEMBERED_BYTES }
     }
 
-    fn tick(elapsed: Duration, pressure: Pressure) -> Option<Vec<u8>> {
-        let tick = Tick { elapsed_millis: millis(elapsed), limits: Self::limits(), pressure };
+    fn tick(elapsed: Duration, is_full: bool) -> Option<Vec<u8>> {
+        let tick = Tick { elapsed_millis: millis(elapsed), limits: Self::limits(), is_full };
         let mut bytes = TICK.to_vec();
         wire::codec::encode(&mut bytes, &tick).ok().map(|()| bytes)
     }
@@ -132,28 +143,29 @@ impl<T: TypedState> Typed<T> {
         checksum: u32,
         decoded: Decoded<'_, T::Command>,
     ) -> Result<T::Output, RequestError> {
-        let fingerprint = decoded.fingerprint();
-        if let Some(row) = self.results.get(key) {
-            let is_equal =
-                row.checksum == checksum || fingerprint.is_some() && row.fingerprint == fingerprint;
-            return match rmp_serde::from_slice(&row.output) {
-                _ if !is_equal => Err(RequestError::KeyReused),
-                _ if row.output.is_empty() => Err(RequestError::ResultLost(NOT_KEPT.to_owned())),
-                output => output.map_err(|error| RequestError::ResultLost(error.to_string())),
-            };
-        }
-        if self.results.is_full() {
-            return Err(RequestError::TooManyKeys);
+        let fingerprint = decoded.fingerprint().map(|hash| (T::VERSION, hash));
+        let identity = Identity { checksum, fingerprint };
+        match self.results.get(key) {
+            Some(row) if row.identity.matches(identity) => {
+                return row.output().map_err(RequestError::ResultLost);
+            }
+            Some(_) => return Err(RequestError::KeyReused),
+            None if self.results.is_closed() => return Err(RequestError::TooManyKeys),
+            None => {}
         }
         let output = self.state.apply(decoded.command);
-        let encoded = rmp_serde::to_vec_named(&output).unwrap_or_default();
-        self.results.add(key, (checksum, fingerprint), &encoded, Self::limits());
+        self.results.add(key, identity, &output, Self::limits());
         Ok(output)
     }
 }
 
 const NOT_TYPED: &str = "it is not a typed command";
-const NOT_KEPT: &str = "it could not be serialised, or exceeded `REMEMBERED_BYTES`";
+
+fn parse(mut bytes: &[u8]) -> Result<rmpv::Value, String> {
+    // The bytes have passed the depth limit of `rmp_serde`, which counts differently.
+    rmpv::decode::read_value_with_max_depth(&mut bytes, u16::MAX.into())
+        .map_err(|error| error.to_string())
+}
 
 fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
@@ -185,7 +197,7 @@ impl<T: TypedState> StateMachine for Typed<T> {
     const TYPED: Option<TypedHooks<Self>> = Some(TypedHooks {
         ignorable_fields: |command| Self::decode(command)?.ignorable_fields(),
         verify: |command, ignorable| Self::decode(command)?.verify(ignorable),
-        pressure: |typed| typed.results.pressure(Self::limits()),
+        is_full: |typed| typed.results.is_full(Self::limits()),
         tick: Self::tick,
     });
 
@@ -216,21 +228,22 @@ impl<T: TypedState> StateMachine for Typed<T> {
     }
 
     fn restore(file: &mut impl Read) -> io::Result<Self> {
-        let mut ignored = BTreeSet::new();
-        let saved = serde_ignored::deserialize(&mut rmp_serde::Deserializer::new(file), |path| {
-            if let serde_ignored::Path::Map { key, .. } = path {
-                ignored.insert(key);
-            }
-        });
-        let (state, results, version) = Saved::into_parts(saved.map_err(io::Error::other)?);
+        // The limit only counts what is read.
+        let mut file = file.take(u64::MAX);
+        let saved: Saved<T, T::Output> =
+            rmp_serde::from_read(&mut file).map_err(io::Error::other)?;
+        let read_bytes = u64::MAX - file.limit();
         // Not an error: the fields may be unused, or skipped on purpose.
-        if version == T::VERSION && !ignored.is_empty() {
+        if saved.version() == Some(T::VERSION)
+            && length_of(|file| write(file, &saved)).is_ok_and(|length| length < read_bytes)
+        {
             warn!(
-                "this program ignores the fields {ignored:?} of a snapshot, although it has the \
-                 same `VERSION` as its writer. If they are in use, its state now differs from that \
-                 of the other nodes: check with `compare_states`"
+                "this program ignores a part of a snapshot, although it has the same `VERSION` as \
+                 its writer. If that is a new field in use, this node's state now differs from the \
+                 others: check with `compare_states`"
             );
         }
+        let (state, results) = saved.into_parts(Self::limits());
         Ok(Self { state, results })
     }
 
@@ -246,7 +259,7 @@ impl<T: TypedState> StateMachine for Typed<T> {
 
     /// The results are left out: each version of a program encodes its own.
     fn content_digest(&self) -> io::Result<u64> {
-        digest_of(&(&self.state, self.results.keys().collect::<Vec<_>>()))
+        digest_of(&(self.state.content_digest()?, self.results.keys().collect::<Vec<_>>()))
     }
 }
 
@@ -335,6 +348,21 @@ mod tests {
             [add(&mut sum, "", 1), add(&mut sum, &"k".repeat(256), 1), sum.apply(b"plain text")];
         assert!(results.iter().all(|it| matches!(it, Err(RequestError::InvalidCommand(_)))));
         assert_eq!(sum.0, 0);
+    }
+
+    #[test]
+    fn a_state_with_any_kind_of_map_key_is_restored() {
+        type Keys = std::collections::BTreeMap<(Vec<u8>, Option<u128>), u8>;
+        #[derive(Serialize, Deserialize)]
+        struct Map(Keys);
+        impl TypedState for Map {
+            type Command = ();
+            type Output = ();
+            fn apply(&mut self, (): ()) {}
+        }
+        let (keys, mut saved) = (Keys::from([((vec![1], Some(2)), 3)]), Vec::new());
+        Typed::new(Map(keys.clone())).save(&mut saved).unwrap();
+        assert_eq!(Typed::<Map>::restore(&mut &saved[..]).unwrap().0, keys);
     }
 
     #[test]

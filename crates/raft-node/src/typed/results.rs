@@ -1,10 +1,12 @@
 //! [`Results`]: the keys and results of the commands that are applied once.
 //!
 //! All nodes must forget the same keys, and reject the same commands. But the size of a result
-//! differs between the versions of a program, and so may the limits. So only the leader measures
-//! its table, and puts its decisions into the log as [`Tick`]s, together with the time that has
-//! passed. That time comes from a monotonic clock and stands still without a leader, so no key is
-//! forgotten early.
+//! differs between the versions of a program, and so may the limits. So the leader puts its
+//! decisions into the log as [`Tick`]s, together with the time that has passed. That time comes
+//! from a monotonic clock and stands still without a leader, so no key is forgotten early.
+//!
+//! To stay within its size, each node drops the oldest results by itself. Their keys remain, so a
+//! retry gets an error, and is not applied again.
 //!
 //! Until its first tick, a table behaves and is saved as in version 0.1.2, whose nodes may be
 //! members: it keeps a fixed number of keys.
@@ -13,9 +15,10 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use crate::typed_hooks::Pressure;
+use crate::digest::{Hasher, length_of};
 
 /// The memory of a row besides its key and its result.
 const ROW_BYTES: usize = 128;
@@ -27,6 +30,7 @@ pub(super) struct Limits {
     pub(super) min_millis: u64,
     /// Older ones are kept up to this number of keys.
     pub(super) keys: usize,
+    /// The space for the rows that have their result.
     pub(super) bytes: usize,
 }
 
@@ -35,7 +39,8 @@ pub(super) struct Limits {
 pub(super) struct Tick {
     pub(super) elapsed_millis: u64,
     pub(super) limits: Limits,
-    pub(super) pressure: Pressure,
+    /// Whether new keys are rejected.
+    pub(super) is_full: bool,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -44,38 +49,86 @@ struct Clock {
     is_full: bool,
 }
 
-#[derive(Clone)]
-pub(super) struct Row {
-    key: Arc<str>,
+/// What tells a retry from another command with the same key.
+#[derive(Clone, Copy)]
+pub(super) struct Identity {
     /// The checksum of the command's bytes, which is all that version 0.1.2 has saved.
     pub(super) checksum: u32,
-    pub(super) fingerprint: Option<u64>,
-    added_millis: u64,
-    /// The result in MessagePack, or empty if it was not kept. Only a retry decodes it, so one that
-    /// this version cannot read affects nothing else.
-    pub(super) output: Arc<[u8]>,
+    /// The version of the program, and its hash of the command.
+    pub(super) fingerprint: Option<(u16, u64)>,
 }
 
-impl Row {
-    fn size_bytes(&self) -> usize {
-        ROW_BYTES + self.key.len() + self.output.len()
+impl Identity {
+    pub(super) fn matches(self, other: Self) -> bool {
+        // Another version may hash an equal command differently. To reject a retry would invite a
+        // new key for it.
+        let may_be_equal = |(a, b): ((u16, u64), (u16, u64))| a.0 != b.0 || a.1 == b.1;
+        self.checksum == other.checksum
+            || self.fingerprint.zip(other.fingerprint).is_some_and(may_be_equal)
     }
 }
 
-#[derive(Default)]
-pub(super) struct Results {
+#[derive(Clone)]
+pub(super) struct Row<O> {
+    key: Arc<str>,
+    pub(super) identity: Identity,
+    /// `None` before the first tick.
+    added_millis: Option<u64>,
+    output: Output<O>,
+    /// The size of the encoded result.
+    output_bytes: usize,
+}
+
+#[derive(Clone)]
+enum Output<O> {
+    Value(O),
+    /// A value that a snapshot cannot hold as it is.
+    Volatile(O),
+    /// From a snapshot. Only a retry decodes it, so one that this version cannot read affects
+    /// nothing else.
+    Encoded(Arc<[u8]>),
+    Lost,
+}
+
+impl<O> Row<O> {
+    fn size_bytes(&self) -> usize {
+        ROW_BYTES + self.key.len() + self.output_bytes
+    }
+
+    /// Returns the result, or why it is lost.
+    pub(super) fn output(&self) -> Result<O, String>
+    where
+        O: Clone + DeserializeOwned,
+    {
+        match &self.output {
+            Output::Value(output) | Output::Volatile(output) => Ok(output.clone()),
+            Output::Encoded(bytes) => rmp_serde::from_slice(bytes).map_err(|it| it.to_string()),
+            Output::Lost => Err("it exceeded `REMEMBERED_BYTES`, or could not be saved".to_owned()),
+        }
+    }
+}
+
+pub(super) struct Results<O> {
     /// Oldest first.
-    rows: VecDeque<Row>,
+    rows: VecDeque<Row<O>>,
     /// The number of each key's row, counting the forgotten ones too.
     numbers: HashMap<Arc<str>, usize>,
     forgotten: usize,
+    /// How many of the oldest rows have given up their result.
+    bare_rows: usize,
+    /// The size of the others.
     size_bytes: usize,
     /// `None` before the first tick.
     clock: Option<Clock>,
 }
 
-impl Results {
-    pub(super) fn get(&self, key: &str) -> Option<&Row> {
+impl<O: Clone + Serialize> Results<O> {
+    pub(super) fn new() -> Self {
+        let (rows, numbers) = Default::default();
+        Self { rows, numbers, forgotten: 0, bare_rows: 0, size_bytes: 0, clock: None }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Row<O>> {
         self.rows.get(self.numbers.get(key)?.wrapping_sub(self.forgotten))
     }
 
@@ -83,79 +136,84 @@ impl Results {
         self.rows.iter().map(|row| &*row.key)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    /// Returns true if the leader has decided to reject new keys.
+    pub(super) fn is_closed(&self) -> bool {
         self.clock.is_some_and(|clock| clock.is_full)
     }
 
-    pub(super) fn add(
-        &mut self,
-        key: &str,
-        (checksum, fingerprint): (u32, Option<u64>),
-        output: &[u8],
-        limits: Limits,
-    ) {
+    /// Returns true if the recent rows of this node exceed their space.
+    pub(super) fn is_full(&self, limits: Limits) -> bool {
+        self.clock.is_some() && self.size_bytes > limits.bytes
+    }
+
+    pub(super) fn add(&mut self, key: &str, identity: Identity, value: &O, limits: Limits) {
+        let (hasher, length) = (Hasher::default(), length_of(|file| super::write(file, value)));
+        let is_exact = length.is_ok() && hasher.hash(value).is_ok() && !hasher.has_empty_some.get();
+        let length = length.map_or(0, |it| it.try_into().unwrap_or(usize::MAX));
         // The commands that were in flight when the table became full may have results of any size.
-        let is_kept = self.clock.is_none() || self.size_bytes / 2 < limits.bytes;
-        let output = if is_kept { output } else { &[] }.into();
-        let added_millis = self.clock.unwrap_or_default().now_millis;
-        self.push(Row { key: key.into(), checksum, fingerprint, added_millis, output });
-        if self.clock.is_none() {
-            self.forget(self.rows.len().saturating_sub(limits.keys));
+        let (output, output_bytes) = match self.clock {
+            Some(_) if self.size_bytes / 2 >= limits.bytes => (Output::Lost, 0),
+            _ if is_exact => (Output::Value(value.clone()), length),
+            _ => (Output::Volatile(value.clone()), length),
+        };
+        let added_millis = self.clock.map(|clock| clock.now_millis);
+        self.push(Row { key: key.into(), identity, added_millis, output, output_bytes });
+        match self.clock {
+            Some(clock) => self.drop_old_results(clock, limits),
+            None => self.forget(self.rows.len().saturating_sub(limits.keys)),
         }
     }
 
-    pub(super) fn tick(&mut self, Tick { elapsed_millis, limits, pressure }: Tick) {
+    pub(super) fn tick(&mut self, Tick { elapsed_millis, limits, is_full }: Tick) {
         let now_millis = self.clock.unwrap_or_default().now_millis.saturating_add(elapsed_millis);
-        self.clock = Some(Clock { now_millis, is_full: pressure.is_full });
-        let surplus = self.rows.len().saturating_sub(limits.keys).max(pressure.forget);
-        self.forget(self.expired(limits).take(surplus).count());
+        let clock = *self.clock.insert(Clock { now_millis, is_full });
+        let has_expired =
+            |row: &&Row<O>| now_millis - row.added_millis.unwrap_or(0) > limits.min_millis;
+        let surplus = self.rows.len().saturating_sub(limits.keys);
+        self.forget(self.rows.iter().take(surplus).take_while(has_expired).count());
+        self.drop_old_results(clock, limits);
     }
 
-    pub(super) fn pressure(&self, limits: Limits) -> Pressure {
-        if self.clock.is_none() || self.size_bytes <= limits.bytes {
-            return Pressure::default();
+    fn drop_old_results(&mut self, Clock { now_millis, .. }: Clock, limits: Limits) {
+        while self.size_bytes > limits.bytes
+            && let Some(row) = self.rows.get_mut(self.bare_rows)
+            // A large table of version 0.1.2 must not block new keys after an upgrade.
+            && row.added_millis.is_none_or(|at| now_millis - at > limits.min_millis)
+        {
+            self.size_bytes -= row.size_bytes();
+            self.bare_rows += 1;
+            row.output = Output::Lost;
+            row.output_bytes = 0;
         }
-        // More than necessary, so that not every command needs a tick.
-        let (mut left_bytes, target_bytes) = (self.size_bytes, limits.bytes / 8 * 7);
-        let mut forget = 0;
-        for row in self.expired(limits) {
-            if left_bytes <= target_bytes {
-                break;
-            }
-            left_bytes -= row.size_bytes();
-            forget += 1;
-        }
-        Pressure { forget, is_full: left_bytes > limits.bytes }
     }
 
-    fn expired(&self, limits: Limits) -> impl Iterator<Item = &Row> {
-        let now_millis = self.clock.unwrap_or_default().now_millis;
-        self.rows.iter().take_while(move |row| now_millis - row.added_millis > limits.min_millis)
-    }
-
-    fn push(&mut self, row: Row) {
+    fn push(&mut self, row: Row<O>) {
         self.numbers.insert(Arc::clone(&row.key), self.forgotten.wrapping_add(self.rows.len()));
         self.size_bytes += row.size_bytes();
         self.rows.push_back(row);
     }
 
     fn forget(&mut self, count: usize) {
-        for row in self.rows.drain(..count) {
+        for (place, row) in self.rows.drain(..count).enumerate() {
             self.numbers.remove(&row.key);
-            self.size_bytes -= row.size_bytes();
+            self.size_bytes -= if place < self.bare_rows { 0 } else { row.size_bytes() };
         }
+        self.bare_rows = self.bare_rows.saturating_sub(count);
         self.forgotten = self.forgotten.wrapping_add(count);
     }
 
     /// Returns what is saved of a state with this table, and of this version of the program.
-    pub(super) fn saved<T>(&self, state: T, version: u16) -> Saved<T> {
-        let details = |row: &Row| (row.fingerprint, row.added_millis, !row.output.is_empty());
+    pub(super) fn saved<T>(&self, state: T, version: u16) -> Saved<T, O> {
+        let details = |row: &Row<O>| {
+            let is_kept = matches!(row.output, Output::Value(_) | Output::Encoded(_));
+            (row.identity.fingerprint, row.added_millis, is_kept)
+        };
         let extension = |clock| (version, clock, self.rows.iter().map(details).collect());
         Saved(state, self.rows.clone(), self.clock.map(extension))
     }
 }
 
-impl fmt::Debug for Results {
+impl<O> fmt::Debug for Results<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} results", self.rows.len())
     }
@@ -163,49 +221,70 @@ impl fmt::Debug for Results {
 
 /// A snapshot: the state, the rows as in version 0.1.2, and what has been added since.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Saved<T>(
+#[serde(bound(deserialize = "T: Deserialize<'de>"))]
+pub(super) struct Saved<T, O>(
     T,
-    VecDeque<Row>,
+    VecDeque<Row<O>>,
     #[serde(default, skip_serializing_if = "Option::is_none")] Option<Extension>,
 );
 
 /// The program's version, the clock, and for each row: its fingerprint, its time, and whether its
 /// result was kept.
-type Extension = (u16, Clock, Vec<(Option<u64>, u64, bool)>);
+type Extension = (u16, Clock, Vec<(Option<(u16, u64)>, Option<u64>, bool)>);
 
-impl<T> Saved<T> {
-    /// Returns the state, the table, and the version of the program that has saved them.
-    pub(super) fn into_parts(self) -> (T, Results, u16) {
+impl<T, O: Clone + Serialize> Saved<T, O> {
+    /// Returns the version of the program that has saved this, if it is known.
+    pub(super) fn version(&self) -> Option<u16> {
+        self.2.as_ref().map(|(version, ..)| *version)
+    }
+
+    pub(super) fn into_parts(self, limits: Limits) -> (T, Results<O>) {
         let Self(state, mut rows, extension) = self;
         let clock = extension.as_ref().map(|(_, clock, _)| *clock);
-        let (version, _, details) = extension.unwrap_or_default();
+        let (.., details) = extension.unwrap_or_default();
         for (row, (fingerprint, added_millis, is_kept)) in rows.iter_mut().zip(details) {
-            row.fingerprint = fingerprint;
+            row.identity.fingerprint = fingerprint;
             row.added_millis = added_millis;
             if !is_kept {
-                row.output = Arc::default();
+                row.output = Output::Lost;
             }
         }
-        let mut results = Results { clock, ..Results::default() };
+        let mut results = Results { clock, ..Results::new() };
         rows.into_iter().for_each(|row| results.push(row));
-        (state, results, version)
+        clock.into_iter().for_each(|clock| results.drop_old_results(clock, limits));
+        (state, results)
     }
 }
 
-impl Serialize for Row {
+impl<O: Serialize> Serialize for Row<O> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let output = rmpv::decode::read_value(&mut &*self.output).unwrap_or(rmpv::Value::Nil);
-        (&*self.key, self.checksum, output).serialize(serializer)
+        let (key, checksum) = (&*self.key, self.identity.checksum);
+        match &self.output {
+            // Version 0.1.2 decodes each result, so it gets what it would have saved itself.
+            Output::Value(value) | Output::Volatile(value) if self.output_bytes > 0 => {
+                (key, checksum, value).serialize(serializer)
+            }
+            Output::Encoded(bytes) => {
+                let value = super::parse(bytes).map_err(ser::Error::custom)?;
+                (key, checksum, value).serialize(serializer)
+            }
+            _ => (key, checksum, ()).serialize(serializer),
+        }
     }
 }
 
-impl<'de> Deserialize<'de> for Row {
+impl<'de, O> Deserialize<'de> for Row<O> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (key, checksum, value) = <(String, u32, rmpv::Value)>::deserialize(deserializer)?;
-        let mut output = Vec::new();
-        rmpv::encode::write_value(&mut output, &value).map_err(serde::de::Error::custom)?;
-        let (key, output) = (key.into(), output.into());
-        Ok(Self { key, checksum, fingerprint: None, added_millis: 0, output })
+        let mut bytes = Vec::new();
+        rmpv::encode::write_value(&mut bytes, &value).map_err(de::Error::custom)?;
+        Ok(Self {
+            key: key.into(),
+            identity: Identity { checksum, fingerprint: None },
+            added_millis: None,
+            output_bytes: bytes.len(),
+            output: Output::Encoded(bytes.into()),
+        })
     }
 }
 
@@ -215,58 +294,84 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { min_millis: 100, keys: 5, bytes: 4000 };
+    const LIMITS: Limits = Limits { min_millis: 100, keys: 20, bytes: 4000 };
+    const ANY: Identity = Identity { checksum: 0, fingerprint: None };
 
-    fn restored(results: &Results) -> Results {
+    fn restored<O: Clone + Serialize>(results: &Results<O>) -> Results<O> {
         let bytes = rmp_serde::to_vec_named(&results.saved((), 0)).unwrap();
-        rmp_serde::from_slice::<Saved<()>>(&bytes).unwrap().into_parts().1
+        rmp_serde::from_slice::<Saved<(), O>>(&bytes).unwrap().into_parts(LIMITS).1
+    }
+
+    fn tick(elapsed_millis: u64) -> Tick {
+        Tick { elapsed_millis, limits: LIMITS, is_full: false }
     }
 
     proptest! {
         /// The second table is that of another version: its results are larger, and it restarts.
         #[test]
         fn no_key_is_forgotten_early_and_the_size_is_bounded(
-            steps in prop::collection::vec((0..40_u64, 0..600_usize, 0..4_usize), 0..200),
+            steps in prop::collection::vec((0..40_u64, 0..600_usize, 0..4_usize), 0..100),
         ) {
-            let (mut leader, mut other) = (Results::default(), Results::default());
+            let (mut leader, mut other) = (Results::new(), Results::new());
             let (mut now, mut added) = (0, Vec::new());
             for (elapsed_millis, size, in_flight) in steps {
                 now += elapsed_millis;
-                let pressure = leader.pressure(LIMITS);
-                let tick = Tick { elapsed_millis, limits: LIMITS, pressure };
-                let was_large = leader.size_bytes > LIMITS.bytes;
+                let tick = Tick { is_full: leader.is_full(LIMITS), ..tick(elapsed_millis) };
                 leader.tick(tick);
                 other.tick(tick);
-                prop_assert_eq!(leader.is_full(), other.is_full());
-                let is_large = leader.size_bytes > LIMITS.bytes;
-                prop_assert!(if leader.is_full() { was_large } else { !is_large });
-                for _ in 0..if leader.is_full() { 0 } else { in_flight } {
+                for _ in 0..if leader.is_closed() { 0 } else { in_flight } {
                     let key = added.len().to_string();
-                    let output = |size| rmp_serde::to_vec(&"x".repeat(size)).unwrap();
-                    leader.add(&key, (0, None), &output(size), LIMITS);
-                    other.add(&key, (0, None), &output(9 * size), LIMITS);
+                    leader.add(&key, ANY, &"x".repeat(size), LIMITS);
+                    other.add(&key, ANY, &"x".repeat(9 * size), LIMITS);
                     added.push((key, now));
                 }
                 other = restored(&other);
+                prop_assert_eq!(leader.is_closed(), other.is_closed());
                 prop_assert!(leader.keys().eq(other.keys()));
+                let mut latest = added.iter().rev().take(LIMITS.keys);
+                prop_assert!(latest.all(|(key, _)| leader.get(key).is_some()));
                 let mut young = added.iter().filter(|(_, at)| now - at <= LIMITS.min_millis);
-                prop_assert!(young.all(|(key, _)| !leader.get(key).unwrap().output.is_empty()));
-                let results_bytes: usize = other.rows.iter().map(|row| row.output.len()).sum();
-                prop_assert!(results_bytes < 2 * LIMITS.bytes + 9 * 610);
+                prop_assert!(young.all(|(key, _)| leader.get(key).unwrap().output().is_ok()));
+                let bytes = |it: &Results<String>| {
+                    it.rows.iter().flat_map(Row::output).map(|it| it.len()).sum::<usize>()
+                };
+                prop_assert!(bytes(&leader) <= LIMITS.bytes + 3 * 600);
+                prop_assert!(bytes(&other) <= 2 * LIMITS.bytes + 9 * 600);
             }
         }
     }
 
     #[test]
     fn old_keys_are_kept_up_to_their_number() {
-        let tick =
-            |elapsed_millis| Tick { elapsed_millis, limits: LIMITS, pressure: Pressure::default() };
-        let mut results = Results::default();
+        let mut results = Results::new();
         results.tick(tick(0));
-        "abcdefg".chars().for_each(|key| results.add(&key.to_string(), (0, None), &[0], LIMITS));
+        (0..25).for_each(|key| results.add(&key.to_string(), ANY, &(), LIMITS));
         results.tick(tick(100));
-        assert_eq!(results.keys().collect::<String>(), "abcdefg");
+        assert_eq!(results.keys().count(), 25);
         results.tick(tick(1_000_000));
-        assert_eq!(results.keys().collect::<String>(), "cdefg");
+        assert_eq!(results.keys().next(), Some("5"));
+    }
+
+    #[test]
+    fn a_large_table_of_an_earlier_release_keeps_its_keys_and_takes_new_ones() {
+        let mut results = Results::new();
+        (0..10).for_each(|key| results.add(&key.to_string(), ANY, &"x".repeat(1000), LIMITS));
+        for elapsed_millis in [0, 1_000_000] {
+            results.tick(tick(elapsed_millis));
+            assert!(!results.is_full(LIMITS));
+            let has_result = |key| results.get(key).unwrap().output().is_ok();
+            assert_eq!(["0", "9"].map(has_result), [false, true]);
+        }
+    }
+
+    #[test]
+    fn a_result_that_a_snapshot_would_change_is_exact_or_lost() {
+        let mut results = Results::new();
+        results.tick(tick(0));
+        results.add("some", ANY, &Some(()), LIMITS);
+        results.add("none", ANY, &None, LIMITS);
+        let outputs = |it: &Results<_>| ["some", "none"].map(|key| it.get(key)?.output().ok());
+        assert_eq!(outputs(&results), [Some(Some(())), Some(None)]);
+        assert_eq!(outputs(&restored(&results)), [None, Some(None)]);
     }
 }

@@ -1,22 +1,27 @@
 //! Nodes that are started with different first states.
 
+use std::sync::mpsc::{Receiver, channel};
+
 use raft_node::{Node, Problem, ProblemHandler};
 
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
 /// Too large for the log.
-const LARGE_BYTES: usize = 100_000;
+const LARGE_BYTES: usize = 600_000;
 
-/// Starts founders whose first state has this many bytes, of the value that `byte` gives their id.
-fn founders(size_bytes: usize, byte: fn(u64) -> u8) -> Cluster {
-    let first = move |it: &raft_node::Settings| Text(vec![byte(it.id.get()); size_bytes]);
-    Cluster::of(3, first, |settings| {
+/// Starts founders with the first states for their ids. Returns their problems too.
+fn founders(first: impl Fn(u8) -> Vec<u8> + Send + Sync + 'static) -> (Cluster, Receiver<Problem>) {
+    let first = move |it: &raft_node::Settings| Text(first(it.id.get().to_le_bytes()[0]));
+    let (sender, problems) = channel();
+    let handler = ProblemHandler::without_exit(move |problem| _ = sender.send(problem.clone()));
+    let cluster = Cluster::of(3, first, |settings| {
         settings.log_retention = raft_node::replica::LogRetention::default();
         settings.save_after_bytes = u64::MAX;
         settings.timeout = TIMEOUT;
         settings.may_have_old_members = false;
-        settings.problems = ProblemHandler::without_exit(|_| {});
-    })
+        settings.problems = handler.clone();
+    });
+    (cluster, problems)
 }
 
 fn text(node: &Node<Text>) -> Vec<u8> {
@@ -25,26 +30,34 @@ fn text(node: &Node<Text>) -> Vec<u8> {
 
 #[test]
 fn founders_adopt_the_first_state_of_their_leader() {
-    let cluster = founders(3, |id| id.to_le_bytes()[0]);
-    assert_eq!(cluster.nodes[&2].submit(b"a").wait(), Ok(4));
+    let (cluster, _) = founders(|id| vec![id; LARGE_BYTES * 3 / 4]);
+    assert_eq!(cluster.nodes[&2].submit(b"a").wait(), Ok(LARGE_BYTES * 3 / 4 + 1));
     assert!(cluster.nodes.values().all(|node| text(node) == text(&cluster.nodes[&1])));
 }
 
 #[test]
-fn a_founder_never_continues_with_another_large_first_state() {
-    let cluster = founders(LARGE_BYTES, |id| u8::from(id == 3));
-    wait_until("each node has halted, or has the state of the others", || {
-        let halted = |node: &&Node<Text>| matches!(node.problem(), Some(Problem::OtherFirstState));
-        let running = cluster.nodes.values().filter(|node| !halted(node));
-        let first: Vec<_> = running.map(|node| node.read_local(|text| text.0[0])).collect();
-        first.iter().all(|byte| byte.is_ok() && *byte == first[0])
+fn a_founder_halts_with_a_large_first_state_that_is_clearly_another_one() {
+    let (_cluster, problems) = founders(|id| vec![0; LARGE_BYTES * 3_usize.pow(u32::from(id) - 1)]);
+    // Without a follower that has compared its state, nothing is committed.
+    wait_until("one halts", || {
+        problems.try_iter().any(|it| matches!(it, Problem::OtherFirstState))
     });
+}
+
+#[test]
+fn large_first_states_that_may_be_equal_are_reported_and_halt_nobody() {
+    let (cluster, problems) = founders(|id| vec![id; LARGE_BYTES]);
+    cluster.nodes[&1].submit(b"a").wait().unwrap();
+    wait_until("a report", || {
+        problems.try_iter().any(|it| matches!(it, Problem::FirstStateInDoubt))
+    });
+    assert!(cluster.nodes.values().all(|node| node.read(|_| ()).is_ok()));
 }
 
 #[test]
 fn an_emptied_member_gets_the_first_state_of_its_cluster() {
     for size_bytes in [3, LARGE_BYTES] {
-        let mut cluster = founders(size_bytes, |_| 7);
+        let (mut cluster, _) = founders(move |_| vec![7; size_bytes]);
         cluster.nodes[&3].submit(b"a").wait().unwrap();
         let expected = text(&cluster.nodes[&1]);
         wait_until("the logs are cut if they must be", || {

@@ -142,6 +142,30 @@ fn new_commands_wait_for_the_last_member_and_then_shut_the_old_version_out() {
 }
 
 #[test]
+fn a_proposal_just_before_an_election_is_checked_too() {
+    let mut site = Site::new();
+    let (old, new) = ([1, 2].map(|id| site.start::<Old>(id, true)), site.start::<New<1>>(3, true));
+    old[0].execute(&OldCommand::Pay { amount: 1 }).wait().unwrap();
+    let command = Typed::<New<1>>::encode(None, &NewCommand::Clear).unwrap();
+    std::thread::scope(|scope| {
+        let transfers = scope.spawn(|| {
+            for _ in 0..10 {
+                old.iter().for_each(|node| _ = node.transfer_leadership(Some(new.id())));
+                _ = new.transfer_leadership(None);
+            }
+        });
+        while !transfers.is_finished() {
+            let (sender, results) = std::sync::mpsc::channel();
+            for sender in std::iter::repeat_n(sender, 100) {
+                new.propose_then(command.clone(), move |result| _ = sender.send(result));
+            }
+            assert!(results.iter().all(|it| it.is_err_and(|why| !why.may_be_applied())));
+        }
+    });
+    assert!(old.iter().all(|node| node.problem().is_none()));
+}
+
+#[test]
 fn a_member_that_is_down_may_return_with_the_old_version() {
     let mut site = Site::new();
     let ([one, two], three) = site.half_upgraded::<1>(true);
