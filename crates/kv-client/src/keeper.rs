@@ -208,7 +208,9 @@ impl Keeper {
     async fn renew_group(self: Arc<Self>, due: Vec<Arc<State>>) {
         for due in due.chunks(MAX_RENEWALS) {
             renew(&self.shared, due).await;
-            due.iter().for_each(|state| state.times().is_renewing = false);
+            for state in due {
+                state.times().is_renewing = false;
+            }
         }
         self.changed.notify(usize::MAX);
     }
@@ -232,7 +234,9 @@ pub(crate) async fn renew(shared: &Arc<Shared>, due: &[Arc<State>]) {
     let sent = since_boot();
     let answer = session.change_leases(&LeaseCommand::Renew { ids }).await;
     let is_denied = answer.as_ref().is_err_and(|it| it.rpc_error() == Some(RpcError::NotPermitted));
-    due.iter().for_each(|state| state.times().is_suspect = is_denied);
+    for state in due {
+        state.times().is_suspect = is_denied;
+    }
     match answer.map(|answer| answer.reply) {
         // They are still due.
         _ if is_denied && due.len() > 1 => {}

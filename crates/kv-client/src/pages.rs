@@ -146,7 +146,9 @@ async fn sorted_rest(
     let more = kvs.len() > limit;
     kvs.truncate(limit);
     if keys_only {
-        kvs.iter_mut().for_each(|pair| pair.value = [].into());
+        for pair in &mut kvs {
+            pair.value = [].into();
+        }
     }
     Ok(Answer { header: all.header, reply: RangeReply { kvs, count, more, next_key: None } })
 }

@@ -135,15 +135,15 @@ where
 #[track_caller]
 pub fn check_upgrade<Old, New>(
     seeds: Range<u64>,
-    old: (impl Fn() -> Old, impl Fn(&mut Rng) -> Vec<u8>),
-    new: (impl Fn() -> New, impl Fn(&mut Rng) -> Vec<u8>),
+    (old_empty, old_command): (impl Fn() -> Old, impl Fn(&mut Rng) -> Vec<u8>),
+    (new_empty, new_command): (impl Fn() -> New, impl Fn(&mut Rng) -> Vec<u8>),
 ) -> Tally
 where
     Old: StateMachine<Answer: Debug + PartialEq>,
     New: StateMachine<Answer: Debug + PartialEq>,
 {
-    let old = Program::new::<Old, New>(&old.0, &old.1);
-    run("check_upgrade", seeds, &[old, Program::new::<New, Old>(&new.0, &new.1)])
+    let old = Program::new::<Old, New>(&old_empty, &old_command);
+    run("check_upgrade", seeds, &[old, Program::new::<New, Old>(&new_empty, &new_command)])
 }
 
 #[track_caller]

@@ -39,7 +39,9 @@ impl<'a> Program<'a> {
     /// Returns the state after these commands.
     pub(crate) fn after(&self, commands: &[Vec<u8>]) -> Box<dyn State> {
         let mut state = (self.empty)();
-        commands.iter().for_each(|command| drop(state.apply(command)));
+        for command in commands {
+            state.apply(command);
+        }
         state
     }
 

@@ -151,7 +151,9 @@ fn a_ledger_is_upgraded_and_rolled_back_under_load() {
         // All nodes work through the same transfers while one of them is replaced.
         let lines: Vec<_> = (0..TRANSFERS).map(|it| format!("t{step}-{it} alice bob 1")).collect();
         for node in &mut nodes {
-            lines.iter().for_each(|line| node.send(line));
+            for line in &lines {
+                node.send(line);
+            }
         }
         nodes[id - 1].answers.nth(TRANSFERS / 4);
         drop(nodes.remove(id - 1));

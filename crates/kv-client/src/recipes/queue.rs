@@ -206,12 +206,12 @@ pub(super) async fn wait_for_delete(
         watch.options.only = Some(EventKind::Delete);
         kv.watch_after(watch, revision)
     };
-    let mut watchers = None;
+    let mut streams = None;
     while let Some(left) = wait.remaining() {
-        let watchers: &mut Vec<_> =
-            watchers.get_or_insert_with(|| watches.iter().map(start).collect());
+        let streams: &mut Vec<_> =
+            streams.get_or_insert_with(|| watches.iter().map(start).collect());
         let next = future::poll_fn(|context| {
-            let mut polls = watchers.iter_mut().map(|watcher| watcher.poll_next(context));
+            let mut polls = streams.iter_mut().map(|stream| stream.poll_next(context));
             polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
         let lost = async {

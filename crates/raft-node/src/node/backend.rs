@@ -346,7 +346,9 @@ impl<S: StateStore> Backend for StateBackend<S> {
         for entries in entries.split_inclusive(is_comparison) {
             let Applied { outputs, changes_members, comparisons, warning } =
                 self.replicated.apply(entries)?;
-            warning.iter().for_each(|problem| self.problems.report(problem));
+            if let Some(problem) = warning {
+                self.problems.report(&problem);
+            }
             if changes_members || !outputs.is_empty() {
                 self.changed = self.applied();
             }

@@ -475,7 +475,10 @@ impl<S: StateStore> Waiter<S> {
 }
 
 fn seal(envelope: Option<&Envelope>, command: Command) -> Result<Command, RequestError> {
-    envelope.map_or(Ok(command.clone()), |envelope| envelope.seal(&command))
+    match envelope {
+        Some(envelope) => envelope.seal(&command),
+        None => Ok(command),
+    }
 }
 
 /// Checks that this node could apply a follower's command. A leader that committed one that it

@@ -250,8 +250,12 @@ impl<T, O: Clone + Serialize> Saved<T, O> {
             }
         }
         let mut results = Results { clock, ..Results::new() };
-        rows.into_iter().for_each(|row| results.push(row));
-        clock.into_iter().for_each(|clock| results.drop_old_results(clock, limits));
+        for row in rows {
+            results.push(row);
+        }
+        if let Some(clock) = clock {
+            results.drop_old_results(clock, limits);
+        }
         (state, results)
     }
 }

@@ -47,7 +47,7 @@ fn a_founder_halts_with_a_large_first_state_that_is_clearly_another_one() {
 #[test]
 fn large_first_states_that_may_be_equal_are_reported_and_halt_nobody() {
     let (cluster, problems) = founders(|id| vec![id; LARGE_BYTES]);
-    cluster.nodes[&1].submit(b"a").wait().unwrap();
+    cluster.write("a");
     wait_until("a report", || {
         problems.try_iter().any(|it| matches!(it, Problem::FirstStateInDoubt))
     });
@@ -58,7 +58,9 @@ fn large_first_states_that_may_be_equal_are_reported_and_halt_nobody() {
 fn an_emptied_member_gets_the_first_state_of_its_cluster() {
     for size_bytes in [3, LARGE_BYTES] {
         let (mut cluster, _) = founders(move |_| vec![7; size_bytes]);
-        cluster.nodes[&3].submit(b"a").wait().unwrap();
+        cluster.write("a");
+        // It must have met the others, which then know that its directory is lost.
+        text(&cluster.nodes[&3]);
         let expected = text(&cluster.nodes[&1]);
         wait_until("the logs are cut if they must be", || {
             let is_cut = |it: &Node<Text>| it.status().unwrap().node.raft.start.index.get() > 0;

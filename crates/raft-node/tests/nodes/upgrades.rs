@@ -150,7 +150,9 @@ fn a_proposal_just_before_an_election_is_checked_too() {
     std::thread::scope(|scope| {
         let transfers = scope.spawn(|| {
             for _ in 0..10 {
-                old.iter().for_each(|node| _ = node.transfer_leadership(Some(new.id())));
+                for node in &old {
+                    _ = node.transfer_leadership(Some(new.id()));
+                }
                 _ = new.transfer_leadership(None);
             }
         });
@@ -245,12 +247,16 @@ fn a_comparison_under_load_finds_the_state_that_differs() {
     let mut site = Site::new();
     let start = |id| Node::start_typed(site.settings(id), Careless(0, id / 3)).unwrap();
     let nodes = [1, 2, 3].map(start);
-    nodes.iter().for_each(|node| node.read(|_| ()).unwrap());
+    for node in &nodes {
+        node.read(|_| ()).unwrap();
+    }
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             for _ in 0..20 {
                 let batch: Vec<_> = (0..20).map(|_| nodes[1].execute(&false)).collect();
-                batch.into_iter().for_each(|it| _ = it.wait());
+                for pending in batch {
+                    _ = pending.wait();
+                }
             }
         });
         while !load.is_finished() {
