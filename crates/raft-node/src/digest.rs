@@ -96,6 +96,8 @@ pub(crate) enum Name {
     /// A struct or its enum, the variant if there is one, and a field.
     Field(&'static str, Option<&'static str>, &'static str),
     UnitVariant(&'static str),
+    /// The field with which an enum is tagged, and the hash of the variant's name.
+    Tag(&'static str, u64),
 }
 
 impl Hasher {
@@ -172,13 +174,17 @@ impl<'a> Compound<'a> {
         self.add_member(value)
     }
 
-    fn add_field(
+    fn add_field<T: Serialize + ?Sized>(
         &mut self,
         name: &'static str,
-        value: &(impl Serialize + ?Sized),
+        value: &T,
     ) -> Result<(), Error> {
         self.hasher.note(Name::Field(self.name, self.variant, name));
         let Part { hash, is_blank } = value.serialize(self.hasher)?;
+        // Only the tag of an enum is a bare `str`: a field cannot have that type.
+        if std::any::type_name::<T>() == "str" {
+            self.hasher.note(Name::Tag(name, hash));
+        }
         if !(is_blank && self.hasher.omits_blank_fields) {
             self.add(combine(of_bytes(name.as_bytes()), hash), is_blank);
         }
@@ -305,7 +311,7 @@ impl<'a> Serializer for &'a Hasher {
     /// serde's data model has no sets, so only the name of its type tells one from a list.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<Part, Error> {
         let name = std::any::type_name::<I>().split('<').next().unwrap_or_default();
-        let is_unordered = name.ends_with("Set") || name.ends_with("Heap");
+        let is_unordered = !name.contains('[') && (name.ends_with("Set") || name.ends_with("Heap"));
         let kind = if is_unordered { Kind::Unordered } else { Kind::Sequence };
         let mut compound = Compound::new(self, kind, None);
         items.into_iter().try_for_each(|item| compound.add_element(&item))?;
@@ -428,6 +434,8 @@ mod tests {
             digest(&vec![vec![1, 2], vec![]]),
             digest(&BTreeMap::from([(1, 2), (3, 4)])),
             digest(&BTreeMap::from([(1, 4), (3, 2)])),
+            digest(&[HashSet::from([1]), HashSet::from([2])].as_slice()),
+            digest(&[HashSet::from([2]), HashSet::from([1])].as_slice()),
             digest(&("ab", "c")),
             digest(&("a", "bc")),
             digest(&Ok::<u8, u8>(0)),

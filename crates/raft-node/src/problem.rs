@@ -124,8 +124,9 @@ impl fmt::Display for Problem {
             Self::FirstStateInDoubt => write!(
                 f,
                 "this node's first state has another digest than that of the cluster's first \
-                 leader. If the states differ, so do the replicas: found the cluster again. If \
-                 they are equal, implement `content_digest`"
+                 leader. If the states differ, so do the replicas: move this node's data away, and \
+                 start it with the leader's first state. If they are equal, implement \
+                 `content_digest`"
             ),
             Self::FileMissing(file) => {
                 write!(f, "{file} was removed, moved or replaced while this node was running")

@@ -13,6 +13,7 @@ use wire::codec;
 use super::levels::{ENVELOPES, level_of, version_of};
 use crate::replica::RequestError;
 use crate::state_store::StateStore;
+use crate::typed_hooks::Ignorable;
 
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
@@ -28,8 +29,8 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command, of which a node may ignore only the fields with these ids.
-    Typed(Vec<u64>),
+    /// A typed command, of which a node may ignore these fields.
+    Typed(Vec<Ignorable>),
     /// A message of `comparison`, which the state does not see.
     Comparison,
 }

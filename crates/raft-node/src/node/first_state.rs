@@ -25,7 +25,7 @@ use crate::state_store::StateStore;
 const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
 
 /// A header may make an empty snapshot this much larger than that of another version.
-const HEADER_BYTES: u64 = 4 << 10;
+const HEADER_BYTES: u64 = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FirstState {

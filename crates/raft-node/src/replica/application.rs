@@ -199,7 +199,10 @@ pub enum RequestError {
     Panicked,
     /// A typed command or its key is invalid, for this reason.
     InvalidCommand(String),
-    /// A different command was applied with the same idempotency key.
+    /// A command with this idempotency key was applied earlier, and is not recognised as this one.
+    /// It is a different one, unless equal commands are serialised differently: with a `HashMap` as
+    /// a list, or with a new field whose default is not zero or empty. A retry fails in the same
+    /// way.
     KeyReused,
     /// The recent idempotency keys and their results fill their
     /// [space](crate::TypedState::REMEMBERED_BYTES). Retry when some have expired.
@@ -229,7 +232,9 @@ impl RequestError {
     /// never will be, so it is safe to retry.
     pub fn may_be_applied(&self) -> bool {
         match self {
-            Self::LeadershipLost | Self::Interrupted | Self::ResultLost(_) => true,
+            Self::LeadershipLost | Self::Interrupted | Self::KeyReused | Self::ResultLost(_) => {
+                true
+            }
             Self::TimedOut { may_be_applied, .. } => *may_be_applied,
             _ => false,
         }
@@ -287,10 +292,7 @@ impl fmt::Display for RequestError {
             Self::Panicked => write!(f, "the closure of the read panicked"),
             Self::InvalidCommand(why) => write!(f, "the command is invalid: {why}"),
             Self::KeyReused => {
-                write!(
-                    f,
-                    "a different command was applied with this key: each operation needs its own"
-                )
+                write!(f, "a command with this key was applied earlier, and appears to differ")
             }
             Self::TooManyKeys => write!(
                 f,

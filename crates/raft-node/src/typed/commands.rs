@@ -6,17 +6,21 @@
 //!
 //! It may lose one kind of part: a field that has its default value, and so means the same as a
 //! command without it. Only the writer knows the defaults, and lists them with the command.
+//! A field that is not listed may be lost only if it is zero or empty.
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::defaults::{default_fields, field_id};
+use super::defaults::{default_fields, field_id, tag_of, value_hash};
 use super::parse;
 use crate::digest::{Hasher, Name, combine, digest_of};
+use crate::typed_hooks::Ignorable;
+
+const MAX_FIELDS: usize = 256;
 
 /// A command in MessagePack, and what this version reads of it.
 pub(super) struct Decoded<'a, C> {
@@ -35,18 +39,21 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         Hasher { omits_blank_fields: true, ..Hasher::default() }.hash(&self.command).ok()
     }
 
-    /// Returns the ids of the fields that another version may ignore: those with their default
-    /// value, and those that this version does not read back itself.
-    pub(super) fn ignorable_fields(&self) -> Result<Vec<u64>, String> {
-        let mut ids = default_fields(&self.command, self.names());
-        ids.extend(self.lost_fields(&ids)?.iter().map(|name| field_id(name, None)));
-        Ok(ids)
+    /// Returns the fields that another version may ignore: those with their default value, and
+    /// those that this version does not read back itself.
+    pub(super) fn ignorable_fields(&self) -> Result<Vec<Ignorable>, String> {
+        let mut fields = default_fields(&self.command, self.names());
+        fields
+            .extend(self.lost_fields(&fields)?.into_keys().map(|id| Ignorable { id, value: None }));
+        Ok(fields)
     }
 
     /// Checks that this version reads all but the `ignorable` fields.
-    pub(super) fn verify(&self, ignorable: &[u64]) -> Result<(), String> {
-        let lost = self.lost_fields(ignorable)?.pop_first();
-        lost.map_or(Ok(()), |name| Err(format!("it would ignore or change the field {name:?}")))
+    pub(super) fn verify(&self, ignorable: &[Ignorable]) -> Result<(), String> {
+        match self.lost_fields(ignorable)?.pop_first() {
+            Some((_, name)) => Err(format!("it would ignore or change the field {name:?}")),
+            None => Ok(()),
+        }
     }
 
     fn names(&self) -> BTreeSet<Name> {
@@ -56,70 +63,122 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         hasher.names.unwrap_or_default().into_inner()
     }
 
-    /// Returns the innermost field names around the parts that decoding has lost.
-    fn lost_fields(&self, ignorable: &[u64]) -> Result<BTreeSet<String>, String> {
+    /// Returns the ids and names of the innermost fields around the parts that decoding has lost.
+    fn lost_fields(&self, ignorable: &[Ignorable]) -> Result<BTreeMap<u64, String>, String> {
         let again = rmp_serde::to_vec_named(&self.command).map_err(|error| error.to_string())?;
-        let mut lost = BTreeSet::new();
+        let mut lost = BTreeMap::new();
         if again == self.bytes {
             return Ok(lost);
         }
-        let (written, read) = (parse(self.bytes)?, parse(&again)?);
-        // Counted without their order, which varies in maps and sets.
-        let mut kept = HashMap::<u64, usize>::new();
-        visit(&read, 0, "", &mut |path, _, _| {
-            *kept.entry(path).or_default() += 1;
+        let (written, read, names) = (parse(self.bytes)?, parse(&again)?, self.names());
+        let root = Place { names: &names, path: 0, name: "", siblings: &[], is_field: true };
+        // By their paths, and without their order, which varies in maps and sets.
+        let mut kept = HashMap::<u64, (usize, HashSet<&str>)>::new();
+        visit(&read, root, &mut |place, value| {
+            let (count, strings) = kept.entry(place.path).or_default();
+            *count += 1;
+            strings.extend(value.as_str());
             true
         });
-        let mut report = |name: &str| {
-            if !ignorable.contains(&field_id(name, None)) {
-                lost.insert(name.to_owned());
+        let (mut written_strings, mut replaced_paths) = (HashSet::new(), HashMap::new());
+        visit(&written, root, &mut |place, value| {
+            written_strings.extend(value.as_str().map(|text| (place.path, text)));
+            true
+        });
+        visit(&written, root, &mut |place, value| {
+            let (count, strings) = kept.entry(place.path).or_default();
+            // `#[serde(other)]` loses nothing but the name of an unknown variant.
+            let is_fallback = |text: &&str| {
+                !written_strings.contains(&(place.path, *text))
+                    && names.iter().any(|it| matches!(it, Name::UnitVariant(it) if it == text))
+            };
+            let is_replaced = value.as_str().is_some_and(|text| !strings.contains(text))
+                && *replaced_paths
+                    .entry(place.path)
+                    .or_insert_with(|| strings.iter().any(is_fallback));
+            // First, because in a list of untagged variants it could use up the count of another.
+            if place.is_ignorable(value, ignorable) {
+                return false;
             }
-        };
-        let mut strings = HashMap::<u64, HashSet<String>>::new();
-        visit(&written, 0, "", &mut |path, name, value| {
-            if let Some(text) = value.as_str() {
-                strings.entry(path).or_default().insert(text.to_owned());
-            }
-            let count = kept.get_mut(&path).filter(|count| **count > 0);
-            let is_kept = count.map(|count| *count -= 1).is_some();
-            if !is_kept && !ignorable.contains(&field_id(name, Some(value))) {
-                report(name);
+            let is_kept = !is_replaced && *count > 0;
+            if is_kept {
+                *count -= 1;
+            } else {
+                lost.insert(place.id(false), place.name.to_owned());
             }
             is_kept
-        });
-        // `#[serde(other)]` loses nothing but the name of an unknown variant.
-        let names = self.names();
-        visit(&read, 0, "", &mut |path, name, value| {
-            let is_variant =
-                |text| names.iter().any(|it| matches!(it, Name::UnitVariant(it) if *it == text));
-            if let Some((text, written)) = value.as_str().zip(strings.get(&path))
-                && !written.contains(text)
-                && is_variant(text)
-            {
-                report(name);
-            }
-            true
         });
         Ok(lost)
     }
 }
 
-/// Calls `enter` for `value`, and for its parts if that returns true. It is also passed a hash of
-/// the way there, and the last map key on it that is a string.
-fn visit(value: &Value, path: u64, name: &str, enter: &mut impl FnMut(u64, &str, &Value) -> bool) {
-    if !enter(path, name, value) {
+/// Where a value is.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    /// The names in the command as this version reads it.
+    names: &'a BTreeSet<Name>,
+    /// A hash of the way there.
+    path: u64,
+    /// The last map key on that way that is a string, and the entries of its map.
+    name: &'a str,
+    siblings: &'a [(Value, Value)],
+    /// Whether the value is that of the key, and not a part of it.
+    is_field: bool,
+}
+
+impl Place<'_> {
+    fn id(&self, is_tagged: bool) -> u64 {
+        // For each entry of a large map, to hash all keys would be slow. No struct is that large.
+        let siblings = if self.siblings.len() > MAX_FIELDS { &[] } else { self.siblings };
+        field_id(siblings, is_tagged, self.name)
+    }
+
+    fn is_ignorable(&self, value: &Value, ignorable: &[Ignorable]) -> bool {
+        // An element of a list is covered by its field.
+        if !self.is_field {
+            return false;
+        }
+        let ids = [false, true].map(|is_tagged| self.id(is_tagged));
+        let mut listed = ignorable.iter().filter(|field| ids.contains(&field.id)).peekable();
+        if listed.peek().is_none() {
+            return is_blank(value);
+        }
+        listed.any(|field| field.value.is_none_or(|hash| hash == value_hash(value)))
+    }
+}
+
+fn is_blank(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Map(entries) => entries.is_empty(),
+        Value::Nil | Value::Boolean(false) => true,
+        other => other.as_f64() == Some(0.0) || other.as_slice().is_some_and(<[u8]>::is_empty),
+    }
+}
+
+/// Calls `enter` for `value`, and for its parts if that returns true.
+fn visit<'a>(
+    value: &'a Value,
+    place: Place<'a>,
+    enter: &mut impl FnMut(Place<'a>, &'a Value) -> bool,
+) {
+    if !enter(place, value) {
         return;
     }
+    let below = |step| Place { path: combine(place.path, step), is_field: false, ..place };
     match value {
-        Value::Array(items) => items.iter().for_each(|it| visit(it, combine(path, 0), name, enter)),
-        Value::Map(entries) => {
-            for (key, item) in entries {
+        Value::Array(items) => items.iter().for_each(|item| visit(item, below(0), enter)),
+        Value::Map(siblings) => {
+            // The variants in a list must not share their paths.
+            let tag = tag_of(siblings, place.names).unwrap_or_default();
+            for (key, item) in siblings {
                 if let Some(name) = key.as_str() {
-                    visit(item, combine(path, digest_of(name).unwrap_or_default()), name, enter);
+                    let step = combine(tag, digest_of(name).unwrap_or_default());
+                    visit(item, Place { name, siblings, is_field: true, ..below(step) }, enter);
                 } else {
                     // A key may be a struct, which gains and loses fields like any other.
-                    visit(key, combine(path, 1), name, enter);
-                    visit(item, combine(path, 2), name, enter);
+                    visit(key, below(1), enter);
+                    visit(item, below(2), enter);
                 }
             }
         }
@@ -220,6 +279,93 @@ mod tests {
         assert_eq!(read_as::<Order<Old>, _>(&order(New::default())), Ok(()));
         assert!(read_as::<Order<Old>, _>(&order(New { fee: 1, ..New::default() })).is_err());
         assert_eq!(fingerprint(&order(New::default())), fingerprint(&order(Old { amount: 0 })));
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Before {
+        Deposit {
+            fee: u64,
+            speed: Speed,
+        },
+        Withdraw {},
+        #[serde(other)]
+        Unknown,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum After {
+        Deposit {
+            fee: u64,
+            speed: Speed,
+        },
+        Withdraw {
+            #[serde(default)]
+            fee: u64,
+            #[serde(default)]
+            speed: Speed,
+        },
+        Close,
+    }
+
+    #[test]
+    fn variants_with_the_same_fields_have_their_own_defaults() {
+        let deposit = || After::Deposit { fee: 1, speed: Speed::Express };
+        let withdraw = |fee| After::Withdraw { fee, speed: Speed::Normal };
+        assert_eq!(read_as::<Before, _>(&deposit()), Ok(()));
+        assert_eq!(read_as::<Before, _>(&withdraw(0)), Ok(()));
+        assert_eq!(read_as::<Vec<Before>, _>(&vec![deposit(), withdraw(0)]), Ok(()));
+        assert!(read_as::<Vec<Before>, _>(&vec![deposit(), withdraw(1)]).is_err());
+        let free = After::Deposit { fee: 0, speed: Speed::Normal };
+        assert!(read_as::<Vec<Before>, _>(&vec![free, withdraw(1)]).is_err());
+    }
+
+    #[test]
+    fn a_later_version_reads_what_it_fills_in_or_leaves_out() {
+        #[derive(Serialize, Deserialize)]
+        struct Terse {
+            #[serde(default, skip_serializing_if = "Vec::is_empty")]
+            tags: Vec<u8>,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Verbose {
+            tags: Vec<u8>,
+        }
+        let batch = vec![Before::Deposit { fee: 0, speed: Speed::Express }, Before::Withdraw {}];
+        assert_eq!(read_as::<Vec<After>, _>(&batch), Ok(()));
+        assert_eq!(read_as::<Terse, _>(&Verbose { tags: Vec::new() }), Ok(()));
+    }
+
+    #[test]
+    fn an_unknown_tag_is_noticed_although_the_reader_has_a_fallback() {
+        assert!(read_as::<Before, _>(&After::Close).is_err());
+    }
+
+    #[test]
+    fn a_default_may_be_a_set_and_belongs_to_one_struct() {
+        #[derive(Serialize, Deserialize)]
+        struct Order<T> {
+            #[serde(default = "many")]
+            fee: HashSet<u8>,
+            gift: T,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Gift {
+            amount: u32,
+            #[serde(default)]
+            fee: HashSet<u8>,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Plain {
+            gift: Old,
+        }
+        fn many() -> HashSet<u8> {
+            (0..20).collect()
+        }
+        assert_eq!(read_as::<Plain, _>(&Order { fee: many(), gift: Old { amount: 1 } }), Ok(()));
+        let order = Order { fee: many(), gift: Gift { amount: 1, fee: many() } };
+        assert!(read_as::<Order<Old>, _>(&order).is_err());
     }
 
     #[test]

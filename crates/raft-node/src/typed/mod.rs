@@ -143,8 +143,7 @@ impl<T: TypedState> Typed<T> {
         checksum: u32,
         decoded: Decoded<'_, T::Command>,
     ) -> Result<T::Output, RequestError> {
-        let fingerprint = decoded.fingerprint().map(|hash| (T::VERSION, hash));
-        let identity = Identity { checksum, fingerprint };
+        let identity = Identity { checksum, fingerprint: decoded.fingerprint() };
         match self.results.get(key) {
             Some(row) if row.identity.matches(identity) => {
                 return row.output().map_err(RequestError::ResultLost);
@@ -292,8 +291,8 @@ impl<T: TypedState> Node<Typed<T>> {
     /// with this key was applied before, this returns its result and changes nothing. So the caller
     /// may retry after any error, on any node, for at least [`TypedState::REMEMBERED_FOR`].
     ///
-    /// It fails with [`RequestError::KeyReused`] if the earlier command was a different one, and
-    /// with [`RequestError::TooManyKeys`] if there is no space for a new key.
+    /// It fails with [`RequestError::KeyReused`] if the earlier command is not recognised as this
+    /// one, and with [`RequestError::TooManyKeys`] if there is no space for a new key.
     pub fn execute_once(&self, key: &str, command: &T::Command) -> Pending<T::Output> {
         self.execute_encoded(Typed::<T>::encode(Some(key), command))
     }
@@ -363,6 +362,27 @@ mod tests {
         let (keys, mut saved) = (Keys::from([((vec![1], Some(2)), 3)]), Vec::new());
         Typed::new(Map(keys.clone())).save(&mut saved).unwrap();
         assert_eq!(Typed::<Map>::restore(&mut &saved[..]).unwrap().0, keys);
+    }
+
+    #[test]
+    fn a_key_is_not_reused_unnoticed_after_an_upgrade_and_never_invites_a_new_one() {
+        #[derive(Serialize, Deserialize)]
+        struct Later(u64);
+        impl TypedState for Later {
+            type Command = u64;
+            type Output = u64;
+            const VERSION: u16 = 1;
+            fn apply(&mut self, amount: u64) -> u64 {
+                amount
+            }
+        }
+        let (mut sum, mut saved) = (Typed::new(Sum::default()), Vec::new());
+        _ = sum.apply(&Typed::<Sum>::tick(Duration::ZERO, false).unwrap());
+        add(&mut sum, "key", 5).unwrap();
+        sum.save(&mut saved).unwrap();
+        let mut later = Typed::<Later>::restore(&mut &saved[..]).unwrap();
+        let result = later.apply(&Typed::<Later>::encode(Some("key"), &700).unwrap());
+        assert!(result.is_err_and(|why| why == RequestError::KeyReused && why.may_be_applied()));
     }
 
     #[test]

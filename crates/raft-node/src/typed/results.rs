@@ -54,17 +54,13 @@ struct Clock {
 pub(super) struct Identity {
     /// The checksum of the command's bytes, which is all that version 0.1.2 has saved.
     pub(super) checksum: u32,
-    /// The version of the program, and its hash of the command.
-    pub(super) fingerprint: Option<(u16, u64)>,
+    pub(super) fingerprint: Option<u64>,
 }
 
 impl Identity {
     pub(super) fn matches(self, other: Self) -> bool {
-        // Another version may hash an equal command differently. To reject a retry would invite a
-        // new key for it.
-        let may_be_equal = |(a, b): ((u16, u64), (u16, u64))| a.0 != b.0 || a.1 == b.1;
         self.checksum == other.checksum
-            || self.fingerprint.zip(other.fingerprint).is_some_and(may_be_equal)
+            || self.fingerprint.is_some() && self.fingerprint == other.fingerprint
     }
 }
 
@@ -230,7 +226,7 @@ pub(super) struct Saved<T, O>(
 
 /// The program's version, the clock, and for each row: its fingerprint, its time, and whether its
 /// result was kept.
-type Extension = (u16, Clock, Vec<(Option<(u16, u64)>, Option<u64>, bool)>);
+type Extension = (u16, Clock, Vec<(Option<u64>, Option<u64>, bool)>);
 
 impl<T, O: Clone + Serialize> Saved<T, O> {
     /// Returns the version of the program that has saved this, if it is known.
