@@ -24,6 +24,9 @@ use crate::node::Node;
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
 
+/// The maximum size of a piece of a list that is sent in place of a slice.
+const MAX_UNCOPIED_BYTES: usize = 2 * SLICE_BYTES;
+
 /// A longer message is converted and freed on another thread: this one serves other clients.
 const HUGE_BYTES: usize = 1 << 20;
 
@@ -155,5 +158,14 @@ impl Sender<'_> {
         let slice = &bytes[..bytes.len().min(SLICE_BYTES)];
         self.answers.send_encoded(Bytes::copy_from_slice(slice)).await?;
         Ok(slice.len())
+    }
+
+    /// Like [`slice`](Self::slice), from `offset`. A short piece is sent as it is.
+    pub(super) async fn piece(self, piece: &Bytes, offset: usize) -> Result<usize> {
+        if piece.len() > MAX_UNCOPIED_BYTES {
+            return self.slice(&piece[offset..]).await;
+        }
+        self.answers.send_encoded(piece.slice(offset..)).await?;
+        Ok(piece.len() - offset)
     }
 }

@@ -30,8 +30,9 @@ use super::{grpc, json};
 use crate::calls::Calls;
 use crate::node::Node;
 
-/// Pairs are encoded together until they have this size.
-const PIECE_BYTES: usize = 64 << 10;
+/// Pairs are encoded together until they have this size. With the last one, they usually fit two
+/// slices, and are not copied again.
+const PIECE_BYTES: usize = 44 << 10;
 
 /// The memory of a pair besides its key and value: an estimate.
 const PAIR_BYTES: usize = 256;
@@ -206,7 +207,7 @@ impl List {
                 if !to.wait_for_client(STALL_TIMEOUT).await? {
                     return Ok(false);
                 }
-                progress.bytes += to.slice(&piece[progress.bytes..]).await?;
+                progress.bytes += to.piece(&piece, progress.bytes).await?;
                 let is_done = progress.bytes == piece.len() && end == page.pairs.len();
                 if !is_done && to.memory.is_contended() && Instant::now() >= turn_ends_at {
                     return Ok(false);

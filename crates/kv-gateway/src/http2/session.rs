@@ -686,6 +686,12 @@ impl Session {
             self.reset(id, Code::InternalError);
             return false;
         }
+        // To grow frame by frame would copy the output several times.
+        let frames_bytes =
+            content.len() + content.len().div_ceil(MAX_PAYLOAD_BYTES) * frame::HEADER_BYTES;
+        if room_bytes > 0 {
+            self.output.reserve(frames_bytes.min(FULL_OUTPUT_BYTES));
+        }
         stream.answer_bytes = content.len();
         self.memory.add(content.len());
         stream.unsent = content;
