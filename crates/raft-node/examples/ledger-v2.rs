@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Ledger(BTreeMap<String, i128>);
 
-/// The first version had only transfers. Without a tag, they are encoded as they were.
+/// The first version had only transfers. Without a tag, they are encoded as they were. But serde
+/// cannot read `u128`, `IpAddr` and some other types in an untagged enum, so better begin with a
+/// plain one.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Command {

@@ -89,20 +89,54 @@ pub(crate) struct Hasher {
     pub(crate) names: Option<RefCell<BTreeSet<Name>>>,
     /// Whether a `Some` holds nothing. MessagePack cannot tell that from `None`.
     pub(crate) has_empty_some: Cell<bool>,
+    /// If set, the hash of a key, and the sum of the hashes of the values under it.
+    pub(crate) focus: Option<(u64, Cell<u64>)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// A name that comes from a type, and not from data, as its [hash](digest_of_text).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
-    /// A struct or its enum, the variant if there is one, and a field.
-    Field(&'static str, Option<&'static str>, &'static str),
-    UnitVariant(&'static str),
-    /// The field with which an enum is tagged, and the hash of the variant's name.
-    Tag(&'static str, u64),
+    /// A field, or a variant with contents.
+    Key(u64),
+    /// A field that was not serialised because of its value.
+    Skipped(u64),
+    UnitVariant(u64),
+    /// The field with which an enum is tagged, and the variant.
+    Tag(u64, u64),
+}
+
+/// Returns the same as [`digest_of`].
+pub(crate) fn digest_of_text(text: &str) -> u64 {
+    scalar(Kind::Bytes, of_bytes(text.as_bytes()), false).hash
+}
+
+/// Returns true for the type of names. No field or key of a program's own can have it.
+fn is_name<T: ?Sized>() -> bool {
+    std::any::type_name::<T>() == "str"
 }
 
 impl Hasher {
-    fn note(&self, name: Name) {
-        self.names.iter().for_each(|names| _ = names.borrow_mut().insert(name));
+    /// Returns a hash of the fields, variants and map entries with this key, anywhere in `value`.
+    pub(crate) fn hash_of_key(value: &impl Serialize, key: &str) -> Result<u64, Error> {
+        let hasher = Self { focus: Some((digest_of_text(key), Cell::new(0))), ..Self::default() };
+        hasher.hash(value)?;
+        Ok(hasher.focus.map_or(0, |(_, sum)| sum.get()))
+    }
+
+    fn note(&self, name: impl FnOnce() -> Name) {
+        if let Some(names) = &self.names {
+            names.borrow_mut().insert(name());
+        }
+    }
+
+    /// Notes an entry of a struct or a map, whose value has the type `T`.
+    fn note_entry<T: ?Sized>(&self, key: u64, value: u64) {
+        if is_name::<T>() {
+            self.note(|| Name::Tag(key, value));
+        }
+        if let Some((_, sum)) = self.focus.as_ref().filter(|(focus, _)| *focus == key) {
+            sum.update(|sum| sum.wrapping_add(value));
+        }
     }
 
     pub(crate) fn hash(&self, value: &(impl Serialize + ?Sized)) -> Result<u64, Error> {
@@ -140,8 +174,6 @@ fn nothing() -> Part {
 pub(crate) struct Compound<'a> {
     hasher: &'a Hasher,
     kind: Kind,
-    /// The name of its type, if it has fields.
-    name: &'static str,
     variant: Option<&'static str>,
     sum: Part,
     /// The hash of the key whose value comes next.
@@ -150,7 +182,10 @@ pub(crate) struct Compound<'a> {
 
 impl<'a> Compound<'a> {
     fn new(hasher: &'a Hasher, kind: Kind, variant: Option<&'static str>) -> Self {
-        Self { hasher, kind, name: "", variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
+        if let Some(variant) = variant.filter(|_| kind != Kind::Nothing) {
+            hasher.note(|| Name::Key(digest_of_text(variant)));
+        }
+        Self { hasher, kind, variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
     }
 
     fn add(&mut self, hash: u64, is_blank: bool) {
@@ -179,12 +214,9 @@ impl<'a> Compound<'a> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        self.hasher.note(Name::Field(self.name, self.variant, name));
-        let Part { hash, is_blank } = value.serialize(self.hasher)?;
-        // Only the tag of an enum is a bare `str`: a field cannot have that type.
-        if std::any::type_name::<T>() == "str" {
-            self.hasher.note(Name::Tag(name, hash));
-        }
+        let (key, Part { hash, is_blank }) = (digest_of_text(name), value.serialize(self.hasher)?);
+        self.hasher.note(|| Name::Key(key));
+        self.hasher.note_entry::<T>(key, hash);
         if !(is_blank && self.hasher.omits_blank_fields) {
             self.add(combine(of_bytes(name.as_bytes()), hash), is_blank);
         }
@@ -192,6 +224,9 @@ impl<'a> Compound<'a> {
     }
 
     fn finish(self) -> Part {
+        if let Some(variant) = self.variant.filter(|_| self.hasher.focus.is_some()) {
+            self.hasher.note_entry::<()>(digest_of_text(variant), 1);
+        }
         let variant = self.variant.map_or(0, |name| of_bytes(name.as_bytes()));
         scalar(
             self.kind,
@@ -283,7 +318,7 @@ impl<'a> Serializer for &'a Hasher {
         index: u32,
         variant: &'static str,
     ) -> Result<Part, Error> {
-        self.note(Name::UnitVariant(variant));
+        self.note(|| Name::UnitVariant(digest_of_text(variant)));
         let part = Compound::new(self, Kind::Nothing, Some(variant)).finish();
         Ok(Part { is_blank: index == 0, ..part })
     }
@@ -344,18 +379,18 @@ impl<'a> Serializer for &'a Hasher {
         Ok(Compound::new(self, Kind::Unordered, None))
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Compound<'a>, Error> {
-        Ok(Compound { name, ..Compound::new(self, Kind::Unordered, None) })
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Compound<'a>, Error> {
+        self.serialize_map(None)
     }
 
     fn serialize_struct_variant(
         self,
-        name: &'static str,
+        _: &'static str,
         _: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Compound<'a>, Error> {
-        Ok(Compound { name, ..Compound::new(self, Kind::Unordered, Some(variant)) })
+        Ok(Compound::new(self, Kind::Unordered, Some(variant)))
     }
 }
 
@@ -373,6 +408,11 @@ macro_rules! compound {
             ) -> Result<(), Error> {
                 self.$add($($name,)? value)
             }
+
+            $(fn skip_field(&mut self, $name: &'static str) -> Result<(), Error> {
+                self.hasher.note(|| Name::Skipped(digest_of_text($name)));
+                Ok(())
+            })?
 
             fn end(self) -> Result<Part, Error> {
                 Ok(self.finish())
@@ -394,11 +434,17 @@ impl ser::SerializeMap for Compound<'_> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.hasher.hash(key)?;
+        // A flattened struct is serialised as a map.
+        if is_name::<T>() {
+            self.hasher.note(|| Name::Key(self.key));
+        }
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add(combine(self.key, self.hasher.hash(value)?), false);
+        let hash = self.hasher.hash(value)?;
+        self.hasher.note_entry::<T>(self.key, hash);
+        self.add(combine(self.key, hash), false);
         Ok(())
     }
 

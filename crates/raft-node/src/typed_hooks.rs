@@ -3,17 +3,15 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 /// The longest time between a tick and a command.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a node does for a [`Typed`](crate::Typed) state, and for no other.
 pub struct TypedHooks<S: ?Sized> {
-    /// Returns the fields of a command that another version may ignore.
-    pub(crate) ignorable_fields: fn(&[u8]) -> Result<Vec<Ignorable>, String>,
+    /// Returns marks for the fields of a command that another version may ignore.
+    pub(crate) ignorable_fields: fn(&[u8]) -> Result<Vec<u8>, String>,
     /// Checks that this version ignores no other part of a command.
-    pub(crate) verify: fn(&[u8], &[Ignorable]) -> Result<(), String>,
+    pub(crate) verify: fn(&[u8], &[u8]) -> Result<(), String>,
     /// Returns true if the recent idempotency keys exceed their space.
     pub(crate) is_full: fn(&S) -> bool,
     /// Returns the command of a tick, from the elapsed time and that flag.
@@ -24,12 +22,4 @@ impl<S: ?Sized> fmt::Debug for TypedHooks<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TypedHooks").finish_non_exhaustive()
     }
-}
-
-/// A field that another version may ignore while it has a certain value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Ignorable {
-    pub(crate) id: u64,
-    /// The hash of that value, or `None` for any.
-    pub(crate) value: Option<u64>,
 }

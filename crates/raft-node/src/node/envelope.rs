@@ -13,7 +13,6 @@ use wire::codec;
 use super::levels::{ENVELOPES, level_of, version_of};
 use crate::replica::RequestError;
 use crate::state_store::StateStore;
-use crate::typed_hooks::Ignorable;
 
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
@@ -29,8 +28,8 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command, of which a node may ignore these fields.
-    Typed(Vec<Ignorable>),
+    /// A typed command, of which a node may ignore only the fields with these marks.
+    Typed(Vec<u8>),
     /// A message of `comparison`, which the state does not see.
     Comparison,
 }

@@ -4,23 +4,27 @@
 //! enums. So a reader encodes the command again, and looks for the parts that have not survived.
 //! Values are not compared, because equal ones may be encoded differently each time.
 //!
-//! It may lose one kind of part: a field that has its default value, and so means the same as a
-//! command without it. Only the writer knows the defaults, and lists them with the command.
-//! A field that is not listed may be lost only if it is zero or empty.
+//! It may lose one kind of part: a field without which the command is the same. Only the writer can
+//! tell. It hides each field in turn, decodes the rest, and marks the field if its value comes
+//! back.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::{Mutex, PoisonError};
 
-use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::defaults::{default_fields, field_id, tag_of, value_hash};
-use super::parse;
-use crate::digest::{Hasher, Name, combine, digest_of};
-use crate::typed_hooks::Ignorable;
+use super::parts::{Part, Parts};
+use crate::digest::{Hasher, Name, combine, digest_of_text};
 
-const MAX_FIELDS: usize = 256;
+/// The fields that are known to have no default, by a hash of their type and path. They need not be
+/// hidden again.
+static REQUIRED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+const MAX_REQUIRED: usize = 1 << 14;
+
+/// The minimum size of a field with its name. A command has a mark for each step of this size.
+const FIELD_BYTES: usize = 3;
 
 /// A command in MessagePack, and what this version reads of it.
 pub(super) struct Decoded<'a, C> {
@@ -39,150 +43,137 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         Hasher { omits_blank_fields: true, ..Hasher::default() }.hash(&self.command).ok()
     }
 
-    /// Returns the fields that another version may ignore: those with their default value, and
-    /// those that this version does not read back itself.
-    pub(super) fn ignorable_fields(&self) -> Result<Vec<Ignorable>, String> {
-        let mut fields = default_fields(&self.command, self.names());
-        fields
-            .extend(self.lost_fields(&fields)?.into_keys().map(|id| Ignorable { id, value: None }));
-        Ok(fields)
+    /// Returns marks for the fields that another version may ignore: those with their default
+    /// value, and those that this version does not read back itself.
+    pub(super) fn ignorable_fields(&self) -> Result<Vec<u8>, String> {
+        let names = self.names();
+        let mut fields = BTreeMap::<u64, BTreeMap<u64, Vec<&str>>>::new();
+        Parts::new(self.bytes, &names)?.visit(|Part { path, key, siblings, context, .. }| {
+            if let Some((key, siblings)) = key.zip(siblings) {
+                let field = fields.entry(combine(path, context)).or_default();
+                field.entry(siblings).or_default().push(key);
+            }
+            true
+        });
+        let mut marks = Vec::new();
+        for (id, by_siblings) in fields {
+            // A version that lacks a field ignores it in all elements of a list.
+            let all: Vec<_> = by_siblings.values().flatten().copied().collect();
+            let defaults = match self.has_default(id, &all) {
+                Some(true) => all,
+                // The variants of an untagged enum share a path.
+                None if by_siblings.len() > 1 => {
+                    let has_default = |keys: &Vec<_>| self.has_default(id, keys) == Some(true);
+                    by_siblings.into_values().filter(has_default).flatten().collect()
+                }
+                Some(false) | None => continue,
+            };
+            for key in defaults {
+                self.mark(&mut marks, Some(key));
+            }
+        }
+        self.find_lost(&marks.clone(), |key| self.mark(&mut marks, key))?;
+        Ok(marks)
     }
 
-    /// Checks that this version reads all but the `ignorable` fields.
-    pub(super) fn verify(&self, ignorable: &[Ignorable]) -> Result<(), String> {
-        match self.lost_fields(ignorable)?.pop_first() {
-            Some((_, name)) => Err(format!("it would ignore or change the field {name:?}")),
-            None => Ok(()),
-        }
+    /// Checks that this version reads all but the fields with these marks.
+    pub(super) fn verify(&self, marks: &[u8]) -> Result<(), String> {
+        let mut lost = None;
+        self.find_lost(marks, |key| _ = lost.get_or_insert(key.unwrap_or_default().to_owned()))?;
+        lost.map_or(Ok(()), |name| Err(format!("it would ignore or change the field {name:?}")))
     }
 
     fn names(&self) -> BTreeSet<Name> {
         let hasher = Hasher { names: Some(RefCell::default()), ..Hasher::default() };
-        // A command that cannot be serialised is reported by `lost_fields`.
+        // A command that cannot be serialised is reported by `find_lost`.
         _ = hasher.hash(&self.command);
         hasher.names.unwrap_or_default().into_inner()
     }
 
-    /// Returns the ids and names of the innermost fields around the parts that decoding has lost.
-    fn lost_fields(&self, ignorable: &[Ignorable]) -> Result<BTreeMap<u64, String>, String> {
-        let again = rmp_serde::to_vec_named(&self.command).map_err(|error| error.to_string())?;
-        let mut lost = BTreeMap::new();
-        if again == self.bytes {
-            return Ok(lost);
+    /// Returns where a key that borrows from the command begins.
+    fn offset(&self, key: &str) -> usize {
+        key.as_ptr().addr() - self.bytes.as_ptr().addr()
+    }
+
+    /// Returns the byte and the bit of a field's mark. Without a key, it is that of the command.
+    fn place_of_mark(&self, key: Option<&str>) -> (usize, u8) {
+        let number = key.map_or(0, |key| 1 + self.offset(key) / FIELD_BYTES);
+        (number / 8, 1 << (number % 8))
+    }
+
+    fn mark(&self, marks: &mut Vec<u8>, key: Option<&str>) {
+        let (byte, bit) = self.place_of_mark(key);
+        marks.resize(marks.len().max(byte + 1), 0);
+        marks[byte] |= bit;
+    }
+
+    /// Returns whether the command is the same without the field `id`, which has these `keys`, or
+    /// `None` if it then cannot be decoded for an unknown reason.
+    fn has_default(&self, id: u64, keys: &[&str]) -> Option<bool> {
+        let id = combine(id, digest_of_text(std::any::type_name::<C>()));
+        let required = || REQUIRED.lock().unwrap_or_else(PoisonError::into_inner);
+        if required().contains(&id) {
+            return Some(false);
         }
-        let (written, read, names) = (parse(self.bytes)?, parse(&again)?, self.names());
-        let root = Place { names: &names, path: 0, name: "", siblings: &[], is_field: true };
-        // By their paths, and without their order, which varies in maps and sets.
-        let mut kept = HashMap::<u64, (usize, HashSet<&str>)>::new();
-        visit(&read, root, &mut |place, value| {
-            let (count, strings) = kept.entry(place.path).or_default();
-            *count += 1;
-            strings.extend(value.as_str());
-            true
-        });
-        let (mut written_strings, mut replaced_paths) = (HashSet::new(), HashMap::new());
-        visit(&written, root, &mut |place, value| {
-            written_strings.extend(value.as_str().map(|text| (place.path, text)));
-            true
-        });
-        visit(&written, root, &mut |place, value| {
-            let (count, strings) = kept.entry(place.path).or_default();
-            // `#[serde(other)]` loses nothing but the name of an unknown variant.
-            let is_fallback = |text: &&str| {
-                !written_strings.contains(&(place.path, *text))
-                    && names.iter().any(|it| matches!(it, Name::UnitVariant(it) if it == text))
-            };
-            let is_replaced = value.as_str().is_some_and(|text| !strings.contains(text))
-                && *replaced_paths
-                    .entry(place.path)
-                    .or_insert_with(|| strings.iter().any(is_fallback));
-            // First, because in a list of untagged variants it could use up the count of another.
-            if place.is_ignorable(value, ignorable) {
-                return false;
+        let (name, mut hidden) = (keys.first()?, self.bytes.to_vec());
+        for key in keys {
+            hidden[self.offset(key)..][..key.len()].fill(0);
+        }
+        // Only this field is compared: another one may be serialised differently each time.
+        let values = |command: &C| Hasher::hash_of_key(command, name).ok();
+        match rmp_serde::from_slice(&hidden) {
+            Ok(without) => Some(values(&without) == values(&self.command)),
+            Err(error) if error.to_string().starts_with("missing field") => {
+                let mut required = required();
+                if required.len() < MAX_REQUIRED {
+                    required.insert(id);
+                }
+                Some(false)
             }
-            let is_kept = !is_replaced && *count > 0;
-            if is_kept {
-                *count -= 1;
-            } else {
-                lost.insert(place.id(false), place.name.to_owned());
+            Err(_) => None,
+        }
+    }
+
+    /// Reports the last key on the way to each part that has no mark, and that decoding has lost.
+    fn find_lost(&self, marks: &[u8], mut report: impl FnMut(Option<&str>)) -> Result<(), String> {
+        let again = rmp_serde::to_vec_named(&self.command).map_err(|error| error.to_string())?;
+        if again == self.bytes {
+            return Ok(());
+        }
+        let names = self.names();
+        let written = Parts::new(self.bytes, &names)?;
+        // Counted without their order, which varies in maps and sets.
+        let (mut counts, mut texts) = (HashMap::<u64, usize>::new(), HashSet::new());
+        Parts::new(&again, &names)?.visit(|Part { path, text, .. }| {
+            *counts.entry(path).or_default() += 1;
+            texts.extend(text.map(|text| (path, text)));
+            true
+        });
+        // `#[serde(other)]` loses nothing but the name of an unknown variant, and puts another one
+        // in its place.
+        let mut new_variants = texts.clone();
+        new_variants.retain(|(_, text)| names.contains(&Name::UnitVariant(digest_of_text(text))));
+        written.visit(|Part { path, text, .. }| {
+            text.map(|text| new_variants.remove(&(path, text)));
+            true
+        });
+        let has_fallback: HashSet<_> = new_variants.into_iter().map(|(path, _)| path).collect();
+        written.visit(|Part { path, key, text, .. }| {
+            let (byte, bit) = self.place_of_mark(key);
+            let is_marked = marks.get(byte).is_some_and(|marks| marks & bit != 0);
+            let is_replaced =
+                has_fallback.contains(&path) && text.is_some_and(|it| !texts.contains(&(path, it)));
+            let count =
+                counts.get_mut(&path).filter(|count| **count > 0 && !is_replaced && !is_marked);
+            let is_kept = count.map(|count| *count -= 1).is_some();
+            // This version has read such a field, and has not written it because of its value.
+            let is_skipped = |key| names.contains(&Name::Skipped(digest_of_text(key)));
+            if !(is_kept || is_marked || key.is_some_and(is_skipped)) {
+                report(key);
             }
             is_kept
         });
-        Ok(lost)
-    }
-}
-
-/// Where a value is.
-#[derive(Clone, Copy)]
-struct Place<'a> {
-    /// The names in the command as this version reads it.
-    names: &'a BTreeSet<Name>,
-    /// A hash of the way there.
-    path: u64,
-    /// The last map key on that way that is a string, and the entries of its map.
-    name: &'a str,
-    siblings: &'a [(Value, Value)],
-    /// Whether the value is that of the key, and not a part of it.
-    is_field: bool,
-}
-
-impl Place<'_> {
-    fn id(&self, is_tagged: bool) -> u64 {
-        // For each entry of a large map, to hash all keys would be slow. No struct is that large.
-        let siblings = if self.siblings.len() > MAX_FIELDS { &[] } else { self.siblings };
-        field_id(siblings, is_tagged, self.name)
-    }
-
-    fn is_ignorable(&self, value: &Value, ignorable: &[Ignorable]) -> bool {
-        // An element of a list is covered by its field.
-        if !self.is_field {
-            return false;
-        }
-        let ids = [false, true].map(|is_tagged| self.id(is_tagged));
-        let mut listed = ignorable.iter().filter(|field| ids.contains(&field.id)).peekable();
-        if listed.peek().is_none() {
-            return is_blank(value);
-        }
-        listed.any(|field| field.value.is_none_or(|hash| hash == value_hash(value)))
-    }
-}
-
-fn is_blank(value: &Value) -> bool {
-    match value {
-        Value::Array(items) => items.is_empty(),
-        Value::Map(entries) => entries.is_empty(),
-        Value::Nil | Value::Boolean(false) => true,
-        other => other.as_f64() == Some(0.0) || other.as_slice().is_some_and(<[u8]>::is_empty),
-    }
-}
-
-/// Calls `enter` for `value`, and for its parts if that returns true.
-fn visit<'a>(
-    value: &'a Value,
-    place: Place<'a>,
-    enter: &mut impl FnMut(Place<'a>, &'a Value) -> bool,
-) {
-    if !enter(place, value) {
-        return;
-    }
-    let below = |step| Place { path: combine(place.path, step), is_field: false, ..place };
-    match value {
-        Value::Array(items) => items.iter().for_each(|item| visit(item, below(0), enter)),
-        Value::Map(siblings) => {
-            // The variants in a list must not share their paths.
-            let tag = tag_of(siblings, place.names).unwrap_or_default();
-            for (key, item) in siblings {
-                if let Some(name) = key.as_str() {
-                    let step = combine(tag, digest_of(name).unwrap_or_default());
-                    visit(item, Place { name, siblings, is_field: true, ..below(step) }, enter);
-                } else {
-                    // A key may be a struct, which gains and loses fields like any other.
-                    visit(key, below(1), enter);
-                    visit(item, below(2), enter);
-                }
-            }
-        }
-        _ => {}
+        Ok(())
     }
 }
 
@@ -369,6 +360,108 @@ mod tests {
     }
 
     #[test]
+    fn a_blank_value_of_a_skipped_field_is_no_default() {
+        #[derive(Serialize, Deserialize)]
+        struct Later {
+            amount: u32,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            enabled: Option<bool>,
+        }
+        assert_eq!(read_as::<Old, _>(&Later { amount: 1, enabled: None }), Ok(()));
+        assert!(read_as::<Old, _>(&Later { amount: 1, enabled: Some(false) }).is_err());
+    }
+
+    #[test]
+    fn a_default_list_has_an_order_and_may_be_flattened() {
+        #[derive(Serialize, Deserialize)]
+        struct Later {
+            #[serde(flatten)]
+            old: Old,
+            #[serde(default = "sites")]
+            sites: Vec<u8>,
+        }
+        fn sites() -> Vec<u8> {
+            vec![1, 2]
+        }
+        assert_eq!(read_as::<Old, _>(&Later { old: Old { amount: 1 }, sites: sites() }), Ok(()));
+        assert!(read_as::<Old, _>(&Later { old: Old { amount: 1 }, sites: vec![2, 1] }).is_err());
+    }
+
+    #[test]
+    fn the_items_of_a_batch_are_judged_by_their_own_variant_and_fields() {
+        #[derive(Serialize, Deserialize)]
+        enum First {
+            Reserve { at: Option<u8>, speed: Speed },
+            Release { at: Option<u8> },
+        }
+        #[derive(Serialize, Deserialize)]
+        enum Second {
+            Reserve {
+                at: Option<u8>,
+                speed: Speed,
+            },
+            Release {
+                #[serde(skip_serializing_if = "Option::is_none")]
+                at: Option<u8>,
+                #[serde(default)]
+                speed: Speed,
+            },
+        }
+        let reserve = || Second::Reserve { at: Some(1), speed: Speed::Normal };
+        let release = |at| Second::Release { at, speed: Speed::Normal };
+        let (some, none) = (|| release(Some(1)), || release(None));
+        for batch in [vec![some()], vec![some(), none()], vec![reserve(), some()]] {
+            assert_eq!(read_as::<Vec<First>, _>(&batch), Ok(()));
+        }
+        let express = Second::Release { at: None, speed: Speed::Express };
+        assert!(read_as::<Vec<First>, _>(&vec![reserve(), none(), express]).is_err());
+    }
+
+    /// Defines two versions of an enum with these attributes, and checks a batch of both variants.
+    macro_rules! check_variants {
+        ($($attribute:tt)*) => {{
+            #[derive(Serialize, Deserialize)]
+            #[serde($($attribute)*)]
+            enum First {
+                Reserve { item: u8, speed: Speed },
+                Release { order: u8 },
+            }
+            #[derive(Serialize, Deserialize)]
+            #[serde($($attribute)*)]
+            enum Second {
+                Reserve { item: u8, speed: Speed },
+                Release { order: u8, #[serde(default)] speed: Speed },
+            }
+            let batch = |speed| {
+                let reserve = Second::Reserve { item: 1, speed: Speed::Express };
+                vec![reserve, Second::Release { order: 1, speed }]
+            };
+            assert_eq!(read_as::<Vec<First>, _>(&batch(Speed::Normal)), Ok(()));
+            assert!(read_as::<Vec<First>, _>(&batch(Speed::Express)).is_err());
+        }};
+    }
+
+    #[test]
+    fn each_representation_of_an_enum_keeps_its_variants_apart() {
+        check_variants!(rename_all = "snake_case");
+        check_variants!(tag = "type");
+        check_variants!(tag = "type", content = "content");
+        check_variants!(untagged);
+    }
+
+    #[test]
+    fn data_that_looks_like_a_tag_or_a_field_changes_no_verdict() {
+        type Command<T> = (Tagged<T>, HashMap<String, String>);
+        for _ in 0..100 {
+            let labels = [("type", "Pay"), ("fee", ""), ("team", "ops")];
+            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let command: Command<New> = (Tagged::Pay(New::default()), labels);
+            assert_eq!(read_as::<Command<New>, _>(&command), Ok(()));
+            assert_eq!(read_as::<Command<Old>, _>(&command), Ok(()));
+        }
+    }
+
+    #[test]
     fn a_value_that_is_encoded_differently_each_time_is_read_completely() {
         #[derive(Clone, Serialize, Deserialize)]
         #[serde(from = "String", into = "String")]
@@ -385,6 +478,8 @@ mod tests {
         }
         for _ in 0..100 {
             assert_eq!(read_as::<Letters, _>(&Letters(['a', 'b'].into())), Ok(()));
+            let command = (Letters(['a', 'b'].into()), New::default());
+            assert_eq!(read_as::<(Letters, Old), _>(&command), Ok(()));
         }
     }
 

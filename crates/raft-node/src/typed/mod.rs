@@ -4,7 +4,7 @@
 //! of a program add a field with `#[serde(default)]`, and still read its log.
 
 mod commands;
-mod defaults;
+mod parts;
 mod results;
 
 use std::fmt;
@@ -159,12 +159,6 @@ impl<T: TypedState> Typed<T> {
 }
 
 const NOT_TYPED: &str = "it is not a typed command";
-
-fn parse(mut bytes: &[u8]) -> Result<rmpv::Value, String> {
-    // The bytes have passed the depth limit of `rmp_serde`, which counts differently.
-    rmpv::decode::read_value_with_max_depth(&mut bytes, u16::MAX.into())
-        .map_err(|error| error.to_string())
-}
 
 fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)

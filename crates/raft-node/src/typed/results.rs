@@ -265,7 +265,9 @@ impl<O: Serialize> Serialize for Row<O> {
                 (key, checksum, value).serialize(serializer)
             }
             Output::Encoded(bytes) => {
-                let value = super::parse(bytes).map_err(ser::Error::custom)?;
+                // The bytes have passed the depth limit of `rmp_serde`, which counts differently.
+                let value = rmpv::decode::read_value_with_max_depth(&mut &**bytes, u16::MAX.into());
+                let value = value.map_err(ser::Error::custom)?;
                 (key, checksum, value).serialize(serializer)
             }
             _ => (key, checksum, ()).serialize(serializer),
