@@ -110,7 +110,7 @@ pub(crate) fn digest_of_text(text: &str) -> u64 {
     scalar(Kind::Bytes, of_bytes(text.as_bytes()), false).hash
 }
 
-/// Returns true for the type of names. No field or key of a program's own can have it.
+/// Returns true for the type of names. Derived code passes no data with it.
 fn is_name<T: ?Sized>() -> bool {
     std::any::type_name::<T>() == "str"
 }

@@ -9,19 +9,19 @@
 //! back.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::parts::{Part, Parts};
+use super::parts::{BLANK, Part, Parts};
 use crate::digest::{Hasher, Name, combine, digest_of_text};
 
-/// The fields that are known to have no default, by a hash of their type and path. They need not be
-/// hidden again.
-static REQUIRED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
-const MAX_REQUIRED: usize = 1 << 14;
+/// How often a command is decoded to find its defaults: this many times, and more while the decoded
+/// bytes stay below the second limit.
+const MIN_PROBES: usize = 48;
+const PROBE_BYTES: usize = 128 << 10;
 
 /// The minimum size of a field with its name. A command has a mark for each step of this size.
 const FIELD_BYTES: usize = 3;
@@ -47,29 +47,32 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
     /// value, and those that this version does not read back itself.
     pub(super) fn ignorable_fields(&self) -> Result<Vec<u8>, String> {
         let names = self.names();
-        let mut fields = BTreeMap::<u64, BTreeMap<u64, Vec<&str>>>::new();
-        Parts::new(self.bytes, &names)?.visit(|Part { path, key, siblings, context, .. }| {
-            if let Some((key, siblings)) = key.zip(siblings) {
-                let field = fields.entry(combine(path, context)).or_default();
-                field.entry(siblings).or_default().push(key);
+        let mut fields = BTreeMap::<&str, BTreeMap<u64, Vec<Part<'_>>>>::new();
+        Parts::new(self.bytes, &names)?.visit(|part| {
+            if let Some((key, siblings)) = part.key.zip(part.siblings) {
+                let place = combine(combine(part.path, part.context), siblings);
+                fields.entry(key).or_default().entry(place).or_default().push(part);
             }
             true
         });
-        let mut marks = Vec::new();
-        for (id, by_siblings) in fields {
-            // A version that lacks a field ignores it in all elements of a list.
-            let all: Vec<_> = by_siblings.values().flatten().copied().collect();
-            let defaults = match self.has_default(id, &all) {
-                Some(true) => all,
-                // The variants of an untagged enum share a path.
-                None if by_siblings.len() > 1 => {
-                    let has_default = |keys: &Vec<_>| self.has_default(id, keys) == Some(true);
-                    by_siblings.into_values().filter(has_default).flatten().collect()
+        // A version that lacks a field ignores it everywhere, so one probe for each name usually
+        // does. Only a name that several types share needs one for each place.
+        let group = |places: BTreeMap<_, Vec<_>>| {
+            let places: Vec<_> = places.into_values().collect();
+            (places.concat(), Some(places).filter(|it| it.len() > 1).unwrap_or_default())
+        };
+        let mut groups: VecDeque<_> = fields.into_values().map(group).collect();
+        let (mut marks, mut probes) = (Vec::new(), MIN_PROBES + PROBE_BYTES / self.bytes.len());
+        while let Some((parts, places)) = groups.pop_front().filter(|_| probes > 0) {
+            // Different values cannot all be one default.
+            let is_candidate = parts.iter().all(|part| part.outline == parts[0].outline);
+            probes -= usize::from(is_candidate);
+            if is_candidate && self.has_default(&parts) {
+                for part in parts {
+                    self.mark(&mut marks, part.key);
                 }
-                Some(false) | None => continue,
-            };
-            for key in defaults {
-                self.mark(&mut marks, Some(key));
+            } else {
+                groups.extend(places.into_iter().map(|parts| (parts, Vec::new())));
             }
         }
         self.find_lost(&marks.clone(), |key| self.mark(&mut marks, key))?;
@@ -107,31 +110,18 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         marks[byte] |= bit;
     }
 
-    /// Returns whether the command is the same without the field `id`, which has these `keys`, or
-    /// `None` if it then cannot be decoded for an unknown reason.
-    fn has_default(&self, id: u64, keys: &[&str]) -> Option<bool> {
-        let id = combine(id, digest_of_text(std::any::type_name::<C>()));
-        let required = || REQUIRED.lock().unwrap_or_else(PoisonError::into_inner);
-        if required().contains(&id) {
-            return Some(false);
-        }
-        let (name, mut hidden) = (keys.first()?, self.bytes.to_vec());
-        for key in keys {
+    /// Returns true if the command is the same without these fields, which have one name.
+    fn has_default(&self, fields: &[Part<'_>]) -> bool {
+        let (mut hidden, mut name) = (self.bytes.to_vec(), "");
+        for key in fields.iter().filter_map(|field| field.key) {
             hidden[self.offset(key)..][..key.len()].fill(0);
+            name = key;
         }
         // Only this field is compared: another one may be serialised differently each time.
         let values = |command: &C| Hasher::hash_of_key(command, name).ok();
-        match rmp_serde::from_slice(&hidden) {
-            Ok(without) => Some(values(&without) == values(&self.command)),
-            Err(error) if error.to_string().starts_with("missing field") => {
-                let mut required = required();
-                if required.len() < MAX_REQUIRED {
-                    required.insert(id);
-                }
-                Some(false)
-            }
-            Err(_) => None,
-        }
+        // The program's conversions may rely on the field.
+        let without = catch_unwind(AssertUnwindSafe(|| rmp_serde::from_slice(&hidden).ok()));
+        without.ok().flatten().is_some_and(|without| values(&without) == values(&self.command))
     }
 
     /// Reports the last key on the way to each part that has no mark, and that decoding has lost.
@@ -143,35 +133,48 @@ impl<'a, C: Serialize + DeserializeOwned> Decoded<'a, C> {
         let names = self.names();
         let written = Parts::new(self.bytes, &names)?;
         // Counted without their order, which varies in maps and sets.
-        let (mut counts, mut texts) = (HashMap::<u64, usize>::new(), HashSet::new());
+        let (mut counts, mut texts) = (HashMap::<u64, usize>::new(), HashMap::<_, isize>::new());
         Parts::new(&again, &names)?.visit(|Part { path, text, .. }| {
             *counts.entry(path).or_default() += 1;
-            texts.extend(text.map(|text| (path, text)));
+            if let Some(text) = text {
+                *texts.entry((path, text)).or_default() += 1;
+            }
             true
         });
+        let mut surplus = HashMap::<u64, usize>::new();
+        written.visit(|Part { path, text, .. }| {
+            *surplus.entry(path).or_default() += 1;
+            if let Some(text) = text {
+                *texts.entry((path, text)).or_default() -= 1;
+            }
+            true
+        });
+        surplus.retain(|path, written| *written > counts.get(path).copied().unwrap_or(0));
         // `#[serde(other)]` loses nothing but the name of an unknown variant, and puts another one
         // in its place.
-        let mut new_variants = texts.clone();
-        new_variants.retain(|(_, text)| names.contains(&Name::UnitVariant(digest_of_text(text))));
-        written.visit(|Part { path, text, .. }| {
-            text.map(|text| new_variants.remove(&(path, text)));
-            true
-        });
-        let has_fallback: HashSet<_> = new_variants.into_iter().map(|(path, _)| path).collect();
-        written.visit(|Part { path, key, text, .. }| {
+        let is_variant = |text| names.contains(&Name::UnitVariant(digest_of_text(text)));
+        let gained = texts.iter().filter(|((_, text), gain)| **gain > 0 && is_variant(text));
+        let has_fallback: HashSet<_> = gained.map(|((path, _), _)| *path).collect();
+        written.visit(|Part { path, key, text, outline, .. }| {
             let (byte, bit) = self.place_of_mark(key);
             let is_marked = marks.get(byte).is_some_and(|marks| marks & bit != 0);
+            // It may be missing, and the count that of another variant's field.
+            if is_marked && surplus.contains_key(&path) {
+                return false;
+            }
             let is_replaced =
-                has_fallback.contains(&path) && text.is_some_and(|it| !texts.contains(&(path, it)));
-            let count =
-                counts.get_mut(&path).filter(|count| **count > 0 && !is_replaced && !is_marked);
-            let is_kept = count.map(|count| *count -= 1).is_some();
-            // This version has read such a field, and has not written it because of its value.
-            let is_skipped = |key| names.contains(&Name::Skipped(digest_of_text(key)));
-            if !(is_kept || is_marked || key.is_some_and(is_skipped)) {
+                has_fallback.contains(&path) && text.is_some_and(|it| texts[&(path, it)] < 0);
+            if let Some(count) = counts.get_mut(&path).filter(|count| **count > 0 && !is_replaced) {
+                *count -= 1;
+                return true;
+            }
+            // This version has read such a field, and has not written it because it is blank.
+            let is_skipped =
+                |key| outline == BLANK && names.contains(&Name::Skipped(digest_of_text(key)));
+            if !(is_marked || key.is_some_and(is_skipped)) {
                 report(key);
             }
-            is_kept
+            false
         });
         Ok(())
     }
@@ -442,11 +445,123 @@ mod tests {
     }
 
     #[test]
+    fn a_default_struct_is_not_searched_for_in_another_variant() {
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type", content = "content")]
+        enum Command<T> {
+            Start { limits: New },
+            Stop(T),
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Stop {
+            #[serde(default)]
+            limits: New,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Empty {}
+        let stop = Command::Stop(Stop { limits: New::default() });
+        let batch = vec![stop, Command::Start { limits: New::default() }];
+        assert_eq!(read_as::<Vec<Command<Empty>>, _>(&batch), Ok(()));
+    }
+
+    #[test]
     fn each_representation_of_an_enum_keeps_its_variants_apart() {
         check_variants!(rename_all = "snake_case");
         check_variants!(tag = "type");
         check_variants!(tag = "type", content = "content");
         check_variants!(untagged);
+    }
+
+    #[test]
+    fn a_tree_is_decoded_a_bounded_number_of_times() {
+        thread_local!(static NODES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+        #[derive(Serialize, Deserialize)]
+        struct Tree {
+            #[serde(default = "zero", deserialize_with = "count")]
+            weight: usize,
+            children: Vec<Tree>,
+        }
+        fn zero() -> usize {
+            0
+        }
+        fn count<'de, D: serde::Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
+            NODES.set(NODES.get() + 1);
+            usize::deserialize(from)
+        }
+        fn tree(depth: usize) -> Tree {
+            Tree {
+                weight: depth,
+                children: (0..4.min(4 * depth)).map(|_| tree(depth - 1)).collect(),
+            }
+        }
+        assert_eq!(read_as::<Tree, _>(&tree(4)), Ok(()));
+        assert!(NODES.get() < 341 * 100, "{} decodings of 341 nodes", NODES.get());
+    }
+
+    #[test]
+    fn an_earlier_command_does_not_decide_about_a_later_one() {
+        #[derive(Serialize, Deserialize)]
+        struct Call<T> {
+            id: u8,
+            #[serde(flatten)]
+            operation: T,
+        }
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "method", content = "params")]
+        enum Operation<L> {
+            Grant { amount: u64, fee: u64 },
+            Lock(L),
+        }
+        let call = |operation| Call { id: 1, operation };
+        for operation in [Operation::Grant { amount: 1, fee: 9 }, Operation::Lock(New::default())] {
+            assert_eq!(read_as::<Call<Operation<Old>>, _>(&call(operation)), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_skipped_or_default_parent_excuses_no_new_field() {
+        #[derive(Serialize, Deserialize)]
+        struct Order<T: Default> {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            fee: Option<u8>,
+            #[serde(default)]
+            line: T,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct Line {
+            #[serde(default)]
+            fee: u8,
+        }
+        impl Default for Line {
+            fn default() -> Self {
+                Self { fee: 3 }
+            }
+        }
+        #[derive(Default, Serialize, Deserialize)]
+        struct Empty {}
+        let verdict =
+            |fee, line| read_as::<Order<Empty>, _>(&Order { fee, line: Line { fee: line } });
+        assert_eq!(verdict(None, 0), Ok(()));
+        assert!(verdict(None, 50).is_err() && verdict(Some(1), 3).is_err());
+    }
+
+    #[test]
+    fn a_conversion_that_panics_without_a_field_fails_no_command() {
+        #[derive(Clone, Serialize, Deserialize)]
+        struct Raw {
+            id: Option<u8>,
+        }
+        #[derive(Clone, Serialize, Deserialize)]
+        #[serde(from = "Raw")]
+        struct Strict {
+            id: u8,
+        }
+        impl From<Raw> for Strict {
+            fn from(raw: Raw) -> Self {
+                Self { id: raw.id.expect("it is always written") }
+            }
+        }
+        assert_eq!(read_as::<Strict, _>(&Strict { id: 1 }), Ok(()));
     }
 
     #[test]
@@ -493,6 +608,7 @@ mod tests {
         }
         assert_eq!(read_as::<Lenient, _>(&Speed::Normal), Ok(()));
         assert!(read_as::<Lenient, _>(&Speed::Express).is_err());
+        assert!(read_as::<Vec<Lenient>, _>(&["Unknown".to_owned(), "Express".to_owned()]).is_err());
     }
 
     #[test]

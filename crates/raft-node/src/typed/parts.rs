@@ -9,6 +9,9 @@ use crate::digest::{Name, combine, digest_of_text};
 /// A longer array is taken for a list, whose elements have one type.
 const MAX_TUPLE_LENGTH: usize = 6;
 
+/// The outline of nil, false, zero, and all that is empty.
+pub(super) const BLANK: u64 = 0;
+
 /// A value in a command.
 #[derive(Clone, Copy)]
 pub(super) struct Part<'a> {
@@ -24,6 +27,8 @@ pub(super) struct Part<'a> {
     pub(super) context: u64,
     /// The value, if it is a string.
     pub(super) text: Option<&'a str>,
+    /// Equal for equal values: a hash of a scalar, or the length of a collection.
+    pub(super) outline: u64,
 }
 
 /// An encoded command.
@@ -44,7 +49,7 @@ impl<'a> Parts<'a> {
     pub(super) fn visit(&self, mut enter: impl FnMut(Part<'a>) -> bool) {
         self.visit_value(
             &self.root,
-            Part { path: 0, key: None, siblings: None, context: 0, text: None },
+            Part { path: 0, key: None, siblings: None, context: 0, text: None, outline: BLANK },
             &mut enter,
         );
     }
@@ -55,7 +60,7 @@ impl<'a> Parts<'a> {
         part: Part<'a>,
         enter: &mut impl FnMut(Part<'a>) -> bool,
     ) {
-        if !enter(Part { text: text(value), ..part }) {
+        if !enter(Part { text: text(value), outline: outline(value), ..part }) {
             return;
         }
         let below = |step| Part { path: combine(part.path, step), siblings: None, ..part };
@@ -108,10 +113,26 @@ impl<'a> Parts<'a> {
 
     /// Returns the hash of a key that is the name of a field or a variant.
     fn name(&self, key: &ValueRef<'a>) -> Option<u64> {
-        text(key).map(digest_of_text).filter(|hash| self.names.contains(&Name::Key(*hash)))
+        let is_name =
+            |hash| [Name::Key(hash), Name::Skipped(hash)].iter().any(|it| self.names.contains(it));
+        text(key).map(digest_of_text).filter(|hash| is_name(*hash))
     }
 }
 
 fn text<'a>(value: &ValueRef<'a>) -> Option<&'a str> {
     if let ValueRef::String(text) = value { text.into_str() } else { None }
+}
+
+fn outline(value: &ValueRef<'_>) -> u64 {
+    match value {
+        ValueRef::Nil => BLANK,
+        ValueRef::Boolean(it) => (*it).into(),
+        ValueRef::Integer(it) => it.as_f64().map_or(BLANK, f64::to_bits),
+        ValueRef::F32(it) => it.to_bits().into(),
+        ValueRef::F64(it) => it.to_bits(),
+        ValueRef::String(it) => wire::checksum(it.as_bytes()).into(),
+        ValueRef::Binary(it) | ValueRef::Ext(_, it) => wire::checksum(it).into(),
+        ValueRef::Array(items) => items.len() as u64,
+        ValueRef::Map(entries) => entries.len() as u64,
+    }
 }
