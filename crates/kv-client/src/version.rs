@@ -18,7 +18,7 @@ const EXPIRIES_SINCE_VERSION: u16 = 6;
 /// The first protocol version with users and roles.
 pub(crate) const USERS_SINCE_VERSION: u16 = 6;
 
-/// The first protocol version with the list of issued certificates.
+/// The first protocol version with the list of issued certificates, and reads of the log.
 const CERTIFICATES_SINCE_VERSION: u16 = 7;
 
 /// Fails with the missing feature if a server of this protocol version does not know the call.
@@ -27,6 +27,7 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         Rpc::Lease(LeaseQuery::Expiries { .. }) if version < EXPIRIES_SINCE_VERSION => {
             Feature::Other
         }
+        Rpc::Log(_) if version < CERTIFICATES_SINCE_VERSION => Feature::Other,
         Rpc::Auth(_) if version < USERS_SINCE_VERSION => Feature::Users,
         Rpc::Write(bytes)
             if version < USERS_SINCE_VERSION

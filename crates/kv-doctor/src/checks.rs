@@ -105,6 +105,7 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     }
     examine_settings(details, &mut findings);
     examine_issued_certificates(details, &mut findings);
+    findings.extend(stale_backup(details));
     let limits: BTreeSet<_> =
         details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
     if limits.len() > 1 {
@@ -374,6 +375,30 @@ fn expires_in(days: f64) -> String {
 }
 
 /// Looks at the numbers of a node.
+/// Believes the node with the latest report: the archiver may be unable to reach another one.
+fn stale_backup(details: &[Details]) -> Option<Finding> {
+    let nodes = details.iter().filter_map(|it| {
+        let metrics = it.metrics.as_ref()?;
+        let age = metrics.number("kv_backup_age_seconds");
+        Some((age, metrics.number("kv_backup_stale")? > 0.0))
+    });
+    let reported = nodes.clone().filter_map(|(age, is_stale)| Some((age?, is_stale)));
+    let problem = match reported.min_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((age, true)) if age < 120.0 => format!("its newest moment is {age} s old"),
+        Some((age, true)) => format!("its newest moment is {:.0} min old", age / 60.0),
+        None if nodes.clone().any(|(_, is_stale)| is_stale) => {
+            "no archiver has reported a restorable moment".to_owned()
+        }
+        _ => return None,
+    };
+    Some(Finding::new(
+        None,
+        format!("the continuous backup is stale: {problem}"),
+        "start 'kv-backup run', or see its log; if the cluster needs no such backup, run 'kv-cli \
+         config set backup-max-age 0'",
+    ))
+}
+
 fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
     let id = Some(details.id);
     if let Some(offset) = details.clock
@@ -440,6 +465,24 @@ mod tests {
         assert_eq!(problems(unprotected_ports(&nodes)), [open]);
         let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, true, &nodes);
         assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
+    }
+
+    #[test]
+    fn a_backup_is_stale_by_the_latest_report_and_a_restart_does_not_hide_that() {
+        let problem = |nodes: &[&str]| {
+            let node =
+                |text| Details { metrics: Some(Metrics::new(text, None)), ..Details::default() };
+            let nodes: Vec<_> = nodes.iter().copied().map(node).collect();
+            stale_backup(&nodes).map(|it| it.problem).unwrap_or_default()
+        };
+        let (restarted, waiting) = ("kv_backup_stale 0", "kv_backup_stale 1");
+        let fresh = "kv_backup_stale 0\nkv_backup_age_seconds 2";
+        let old = "kv_backup_stale 1\nkv_backup_age_seconds 900";
+        for healthy in [&[""][..], &[restarted], &[old, fresh, waiting]] {
+            assert_eq!(problem(healthy), "");
+        }
+        assert!(problem(&[restarted, old]).ends_with("is 15 min old"));
+        assert!(problem(&[restarted, waiting]).ends_with("has reported a restorable moment"));
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl Collector for Numbers {
         page.clients(clients, &self.meters)?;
         page.calls(&self.meters)?;
         page.ports(&self.report.ports)?;
+        page.backup(&self.report)?;
         page.certificates(&self.report)?;
         page.watches(&self.report.watches)?;
         page.leases(&self.report.leases)?;
@@ -396,6 +397,15 @@ impl Page<'_> {
         let Some(at) = report.user_certificate_expires_at else { return Ok(()) };
         let help = "When the next user certificate without a successor expires, since the epoch";
         self.gauge(&["kv_user_certificate_expiry_timestamp_seconds"], help, at)
+    }
+
+    fn backup(&mut self, report: &Report) -> fmt::Result {
+        let Some(backup) = report.backup else { return Ok(()) };
+        let help = "Whether the continuous backup lags by more than backup-max-age";
+        self.gauge(&["kv_backup_stale"], help, backup.is_stale.into())?;
+        let Some(age) = backup.age else { return Ok(()) };
+        let help = "The age of the newest moment that the continuous backup can restore";
+        self.gauge(&["kv_backup_age_seconds"], help, age.as_secs())
     }
 
     fn watches(&mut self, watches: &WatchReport) -> fmt::Result {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
@@ -36,6 +37,8 @@ pub struct Report {
     pub authority_expires_at: Option<u64>,
     /// The same for the next certificate of a user that has not been renewed.
     pub user_certificate_expires_at: Option<u64>,
+    /// `None` if the cluster has no continuous backup.
+    pub backup: Option<BackupHealth>,
 }
 
 impl Report {

@@ -27,7 +27,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(store: Store, identity: Header, audit: AuditLog) -> Self {
         let audit = EntryRecorder::new(audit);
-        Self { store, identity, digest_history: DigestHistory::default(), audit }
+        Self { digest_history: DigestHistory::new(store.digest()), store, identity, audit }
     }
 
     /// Must be called before the first entry, and after the store was replaced.
@@ -56,7 +56,7 @@ impl StateMachine {
         self.store = Store::new(Limits::default());
         self.store = open()?;
         self.store.adopt_pins(pins);
-        self.digest_history = DigestHistory::default();
+        self.digest_history = DigestHistory::new(self.store.digest());
         Ok(())
     }
 
@@ -76,7 +76,7 @@ impl StateMachine {
             for entry in entries {
                 let waiter = waiters.next_if(|(index, _)| *index == entry.at.index);
                 replies.extend(self.apply_one(entry, waiter.map(|(_, request_id)| *request_id))?);
-                self.digest_history.note(self.store.digest());
+                self.digest_history.note(self.store.digest().1);
             }
         }
         Ok(())
@@ -156,6 +156,7 @@ impl StateMachine {
                 | AdminCall::Timeline,
             ) => Need::AnyUser,
             Q::Backup(_)
+            | Q::Log(_)
             | Q::Digests(_)
             | Q::Denied(Denied::Root)
             | Q::Admin(AdminCall::SyncTime { .. } | AdminCall::Report(_)) => Need::Root,
@@ -172,6 +173,11 @@ impl StateMachine {
     /// Returns earlier digests of the state, with its known difference from other nodes.
     pub(crate) fn digests(&self, difference: Option<Difference>) -> DigestsReply {
         DigestsReply { difference, ..self.digest_history.reply(self.store.digest()) }
+    }
+
+    /// Returns the digest after the entry at `index`, if that is one of the latest.
+    pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
+        self.digest_history.at(index)
     }
 
     /// Returns the header of a response from the current state.

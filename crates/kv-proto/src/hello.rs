@@ -21,7 +21,7 @@ use crate::limits::Limits;
 /// | 4 | transactions |
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
-/// | 7 | the list of issued certificates, and revoking those of a user |
+/// | 7 | the list of issued certificates, revoking those of a user, and reads of the log |
 ///
 /// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 7;

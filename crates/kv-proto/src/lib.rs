@@ -43,6 +43,7 @@ pub mod lease;
 pub mod levels;
 pub mod limits;
 pub mod log_command;
+pub mod log_feed;
 pub mod members;
 pub mod profile;
 pub mod range;

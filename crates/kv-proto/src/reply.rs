@@ -8,6 +8,7 @@ use crate::admin::AdminReply;
 pub use crate::compat::messages::reply::*;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::LeaseReply;
+use crate::log_feed::LogReply;
 use crate::transaction::TransactionReply;
 use crate::watch::WatchReply;
 use crate::write_id::WriteOutcome;
@@ -48,6 +49,8 @@ pub enum RpcReply {
     Digests(DigestsReply),
     /// The result of an administrative request.
     Admin(Box<AdminReply>),
+    /// Entries of the log.
+    Log(Box<LogReply>),
 }
 
 /// The source of a response and the store's revision. Part of every successful response.

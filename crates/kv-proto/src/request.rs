@@ -9,6 +9,7 @@ use crate::auth::AuthCall;
 pub use crate::compat::messages::request::*;
 use crate::error::RpcError;
 use crate::lease::LeaseQuery;
+use crate::log_feed::LogCall;
 use crate::range::{Consistency, Range, RangeOptions};
 use crate::transaction::{Filters, Query};
 use crate::watch::{Watch, WatchOptions};
@@ -64,6 +65,8 @@ pub enum Rpc<'a> {
     Forward(Forward<'a>),
     /// Logs in, or reads users and roles. Since protocol version 6.
     Auth(Box<AuthCall>),
+    /// Reads committed entries of the log. Since protocol version 7.
+    Log(Box<LogCall>),
 }
 
 /// A request that reaches the leader through another node.
@@ -154,6 +157,8 @@ enum ExtendedKind {
     Forward { caller_bytes: u32 },
     /// Raw bytes: none.
     Auth(AuthCall),
+    /// Raw bytes: none.
+    Log(LogCall),
 }
 
 impl Rpc<'_> {
@@ -198,6 +203,7 @@ impl Rpc<'_> {
             Self::EndWatch => (ExtendedKind::EndWatch, [&[], &[]]),
             Self::Admin(call) => (ExtendedKind::Admin(*call), [&[], &[]]),
             Self::Auth(call) => (ExtendedKind::Auth((**call).clone()), [&[], &[]]),
+            Self::Log(call) => (ExtendedKind::Log(**call), [&[], &[]]),
             Self::Trace(command) => (ExtendedKind::Trace, [command, &[]]),
             Self::Forward(Forward { caller, request }) => {
                 (ExtendedKind::Forward { caller_bytes: length(caller) }, [caller, request])
@@ -267,6 +273,7 @@ fn decode_extended(kind: ExtendedKind, raw: &[u8]) -> Result<Rpc<'_>, RpcError> 
             Rpc::Forward(Forward { caller, request })
         }
         (ExtendedKind::Auth(call), []) => Rpc::Auth(Box::new(call)),
+        (ExtendedKind::Log(call), []) => Rpc::Log(Box::new(call)),
         (ExtendedKind::Lease(query), []) => Rpc::Lease(query),
         (ExtendedKind::WatchProgress, []) => Rpc::WatchProgress,
         (ExtendedKind::EndWatch, []) => Rpc::EndWatch,

@@ -13,6 +13,7 @@ use crate::error::RpcError;
 use crate::hello::TYPED_ERRORS_SINCE_VERSION;
 use crate::ids::{LeaseId, Revision};
 use crate::lease::{self, LeaseReply};
+use crate::log_feed::LogReply;
 use crate::reply::{
     BackupPiece, CompactReply, DeleteReply, DigestsReply, DiskState, Header, KeyValue, PutReply,
     RangeReply, RpcReply, Sending, StatusReply,
@@ -84,6 +85,12 @@ enum Meta<'a> {
         id: u64,
         header: Header,
         reply: Box<AdminReply>,
+    },
+    /// The raw bytes are the entries.
+    Log {
+        id: u64,
+        header: Header,
+        reply: Box<Cow<'a, LogReply>>,
     },
 }
 
@@ -268,6 +275,11 @@ impl RpcResponse {
             Meta::Outcome { id, header, outcome } => done(id, header, RpcReply::Outcome(outcome)),
             Meta::Time { id, header, millis } => done(id, header, RpcReply::Time(millis)),
             Meta::Admin { id, header, reply } => done(id, header, RpcReply::Admin(reply)),
+            Meta::Log { id, header, reply } => {
+                let entries = std::mem::take(&mut raw.0).to_vec();
+                let reply = LogReply { entries, ..(*reply).into_owned() };
+                done(id, header, RpcReply::Log(Box::new(reply)))
+            }
         };
         raw.end().map(|()| response)
     }
@@ -307,6 +319,10 @@ fn meta<'a>(id: u64, header: Header, reply: &'a RpcReply, raw: &mut Vec<&'a [u8]
         RpcReply::Outcome(outcome) => Meta::Outcome { id, header, outcome: *outcome },
         RpcReply::Time(millis) => Meta::Time { id, header, millis: *millis },
         RpcReply::Admin(reply) => Meta::Admin { id, header, reply: reply.clone() },
+        RpcReply::Log(reply) => {
+            raw.push(&reply.entries);
+            Meta::Log { id, header, reply: Box::new(Cow::Borrowed(reply)) }
+        }
     }
 }
 

@@ -105,6 +105,7 @@ impl Retry {
             | Rpc::EndWatch
             | Rpc::Status
             | Rpc::Backup(_)
+            | Rpc::Log(_)
             | Rpc::Digests
             | Rpc::Auth(_)
             | Rpc::Admin(_) => Duplicates::Harmless,

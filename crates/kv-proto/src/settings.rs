@@ -55,6 +55,9 @@ pub enum Setting {
     /// The memory of each node for cached values and events, in bytes. The default depends on the
     /// memory of that node.
     CacheSize = 16,
+    /// How far a continuous backup may lag before it is reported as stale; 0 if there is none.
+    /// Until then, the nodes retain the log entries that it lacks.
+    BackupMaxAge = 17,
 }
 
 /// The unit of a setting's value.
@@ -89,6 +92,7 @@ impl Setting {
         Self::Quota,
         Self::KeepMemory,
         Self::CacheSize,
+        Self::BackupMaxAge,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -111,6 +115,7 @@ impl Setting {
             Self::Quota => "quota",
             Self::KeepMemory => "keep-memory",
             Self::CacheSize => "cache-size",
+            Self::BackupMaxAge => "backup-max-age",
         }
     }
 
@@ -123,7 +128,7 @@ impl Setting {
             | Self::MaxLeases
             | Self::MaxWatches
             | Self::MaxStreams => Unit::Count,
-            Self::KeepTime | Self::AuthTokenTtl => Unit::Millis,
+            Self::KeepTime | Self::AuthTokenTtl | Self::BackupMaxAge => Unit::Millis,
             Self::LogKeepSize
             | Self::SnapshotRate
             | Self::KeepSize
@@ -155,6 +160,7 @@ impl Setting {
             Self::MaxWatches => Some(1 << 18),
             Self::MaxStreams => Some(1 << 16),
             Self::AuthTokenTtl => Some(3_600_000),
+            Self::BackupMaxAge => Some(0),
             Self::MaxRequestMemory | Self::AuditSize => Some(256 << 20),
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
@@ -188,6 +194,9 @@ impl Setting {
             }
             Self::AuditSize if (1..1 << 20).contains(&value) => {
                 "at least 1MiB, or 0 to record nothing".to_owned()
+            }
+            Self::BackupMaxAge if (1..5000).contains(&value) => {
+                "at least 5s, or 0 if the cluster has no continuous backup".to_owned()
             }
             Self::KeepSize if value < 16 << 10 => {
                 format!("at least 16KiB, or watches could not resume; {NO_LIMIT}")

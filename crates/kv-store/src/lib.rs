@@ -37,7 +37,8 @@
 //!   leases.
 //! * [`damaged`]: what is left of a state with damaged files, and how it makes way for another.
 //!   [`salvage`]: saves its intact keys if there is no other.
-//! * [`snapshot`]: the whole store in pieces, for another node or for a backup.
+//! * [`snapshot`]: the whole store in pieces, for another node or for a backup. `redaction` keeps
+//!   the signing keys out of backups and archived entries.
 //! * `digest`: one number to compare replicas. `codec`: numbers in few bytes.
 //!
 //! # Invariants
@@ -74,6 +75,7 @@ mod error;
 mod feed;
 mod mvcc;
 mod read;
+mod redaction;
 pub mod released;
 pub mod salvage;
 pub mod snapshot;
@@ -93,6 +95,7 @@ pub use mvcc::retention::Retention;
 pub use read::browse::{Browser, KeySummary, LeaseSummary};
 pub use read::pending::PendingRange;
 pub use read::scan::{Begun, SLICE_KEYS, Scan, ScanStep};
+pub use redaction::redact;
 pub use store::{AHEAD, Applied, Options, Stats, Store};
 pub use tables::RESTORED_FEATURE_LEVEL;
 pub use tables::cluster::{ClusterState, ImportState, Timeline};

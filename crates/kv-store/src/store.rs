@@ -97,6 +97,9 @@ pub struct Store {
     /// opened.
     pub(crate) member_changes: u64,
     pub(crate) memory_limit_bytes: u64,
+    /// See [`end_at`](Self::end_at).
+    pub(crate) final_revision: Option<Revision>,
+    pub(crate) is_cut_short: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,6 +227,8 @@ impl Store {
             member_records: Arc::default(),
             member_changes: 0,
             memory_limit_bytes: u64::MAX,
+            final_revision: None,
+            is_cut_short: false,
         }
     }
 
@@ -398,6 +403,17 @@ impl Store {
         }
         self.end_entry()?;
         Ok(Applied { revision: repeated_at.unwrap_or(self.revision), result })
+    }
+
+    /// For a replay that ends at `revision`: a tick that expires several leases, each with its own
+    /// revision, stops there. Its digest then differs from that of the replicas.
+    pub fn end_at(&mut self, revision: Revision) {
+        self.final_revision = Some(revision);
+    }
+
+    /// Returns true if [`end_at`](Self::end_at) has cut an entry short.
+    pub fn is_cut_short(&self) -> bool {
+        self.is_cut_short
     }
 
     /// Copies one revision of another store, with no entry in any log: this builds the state with

@@ -51,6 +51,9 @@ pub trait Backend: Send + 'static {
         None
     }
 
+    /// Passes a reader of the node's log. Called once, when the node starts.
+    fn attach_log(&mut self, _log: crate::LogReader) {}
+
     /// Returns true if buffered responses should be sent before more work is done.
     fn must_flush(&self) -> bool {
         false

@@ -20,6 +20,7 @@ use crate::backend::Backend;
 use crate::clock::Clock;
 use crate::event_loop::{EventLoop, EventSenders, Inbox};
 use crate::histogram::Histogram;
+use crate::log_reader::WaitingReads;
 use crate::peers::{self, PeerSettings};
 use crate::problem::{Problem, ProblemHandler};
 use crate::rejoin::FIRST_BOOTS;
@@ -217,7 +218,9 @@ impl<B: Backend> Engine<B> {
         let EventSenders { inside, clients: _, peers: from_peers } = senders;
         let log_syncs = Arc::new(Histogram::default());
         let sync_times = Arc::new(SyncTimes::default());
-        let log = TimedLog { log, syncs: Arc::clone(&log_syncs), latest: Arc::clone(&sync_times) };
+        let (syncs, latest) = (Arc::clone(&log_syncs), Arc::clone(&sync_times));
+        let reads = WaitingReads::new();
+        let log = TimedLog { log, syncs, latest, reads: reads.clone() };
         let log = start_log(log, inside.clone(), problems.clone()).map_err(thread)?;
         let status = replica.raft().status();
         // A node that recovers does not vote before it has all entries, so a refusal need not stop
@@ -255,7 +258,8 @@ impl<B: Backend> Engine<B> {
             progress: network.progress(),
             problems: problems.clone(),
         };
-        let backend = backend(network.snapshots(), sync_times).map_err(thread)?;
+        let mut backend = backend(network.snapshots(), sync_times).map_err(thread)?;
+        backend.attach_log(reads.reader(log.requests().clone()));
         let applier = Applier::start(backend, surroundings).map_err(thread)?;
         let raft_address = network.local_address();
         let meters = Meters { network: network.stats_reader(), log_syncs };

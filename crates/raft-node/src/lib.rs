@@ -24,6 +24,7 @@ mod event_loop;
 mod histogram;
 mod inquirer;
 mod log_messages;
+mod log_reader;
 mod markers;
 mod member;
 mod node;
@@ -57,6 +58,7 @@ pub use engine::{Engine, Meters, Parts};
 pub use event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
 pub use histogram::Histogram;
 pub use inquirer::network_timing;
+pub use log_reader::LogReader;
 pub use markers::{Resolution, resolve};
 pub use member::Member;
 pub use node::{

@@ -8,6 +8,7 @@ use raft_storage::thread::LogStore;
 use raft_storage::{FileDisk, Log, ReadError, Room, WriteError};
 
 use crate::histogram::Histogram;
+use crate::log_reader::WaitingReads;
 use crate::sync_times::SyncTimes;
 
 /// A log that measures how long it takes to write and sync a batch.
@@ -16,6 +17,7 @@ pub(crate) struct TimedLog {
     pub(crate) log: Log<FileDisk>,
     pub(crate) syncs: Arc<Histogram>,
     pub(crate) latest: Arc<SyncTimes>,
+    pub(crate) reads: WaitingReads,
 }
 
 impl LogStore for TimedLog {
@@ -35,6 +37,7 @@ impl LogStore for TimedLog {
     }
 
     fn compact(&mut self, upto: Index) -> Result<(), WriteError> {
+        self.reads.serve(&mut self.log);
         self.log.compact(upto)
     }
 

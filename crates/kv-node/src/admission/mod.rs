@@ -220,7 +220,9 @@ fn access(operation: &Operation<'_>) -> Access {
             | AdminCall::RevisionAge { .. }
             | AdminCall::Report(_),
         ) => Access::Monitor,
-        Rpc::Backup(_) | Rpc::Admin(AdminCall::TransferLeadership { .. }) => Access::Administer,
+        Rpc::Backup(_) | Rpc::Log(_) | Rpc::Admin(AdminCall::TransferLeadership { .. }) => {
+            Access::Administer
+        }
         Rpc::Forward(_) => Access::Forward,
     }
 }
@@ -294,6 +296,7 @@ fn route(
         Rpc::Time => Query::Time.into_call(),
         Rpc::Status => Query::Status(None).into_call(),
         Rpc::Backup(backup) => Query::Backup(backup).into_call(),
+        Rpc::Log(call) => Query::Log(call).into_call(),
         Rpc::Digests => Query::Digests(None).into_call(),
         Rpc::Auth(call) => auth_query(call)?.into_call(),
         Rpc::Admin(call @ AdminCall::TransferLeadership { to }) => {
@@ -463,7 +466,7 @@ fn admit_forwarded(
     let is_watch = matches!(request.call, Rpc::Watch(_));
     let unforwardable = || RpcError::invalid("this kind of request cannot be forwarded");
     // A backup belongs to one connection, and nesting would let a client exhaust the stack.
-    if matches!(request.call, Rpc::Backup(_) | Rpc::Forward(_)) {
+    if matches!(request.call, Rpc::Backup(_) | Rpc::Log(_) | Rpc::Forward(_)) {
         return Err(unforwardable());
     }
     let operation = Operation::Rpc(connection, request);

@@ -13,6 +13,7 @@ use kv_store::Auth;
 use kv_store::snapshot::Snapshots;
 use raft_core::Index;
 
+use super::archive::LogTask;
 use crate::auth::PasswordJob;
 use crate::replica::{Deadline, RequestId};
 
@@ -60,6 +61,7 @@ pub enum Task {
     Password(PasswordJob),
     Audit(AuditSearch),
     Backup(BackupTask),
+    Log(LogTask),
     Report(ReportTask),
 }
 

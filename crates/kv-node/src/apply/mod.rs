@@ -3,8 +3,9 @@
 //!
 //! `queries` executes the queries, `notices` keeps the event loop informed, `completeness` knows
 //! whether the state may be shown, `removals` delays the response to a removal until it is final,
-//! and `host` is the way to everything slow.
+//! `archive` serves continuous backups, and `host` is the way to everything slow.
 
+mod archive;
 mod change_log;
 mod completeness;
 mod host;
@@ -26,6 +27,8 @@ use raft_core::{ClusterConfig, Entries, Index, NodeId, SendSnapshot, Snapshot, T
 use raft_node::replica::LogRetention;
 use raft_node::{ClusterVersion, Histogram};
 
+use self::archive::ArchiveProgress;
+pub use self::archive::LogTask;
 use self::change_log::ChangeLog;
 pub use self::completeness::Completeness;
 pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
@@ -110,6 +113,9 @@ pub struct Applier<H> {
     upkeep: Upkeep,
     memory_limit: MemoryLimit,
     change_log: ChangeLog,
+    archive: ArchiveProgress,
+    /// The index after which the event loop retains the log for a backup.
+    retained_after: Option<u64>,
     revision_times: RevisionTimes,
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
@@ -134,6 +140,8 @@ impl<H: Host> Applier<H> {
             upkeep: Upkeep::new(parts.policy, shared.settings.clone(), shared.clock.now()),
             memory_limit: MemoryLimit::new(parts.identity.node_id, parts.policy.memory_bytes),
             change_log: ChangeLog::default(),
+            archive: ArchiveProgress::default(),
+            retained_after: None,
             revision_times: RevisionTimes::default(),
             commits: Arc::default(),
             shared,
@@ -318,11 +326,20 @@ impl<H: Host> Applier<H> {
         self.shared.audit.set_size(value(Setting::AuditSize));
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
         let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));
+        self.archive.configure(self.shared.clock.now(), value(Setting::BackupMaxAge));
+        self.retain_for_archive(self.shared.clock.now());
         self.notices.send(Notice::LogRetention(LogRetention { entries, bytes }));
         // A follower keeps the last report until it leads, and it may be about other limits.
         self.notices.send(Notice::ExcessHistory(None));
         self.host.follow_settings(&values);
         self.watches.follow(values);
+    }
+
+    fn retain_for_archive(&mut self, now: Time) {
+        let after = self.archive.retained_after(now);
+        if std::mem::replace(&mut self.retained_after, after) != after {
+            self.notices.send(Notice::Archived(after));
+        }
     }
 
     /// Logs changes of the members and settings, except those that a node replays from the past.
@@ -372,6 +389,7 @@ impl<H: Host> Applier<H> {
         self.removals.expire(now);
         if self.upkeep.starts_round(now) {
             self.report_quota(true);
+            self.retain_for_archive(now);
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {
                 self.notices.send(Notice::ExcessHistory(Some(oldest)));

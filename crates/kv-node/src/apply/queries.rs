@@ -16,6 +16,7 @@ use kv_store::{Need, StoreError};
 use raft_core::Index;
 use raft_node::replica::{Stage, StageEvent};
 
+use super::archive::{LogTask, plan_read};
 use super::removals::has_left;
 use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
 use crate::audit::Client;
@@ -87,6 +88,22 @@ impl<H: Host> Applier<H> {
                 let task = BackupTask { request_id, header, request, deadline, snapshots };
                 return self.spawn(Task::Backup(task));
             }
+            Query::Log(call) => {
+                if let Some(report) = call.archived {
+                    let now = self.shared.clock.now();
+                    self.archive.note(now, report);
+                    self.retain_for_archive(now);
+                }
+                let (reply, range) = plan_read(&self.state, &call);
+                let Some((first, last)) = range else {
+                    return Ok(Some(RpcReply::Log(Box::new(reply))));
+                };
+                if self.archive.is_new_reader(request_id.connection) {
+                    self.shared.audit.administered(self.client(request_id), "read-log");
+                }
+                let task = LogTask { request_id, header, deadline, first, last, reply };
+                return self.spawn(Task::Log(task));
+            }
             Query::Inspect(inspector, replica) => {
                 if let Some(replica) = &replica {
                     let history = self.upkeep.history_reach(self.shared.clock.now(), store);
@@ -97,6 +114,7 @@ impl<H: Host> Applier<H> {
                         commits: &self.commits,
                         history,
                         unannounced_memory_bytes: self.memory_limit.unannounced(store),
+                        backup: self.archive.health(self.shared.clock.now()),
                     });
                 }
                 return Ok(None);

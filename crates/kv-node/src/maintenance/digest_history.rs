@@ -5,44 +5,53 @@ use std::collections::VecDeque;
 
 use kv_proto::{DigestsReply, StateDigest};
 
-/// Digests are stored at every multiple of this index, so that all nodes store those of equal
-/// indexes.
+/// Nodes compare their digests at multiples of this index.
 const STEP: u64 = 64;
 
-/// The number of stored digests: those of the last 65 536 entries, in 16 KiB. A node that is
-/// further behind is compared when it has caught up.
-const MAX_CHECKPOINTS: usize = 1024;
+/// The number of stored digests, in 512 KiB. A node that is further behind is compared when it has
+/// caught up.
+const MAX_DIGESTS: usize = 1 << 16;
 
 const MAX_IN_REPLY: usize = 128;
 
-/// The digests of a state at multiples of `STEP`, oldest first.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DigestHistory(VecDeque<StateDigest>);
+/// The digests of a state after each of its latest entries.
+#[derive(Clone, Debug)]
+pub(crate) struct DigestHistory {
+    /// The index of the first digest.
+    first: u64,
+    digests: VecDeque<u64>,
+}
 
 impl DigestHistory {
-    /// Stores the digest of the state at `index`, if that is a multiple of `STEP`.
-    pub(crate) fn note(&mut self, (index, digest): (u64, u64)) {
-        if !index.is_multiple_of(STEP) {
-            return;
+    /// Begins with the digest of the state at `index`.
+    pub(crate) fn new((index, digest): (u64, u64)) -> Self {
+        Self { first: index, digests: VecDeque::from([digest]) }
+    }
+
+    /// Stores the digest after the next entry.
+    pub(crate) fn note(&mut self, digest: u64) {
+        if self.digests.len() == MAX_DIGESTS {
+            self.digests.pop_front();
+            self.first += 1;
         }
-        if self.0.len() == MAX_CHECKPOINTS {
-            self.0.pop_front();
-        }
-        self.0.push_back(StateDigest { index, digest });
+        self.digests.push_back(digest);
+    }
+
+    pub(crate) fn at(&self, index: u64) -> Option<u64> {
+        self.digests.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 
     /// Returns the reply to another node; the argument is the current index and digest. If there
     /// are too many digests, the reply has only those at multiples of a larger step, so that nodes
     /// whose indexes are far apart still have some in common.
     pub(crate) fn reply(&self, (index, digest): (u64, u64)) -> DigestsReply {
+        let multiples = |step: u64| self.first.max(1).div_ceil(step)..=index / step;
         let mut step = STEP;
-        let selected = loop {
-            let selected = |at: &&StateDigest| at.index.is_multiple_of(step);
-            if self.0.iter().filter(selected).count() <= MAX_IN_REPLY {
-                break self.0.iter().filter(selected).copied().collect();
-            }
+        while multiples(step).count() > MAX_IN_REPLY {
             step *= 2;
-        };
+        }
+        let checkpoint = |index| Some(StateDigest { index, digest: self.at(index)? });
+        let selected = multiples(step).filter_map(|nth| checkpoint(nth * step)).collect();
         let applied = StateDigest { index, digest };
         DigestsReply { applied, checkpoints: selected, difference: None }
     }
@@ -53,8 +62,8 @@ mod tests {
     use super::*;
 
     fn up_to(last: u64) -> DigestHistory {
-        let mut history = DigestHistory::default();
-        (1..=last).for_each(|index| history.note((index, index * 7)));
+        let mut history = DigestHistory::new((0, 0));
+        (1..=last).for_each(|index| history.note(index * 7));
         history
     }
 
@@ -62,7 +71,7 @@ mod tests {
     fn two_nodes_that_are_not_too_far_apart_have_a_checkpoint_in_common() {
         for (ahead, behind) in [(70, 65), (100_000, 99_000), (100_000, 40_000), (1 << 20, 1 << 20)]
         {
-            let (one, other) = (up_to(ahead).reply((0, 0)), up_to(behind).reply((0, 0)));
+            let (one, other) = (up_to(ahead).reply((ahead, 0)), up_to(behind).reply((behind, 0)));
             assert!(one.checkpoints.len() <= MAX_IN_REPLY);
             let shared = one.checkpoints.iter().filter(|at| other.checkpoints.contains(at)).count();
             assert!(shared > 0, "{ahead} and {behind}");
@@ -71,6 +80,9 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        assert_eq!(up_to(1 << 20).0.len(), MAX_CHECKPOINTS);
+        let history = up_to(1 << 20);
+        assert_eq!(history.digests.len(), MAX_DIGESTS);
+        let found = [15 << 16, 1 << 20, (1 << 20) + 1].map(|index| history.at(index));
+        assert_eq!(found, [None, Some(7 << 20), None]);
     }
 }

@@ -50,7 +50,7 @@ pub use member_addresses::MemberAddresses;
 use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
-pub use request::{Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
+pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
 use ticks::Ticks;
 
 pub type Replica = raft_node::replica::Replica<KvApplication>;
@@ -97,6 +97,9 @@ pub struct KvApplication {
     /// The latest request for a leadership transfer was one for this node's removal.
     transfers_to_leave: bool,
     log_retention: Option<LogRetention>,
+    /// The log after this index is retained for a continuous backup.
+    archived: Option<u64>,
+    last_index: u64,
 }
 
 /// News for the event loop from the other threads.
@@ -120,6 +123,8 @@ pub enum Notice {
     Alarm(Option<AlarmCommand>),
     /// How much of the log stays for nodes that are behind.
     LogRetention(LogRetention),
+    /// The index after which the log stays for a continuous backup, if any.
+    Archived(Option<u64>),
 }
 
 impl KvApplication {
@@ -143,6 +148,8 @@ impl KvApplication {
             next_transfer_at: Time::ZERO,
             transfers_to_leave: false,
             log_retention: None,
+            archived: None,
+            last_index: 0,
         }
     }
 
@@ -439,6 +446,7 @@ impl Application for KvApplication {
             | Query::Renewal(_)
             | Query::Time
             | Query::Backup(_)
+            | Query::Log(_)
             | Query::Admin(_)
             | Query::Trace(..)
             | Query::CaughtUp
@@ -471,7 +479,9 @@ impl Application for KvApplication {
     }
 
     fn log_retention(&self) -> Option<LogRetention> {
-        self.log_retention
+        // The limit of the size stays, so a stalled archiver costs no more than a lagging node.
+        let unarchived = self.archived.map_or(0, |index| self.last_index.saturating_sub(index));
+        self.log_retention.map(|it| LogRetention { entries: it.entries.max(unarchived), ..it })
     }
 
     fn notice(&mut self, notice: Notice) {
@@ -489,6 +499,7 @@ impl Application for KvApplication {
             Notice::TokenKey(key) => self.token_key = key,
             Notice::Alarm(command) => self.alarm = command,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
+            Notice::Archived(index) => self.archived = index,
         }
     }
 
@@ -554,6 +565,7 @@ impl Application for KvApplication {
     }
 
     fn writes_proposed(&mut self, last: Index, stored: Index) {
+        self.last_index = last.get();
         self.changes.follow_log(last, stored);
     }
 

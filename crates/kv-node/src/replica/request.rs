@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kv_proto::admin::Health;
 use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
+use kv_proto::log_feed::LogCall;
 use kv_proto::{
     AdminCall, BackupRequest, Consistency, Difference, LeaseId, LeaseQuery, MemberRecords,
     Principal, Source, StatusReply,
@@ -55,6 +56,8 @@ pub enum Query {
     Status(Option<Box<StatusReply>>),
     /// Return a piece of a backup. The first piece fixes the state that the backup shows.
     Backup(BackupRequest),
+    /// Return applied entries of the log.
+    Log(Box<LogCall>),
     /// Return earlier digests of this node's state. The event loop adds the known difference from
     /// the state of other nodes.
     Digests(Option<Difference>),
@@ -100,6 +103,7 @@ impl Query {
         let is_local = match &self {
             Self::Range(query) => query.range.options.consistency == Consistency::Stale,
             Self::Backup(backup) => backup.piece > 0 || backup.consistency == Consistency::Stale,
+            Self::Log(call) => call.consistency == Consistency::Stale,
             Self::Time
             | Self::Status(_)
             | Self::Digests(_)
@@ -133,6 +137,15 @@ impl Query {
 #[derive(Clone)]
 pub struct Inspector(pub(crate) Arc<dyn Fn(Inspection<'_>) + Send + Sync>);
 
+/// What a node knows about the continuous backup of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupHealth {
+    /// The age of the newest restorable state. `None` if no archiver has reported one to this node.
+    pub age: Option<std::time::Duration>,
+    /// That age exceeds `backup-max-age`, or the node has waited for a report for that long.
+    pub is_stale: bool,
+}
+
 /// The state of a node between two entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Inspection<'a> {
@@ -146,6 +159,8 @@ pub struct Inspection<'a> {
     pub history: std::time::Duration,
     /// The memory limit of this node, if it must announce that to the cluster.
     pub unannounced_memory_bytes: Option<u64>,
+    /// `None` if the cluster has no continuous backup.
+    pub backup: Option<BackupHealth>,
 }
 
 impl Inspection<'_> {

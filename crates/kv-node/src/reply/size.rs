@@ -24,6 +24,7 @@ pub fn reply_bytes(result: &RpcResult) -> usize {
         Ok((_, RpcReply::Delete(delete))) => all(&delete.prev),
         Ok((_, RpcReply::Range(range))) => all(&range.kvs),
         Ok((_, RpcReply::Backup(piece))) => piece.bytes.len(),
+        Ok((_, RpcReply::Log(reply))) => reply.entries.len(),
         Ok((_, RpcReply::Transaction(transaction))) => transaction_bytes(transaction),
         Ok((_, RpcReply::Lease(lease))) => lease_bytes(lease),
         Ok((_, RpcReply::Admin(reply))) => match &**reply {
@@ -90,6 +91,7 @@ pub(crate) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
             Rpc::Range(range) => most.range(range),
             Rpc::Query(query) => most.range(&query.range),
             Rpc::Auth(call) if !matches!(**call, AuthCall::Login(_)) => most.whole_page(),
+            Rpc::Log(call) if call.after.is_some() => most.whole_page(),
             Rpc::Outcome(_) => KEPT_ANSWER_BYTES,
             // A piece is much smaller than the largest page: see `kv_store::snapshot`.
             Rpc::Backup(_) | Rpc::Lease(_) | Rpc::Admin(kv_proto::AdminCall::Report(_)) => {

@@ -119,6 +119,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     report.authority_expires_at = secure::validity_of(store.auth().keyring()).map(|it| it.end);
     let unrenewed = store.auth().unrenewed_certificates(secure::now());
     report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
+    report.backup = node.backup;
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());
     report.raft = RaftReport {

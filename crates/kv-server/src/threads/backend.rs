@@ -26,10 +26,11 @@ use kv_store::{Auth, Store, StoreError};
 use log::warn;
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSender;
-use raft_node::{Backend, ClusterVersion, Problem, ReservedThread, SyncTimes};
+use raft_node::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, SyncTimes};
 
 use super::audit::AuditThread;
 use super::backups::Backups;
+use super::log_reads::LogReads;
 use super::passwords::PasswordThread;
 use super::readers::ReaderThreads;
 use super::watches::WatchThread;
@@ -76,6 +77,7 @@ struct ServerHost {
     passwords: PasswordThread,
     audit: AuditThread,
     backups: Backups,
+    log_reads: LogReads,
     reports: crossbeam_channel::Sender<ReportTask>,
     outbound: OutboundSnapshots,
     sync_times: Arc<SyncTimes>,
@@ -94,6 +96,7 @@ impl BackendParts {
             passwords: PasswordThread::start(&shared, Arc::clone(&replies))?,
             audit: AuditThread::start(&shared, Arc::clone(&replies), &file.dir, identity.node_id)?,
             backups: Backups::start(&shared, Arc::clone(&replies), file.dir.clone())?,
+            log_reads: LogReads::new(Arc::clone(&shared.clock), Arc::clone(&replies)),
             reports: self.reports,
             outbound: OutboundSnapshots::new(snapshots),
             sync_times,
@@ -141,6 +144,7 @@ impl Host for ServerHost {
             Task::Password(job) => self.passwords.submit(job),
             Task::Audit(search) => self.audit.submit(search),
             Task::Backup(task) => self.backups.submit(task),
+            Task::Log(task) => self.log_reads.submit(task),
             Task::Report(task) => self.reports.try_send(task).is_ok(),
         };
         if is_queued { Ok(()) } else { Err(RpcError::Busy) }
@@ -198,6 +202,10 @@ impl Backend for KvBackend {
 
     fn take_thread(&mut self) -> Option<ReservedThread> {
         self.thread.take()
+    }
+
+    fn attach_log(&mut self, log: LogReader) {
+        self.applier.host_mut().log_reads.attach(log);
     }
 
     fn must_flush(&self) -> bool {

@@ -8,6 +8,7 @@ mod audit;
 mod audit_files;
 mod backend;
 mod backups;
+mod log_reads;
 mod passwords;
 mod readers;
 mod watches;

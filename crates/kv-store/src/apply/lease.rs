@@ -194,7 +194,12 @@ impl Store {
         self.lease_counts.expired += ended.len() as u64;
         if has_own_revisions {
             // A watch cannot resume inside a revision, and etcd's clients get it as one message.
+            let before = self.revision;
             for id in ended {
+                if self.revision > before && self.final_revision == Some(self.revision) {
+                    self.is_cut_short = true;
+                    break;
+                }
                 self.end_leases(&[id]);
             }
         } else {

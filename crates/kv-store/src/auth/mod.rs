@@ -21,6 +21,15 @@ pub use self::decide::Need;
 pub(crate) use self::ranges::Ranges;
 pub(crate) use self::table::Table;
 
+/// The stand-in for a token key is this text and the id of the key. Real keys have no space.
+pub(crate) const STAND_IN_PREFIX: &str = "redacted ";
+
+/// Returns the number by which log entries name the key that has signed a token.
+pub(crate) fn token_key_id(key: &Secret) -> u32 {
+    let of_stand_in = key.expose().strip_prefix(STAND_IN_PREFIX).and_then(|id| id.parse().ok());
+    of_stand_in.unwrap_or_else(|| crc32c::crc32c(key.expose().as_bytes()))
+}
+
 /// The users and roles at one moment. A change creates a new one, so threads share it freely.
 #[derive(Debug, Default)]
 pub struct Auth {
@@ -67,7 +76,7 @@ impl Auth {
             };
             (user.id, rights)
         });
-        let token_key_id = token_key.as_ref().map(|key| crc32c::crc32c(key.expose().as_bytes()));
+        let token_key_id = token_key.as_ref().map(token_key_id);
         let revoked = keyring.authorities.iter().flat_map(|it| &it.revoked);
         Self {
             rights: rights.collect(),

@@ -29,6 +29,8 @@ pub struct Summary {
     pub time: Option<RevisionTime>,
     /// The ids of the authorities, if it is known to be the backup of a secure cluster.
     pub authorities: Vec<String>,
+    /// The timeline of the cluster, if it has one.
+    pub timeline: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -202,6 +204,7 @@ impl Verifier {
                 .split_whitespace()
                 .map(str::to_owned)
                 .collect(),
+            timeline: state.tables.cluster().and_then(|cluster| cluster.timeline.id()),
         })
     }
 }

@@ -11,10 +11,9 @@ use super::piece::{CHUNK_BYTES, Content, Piece, put_record};
 use crate::auth::{Auth, Certificates, Table};
 use crate::codec::put_number;
 use crate::error::StoreError;
+use crate::redaction;
 use crate::tables::revision_time::RevisionTime;
-use crate::tables::{
-    AUTH, AUTHORITY_IDS, CERTIFICATES, KEYRING, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE, TOKEN_KEY,
-};
+use crate::tables::{AUTH, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE};
 use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
@@ -160,15 +159,7 @@ impl Snapshot {
     /// could become root. It keeps their ids, and what they have revoked. Call this
     /// before the first piece is made.
     pub fn remove_secrets(&mut self) {
-        let tables = &mut self.state.tables;
-        // Both were decoded when the store was opened, or written by it.
-        let keyring = Keyring::decode(tables.get(KEYRING)).unwrap_or_default();
-        let mut certificates = Certificates::decode(tables.get(CERTIFICATES)).unwrap_or_default();
-        certificates.revoked.extend(keyring.authorities.iter().flat_map(|it| &it.revoked));
-        tables.set(CERTIFICATES, certificates.encode());
-        tables.set(AUTHORITY_IDS, keyring.authority_ids().join(" ").into());
-        tables.set(TOKEN_KEY, Vec::new());
-        tables.set(KEYRING, Vec::new());
+        redaction::remove_secrets(&mut self.state.tables);
     }
 
     /// The progress, as the part that is done and the total. Only for people: the unit has no

@@ -22,6 +22,7 @@
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
 //! | 65 | the size of a snapshot for another node; not replicated | 1 |
 //! | 66 | in a backup, the ids of the authorities; not replicated | 5 |
+//! | 67 | in a backup, stand-ins for tables 5, 6 and 11: see `redaction`; not replicated | 5 |
 //!
 //! Invariants:
 //! 1. An empty table is the same as a missing one.
@@ -87,6 +88,8 @@ pub(crate) const SNAPSHOT_SIZE: TableId = TableId(65);
 /// In a backup: the ids of the authorities whose keys are left out, with spaces between them.
 pub(crate) const AUTHORITY_IDS: TableId = TableId(66);
 
+pub(crate) const STAND_INS: TableId = TableId(67);
+
 /// All tables. A clone is cheap: the writer gets one whenever a table changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tables(Arc<BTreeMap<TableId, Vec<u8>>>);
@@ -138,6 +141,7 @@ impl Tables {
         self.set(MEMORY_LIMITS, Vec::new());
         self.set(REVISION_TIME, Vec::new());
         self.set(AUTHORITY_IDS, Vec::new());
+        self.set(STAND_INS, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);

@@ -1,0 +1,164 @@
+//! A node's part in a continuous backup: it serves its log, retains the entries that the archive
+//! lacks, and knows whether that is stale. No write ever waits for an archiver.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use kv_proto::log_feed::{Archived, EntryContent, LogCall, LogEntry, LogReply};
+use kv_proto::{Header, RpcError, RpcReply, StateDigest};
+use raft_core::{Entries, Index, Payload, Time};
+
+use crate::replica::{BackupHealth, Deadline, RequestId};
+use crate::snapshots::write_members;
+use crate::state_machine::StateMachine;
+
+/// The number of connections whose reads are known to be in the audit log.
+const MAX_AUDITED: usize = 16;
+
+/// What archivers have reported to this node.
+#[derive(Debug, Default)]
+pub(super) struct ArchiveProgress {
+    /// `backup-max-age`, and since when this node has had a value for it.
+    configured: Option<(Duration, Time)>,
+    /// The last report, and the last one of a restorable archive, each with its arrival.
+    last: Option<(Archived, Time)>,
+    restorable: Option<(Archived, Time)>,
+    audited: VecDeque<u64>,
+}
+
+impl ArchiveProgress {
+    pub(super) fn configure(&mut self, now: Time, max_age_millis: u64) {
+        let since = self.configured.map_or(now, |(_, since)| since);
+        let max_age = Duration::from_millis(max_age_millis);
+        self.configured = (max_age_millis > 0).then_some((max_age, since));
+    }
+
+    pub(super) fn note(&mut self, now: Time, report: Archived) {
+        self.last = Some((report, now));
+        if report.is_restorable {
+            self.restorable = self.last;
+        }
+    }
+
+    /// Returns the index after which the log must stay. A backup that is stale holds nothing back,
+    /// or a forgotten one would cost disk space for ever.
+    pub(super) fn retained_after(&self, now: Time) -> Option<u64> {
+        let (max_age, since) = self.configured?;
+        let (index, age) = match self.last {
+            Some(last) => (last.0.index, age(last, now)),
+            // After a restart, the archiver may need any entry.
+            None => (0, now.since(since)),
+        };
+        (age <= max_age).then_some(index)
+    }
+
+    pub(super) fn health(&self, now: Time) -> Option<BackupHealth> {
+        let (max_age, since) = self.configured?;
+        let age = self.restorable.map(|report| age(report, now));
+        Some(BackupHealth { age, is_stale: age.unwrap_or(now.since(since)) > max_age })
+    }
+
+    /// Returns true for the first read of a connection. An archiver reads several times a second.
+    pub(super) fn is_new_reader(&mut self, connection: u64) -> bool {
+        let is_new = !self.audited.contains(&connection);
+        if is_new {
+            self.audited.truncate(MAX_AUDITED - 1);
+            self.audited.push_front(connection);
+        }
+        is_new
+    }
+}
+
+fn age((report, arrived_at): (Archived, Time), now: Time) -> Duration {
+    Duration::from_millis(report.age_millis).saturating_add(now.since(arrived_at))
+}
+
+/// Returns the reply without entries, and the first and the last index to read, if there are any.
+pub(super) fn plan_read(
+    state: &StateMachine,
+    call: &LogCall,
+) -> (LogReply, Option<(Index, Index)>) {
+    let (index, digest) = state.store().digest();
+    let (after, last) = (call.after.unwrap_or(index), call.last.min(index));
+    let mut reply = LogReply::default();
+    reply.applied = StateDigest { index, digest };
+    reply.applied_term = state.store().position().term;
+    reply.digest_before = state.digest_at(after);
+    (reply, (after < last).then(|| (Index::new(after + 1), Index::new(last))))
+}
+
+/// A read of applied entries.
+#[derive(Debug)]
+pub struct LogTask {
+    pub request_id: RequestId,
+    pub header: Header,
+    pub deadline: Deadline,
+    pub first: Index,
+    pub last: Index,
+    pub(super) reply: LogReply,
+}
+
+impl LogTask {
+    /// Returns the reply with these entries. `None` means that the log has lost the first.
+    pub fn reply(mut self, entries: Option<&Entries>) -> Result<RpcReply, RpcError> {
+        self.reply.is_compacted = entries.is_none();
+        let out = &mut self.reply.entries;
+        out.reserve(entries.map_or(0, Entries::size_bytes));
+        for entry in entries.into_iter().flat_map(|entries| entries.iter()) {
+            let mut add = |content: EntryContent<'_>| {
+                LogEntry::new(entry.at.term.get(), content).encode(out);
+            };
+            match &entry.payload {
+                Payload::Noop => add(EntryContent::Noop),
+                Payload::Config(members) => add(EntryContent::Members(&write_members(members))),
+                Payload::Command(command) => {
+                    let redacted = kv_store::redact(command)?;
+                    add(EntryContent::Command(redacted.as_deref().unwrap_or(command)));
+                }
+            }
+        }
+        Ok(RpcReply::Log(Box::new(self.reply)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn report(index: u64, age_seconds: u64, is_restorable: bool) -> Archived {
+        let mut report = Archived::default();
+        report.index = index;
+        report.age_millis = age_seconds * 1000;
+        report.is_restorable = is_restorable;
+        report
+    }
+
+    #[test]
+    fn the_log_is_retained_only_until_the_backup_is_stale() {
+        let mut progress = ArchiveProgress::default();
+        let state = |progress: &ArchiveProgress, now| {
+            (progress.retained_after(at(now)), progress.health(at(now)).map(|it| it.is_stale))
+        };
+        assert_eq!(state(&progress, 1000), (None, None));
+        progress.configure(at(1000), 60_000);
+        assert_eq!(state(&progress, 1060), (Some(0), Some(false)));
+        // A change of another setting does not restart the wait.
+        progress.configure(at(1060), 60_000);
+        assert_eq!(state(&progress, 1061), (None, Some(true)));
+        // A first full backup that takes long needs the log, and nothing can be restored yet.
+        progress.note(at(1100), report(7, 0, false));
+        assert_eq!(state(&progress, 1100), (Some(7), Some(true)));
+        progress.note(at(1200), report(9, 10, true));
+        assert_eq!(state(&progress, 1250), (Some(9), Some(false)));
+        assert_eq!(state(&progress, 1251), (None, Some(true)));
+        // An archiver that runs, but cannot write, is as bad as none.
+        progress.note(at(1300), report(9, 110, true));
+        assert_eq!(state(&progress, 1300), (None, Some(true)));
+        progress.configure(at(1300), 0);
+        assert_eq!(state(&progress, 1300), (None, None));
+    }
+}
