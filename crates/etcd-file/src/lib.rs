@@ -11,6 +11,7 @@
 //! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
 //! * `membership`: the members according to that log and the `.snap` files.
 //! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
+//! * `store_content`: the state of a Quorate store, as the content of such a file.
 //!
 //! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
 //! it uses them, and ends with an error.
@@ -25,6 +26,7 @@ mod membership;
 mod page;
 mod reader;
 mod record;
+mod store_content;
 mod stream;
 mod tree;
 mod wal;
@@ -38,6 +40,7 @@ pub use membership::members_of_log;
 pub use page::is_database;
 pub use reader::{ReadError, Reader};
 pub use record::{Lease, Put, Version};
+pub use store_content::StoreContent;
 pub use stream::{Content, Layout};
 pub use wal::WalSummary;
 pub use writer::{STORAGE_VERSION, Totals, Writer};

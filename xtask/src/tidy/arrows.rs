@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 29] = [
+const ARROWS: [(&str, &[&str]); 31] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
@@ -14,7 +14,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
     ("durable-fs", &[]),
     ("pacing", &[]),
     ("flags", &["wire", "kv-proto"]),
-    ("etcd-file", &["kv-proto"]),
+    ("etcd-file", &["kv-proto", "kv-store"]),
     ("etcd-messages", &[]),
     ("raft-core", &[]),
     ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
@@ -55,6 +55,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
         ],
     ),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
+    ("kv-connect", &["kv-client", "addresses", "flags"]),
     ("kv-doctor", &["kv-client", "flags"]),
     ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
     ("kv-gateway", &["kv-proto", "kv-node", "wire", "pacing", "etcd-file", "etcd-messages"]),
@@ -87,6 +88,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
         "kv-cli",
         &[
             "kv-client",
+            "kv-connect",
             "kv-doctor",
             "kv-store",
             "wire",
@@ -95,6 +97,19 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "addresses",
             "durable-fs",
             "flags",
+        ],
+    ),
+    (
+        "kv-backup",
+        &[
+            "kv-client",
+            "kv-connect",
+            "kv-doctor",
+            "kv-store",
+            "etcd-file",
+            "durable-fs",
+            "flags",
+            "pacing",
         ],
     ),
     // No part of the product may depend on it: see its documentation.
@@ -123,9 +138,9 @@ const ARROWS: [(&str, &[&str]); 29] = [
 /// easy.
 const BINCODE_HOME: &str = "wire";
 
-/// The only crates that may depend on an async runtime: to serve etcd's API, and to import from it.
-/// Everything else is built on threads; examples and tests may show how other programs call it.
-const RUNTIME_HOMES: [&str; 2] = ["kv-gateway", "kv-cli"];
+/// The only crates that may depend on an async runtime: to serve etcd's API, to import from it,
+/// and for S3. Everything else is built on threads; examples and tests may show how to call it.
+const RUNTIME_HOMES: [&str; 3] = ["kv-gateway", "kv-cli", "kv-backup"];
 
 /// The async runtimes, and the libraries that need one.
 const RUNTIMES: [&str; 7] = ["tokio", "async-std", "smol", "hyper", "hyper-util", "axum", "tonic"];

@@ -1,37 +1,14 @@
-//! The options that say who the user is, and the commands for users and roles.
+//! The commands for users and roles.
 
 use std::ffi::OsString;
-use std::path::{self, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flags::whole;
+use kv_connect::duration;
 
-use crate::args::selection::{COMMON, Selection, duration};
-
-/// Who to act as.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct LoginArgs {
-    /// Act as this user. The password comes from --password-file, KV_PASSWORD or a prompt
-    /// [default: the user from 'kv-cli login']
-    #[arg(long, value_name = "NAME", global = true, help_heading = COMMON)]
-    pub(crate) user: Option<String>,
-
-    /// Read the password for --user or 'login' from the first line of this file
-    #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
-    pub(crate) password_file: Option<PathBuf>,
-}
-
-impl LoginArgs {
-    /// Returns these options as variables for a child process, which may change its directory.
-    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
-        let Some(user) = &self.user else { return Vec::new() };
-        // A pipe has been read already.
-        let file = self.password_file.as_ref().filter(|it| it.is_file());
-        let file = file.and_then(|it| Some(("KV_PASSWORD_FILE", path::absolute(it).ok()?.into())));
-        [("KV_USER", user.into())].into_iter().chain(file).collect()
-    }
-}
+use crate::args::selection::Selection;
 
 /// Arguments of `audit`.
 #[derive(Debug, Args)]

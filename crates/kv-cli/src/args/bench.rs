@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use flags::{Size, whole};
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
-
-use crate::args::selection::duration;
+use kv_connect::duration;
 
 /// The flags of `bench`.
 #[derive(Clone, Debug, Args)]

@@ -10,12 +10,13 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::whole;
 use kv_client::kv_proto::{LeaseId, Setting};
+use kv_connect::{COMMON, duration};
 
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
-use crate::args::selection::{COMMON, Selection, View, duration, lease_id, node_id, time_to_live};
+use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::{habits, hints};
 use crate::failure::Failure;
 use crate::output::Format;

@@ -35,29 +35,21 @@ pub(crate) fn load() -> Result<Args, Failure> {
     // A key from a variable or a file belongs to the client's own certificate.
     if let Some(Action::Cert { action: CertAction::Check(check) }) = &args.action
         && found.origin("cert-key") != Some(&Origin::Flag)
-        && !args.tls.presents(&check.file)
+        && !args.connect.tls.presents(&check.file)
     {
-        args.tls.cert_key = None;
+        args.connect.tls.cert_key = None;
     }
-    // `lock` exports the credentials of its own cluster, which another one must not get.
-    if found.origin("context") == Some(&Origin::Flag) {
-        let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
-        let (tls, login) = (&mut args.tls, &mut args.login);
-        login.user.take_if(|_| is_inherited("user"));
-        login.password_file.take_if(|_| is_inherited("password-file"));
-        tls.cacert.take_if(|_| is_inherited("cacert"));
-        tls.cert.take_if(|_| is_inherited("cert"));
-        tls.cert_key.take_if(|_| is_inherited("cert-key"));
-        tls.insecure_skip_tls_verify &= !is_inherited("insecure-skip-tls-verify");
-    }
+    args.connect.drop_inherited(&found);
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;
-        if args.endpoints.is_none()
+        if args.connect.endpoints.is_none()
             && args.open_context().is_ok()
-            && let Some(endpoints) = &args.endpoints
+            && let Some(endpoints) = &args.connect.endpoints
         {
-            let source =
-                args.context.map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
+            let source = args
+                .connect
+                .context
+                .map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
             writeln!(io::stdout(), "# {source} names the endpoints {endpoints:?}")
                 .map_err(Failure::Output)?;
         }
@@ -68,14 +60,14 @@ pub(crate) fn load() -> Result<Args, Failure> {
         process::exit(0);
     }
     args.open_context()?;
-    args.open_credentials();
+    args.connect.open_credentials();
     Ok(args)
 }
 
 /// Checks what the options mean together. Each value has been checked already.
 pub(crate) fn check(args: &Args) -> Result<u8, Failure> {
-    args.endpoints()?;
-    args.config()?;
+    args.connect.endpoints().map_err(Failure::Usage)?;
+    args.connect.config().map_err(Failure::Usage)?;
     output::line(&mut io::stdout(), b"the configuration is valid").map_err(Failure::Output)?;
     Ok(0)
 }

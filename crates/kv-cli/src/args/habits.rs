@@ -1,12 +1,8 @@
 //! Lets people keep what they type for `etcdctl`, where an alias of clap cannot express it.
 
-use std::env;
 use std::ffi::OsString;
-use std::path::PathBuf;
 
 use clap::Command;
-
-use crate::args::context::Context;
 
 /// Rewrites `-w FORMAT` as `-o FORMAT`, and `endpoint health|status` as `status`. `-w` cannot be an
 /// alias, because `status` and `elect` have it for `--watch`.
@@ -80,29 +76,6 @@ fn format(name: &str) -> Option<&'static str> {
 fn is_command(word: &std::ffi::OsStr) -> bool {
     use clap::Subcommand;
     word.to_str().is_some_and(super::commands::Action::has_subcommand)
-}
-
-/// Returns the cluster that the variables of `etcdctl` name, if they name one.
-pub(crate) fn etcdctl_context() -> Option<Context> {
-    let text = |name: &str| env::var(format!("ETCDCTL_{name}")).ok().filter(|it| !it.is_empty());
-    let endpoints = text("ENDPOINTS")?;
-    // Like etcdctl, ignore the files for http:// addresses.
-    let file = |name| text(name).filter(|_| !endpoints.contains("http://")).map(PathBuf::from);
-    let user = text("USER").map(|user| match text("PASSWORD") {
-        Some(password) if !user.contains(':') => format!("{user}:{password}"),
-        _ => user,
-    });
-    let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
-    let insecure_skip_tls_verify = text("INSECURE_SKIP_TLS_VERIFY").is_some_and(|it| it == "true");
-    Some(Context {
-        endpoints,
-        cacert,
-        cert,
-        key,
-        insecure_skip_tls_verify,
-        user,
-        ..Context::default()
-    })
 }
 
 #[cfg(test)]

@@ -10,9 +10,6 @@ use kv_client::kv_proto::{Consistency, Direction, LeaseId, Range, Revision, Sort
 
 use crate::failure::Failure;
 
-/// Heading of the flags that every command accepts.
-pub(crate) const COMMON: &str = "Global options";
-
 /// Flags that select more than one key.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Selection {
@@ -148,14 +145,6 @@ pub(crate) fn node_id(text: &str) -> Result<u64, String> {
     flags::whole(1..=u64::MAX)(text).or_else(|why| {
         u64::from_str_radix(text, 16).ok().filter(|id| *id > u32::MAX.into()).ok_or(why)
     })
-}
-
-/// Parses a duration greater than zero.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    match flags::duration(text)? {
-        Duration::ZERO => Err("must be at least 1ms".into()),
-        duration => Ok(duration),
-    }
 }
 
 /// Parses the time to live of a lease. A bare number is seconds, as in etcd's programs.

@@ -1,9 +1,8 @@
-//! `auth`, `user`, `role`, `audit`, `login` and `logout`, and the credentials of other commands.
+//! `auth`, `user`, `role`, `audit`, `login` and `logout`.
 
 pub(crate) mod audit;
 pub(crate) mod password;
 pub(crate) mod roles;
-mod saved;
 pub(crate) mod users;
 
 use std::io::Write;
@@ -11,28 +10,16 @@ use std::io::Write;
 use kv_client::kv_proto::RpcError;
 use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use kv_client::{Client, Config, Credentials};
+use kv_connect::logins;
+use kv_connect::password::LoginArgs;
+use kv_connect::tls::TlsArgs;
 use serde_json::json;
 
-use crate::args::auth::{AuthAction, LoginArgs};
-use crate::args::tls::TlsArgs;
+use crate::args::auth::AuthAction;
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::output::{self, Format, written};
-
-/// Returns the credentials that the options name, or else those of an earlier `login` to one of
-/// these endpoints.
-pub(crate) fn credentials(
-    args: &LoginArgs,
-    endpoints: &[String],
-    tls: Option<&TlsArgs>,
-) -> Result<Option<Credentials>, Failure> {
-    match &args.user {
-        // Standard input belongs to the command.
-        Some(user) => password::for_user(user, args, Input::Taken).map(Some),
-        None => Ok(saved::find(endpoints, tls).map(Credentials::Token)),
-    }
-}
 
 /// Logs in, and saves the token for later commands. `client` acts as the user from now on.
 pub(crate) fn login(
@@ -49,7 +36,7 @@ pub(crate) fn login(
     let token = logged_in.token()?;
     let user = logged_in.auth_status()?.user.unwrap_or_default();
     // By now the client knows every node, so that the login counts whichever of them is named.
-    saved::replace(logged_in.endpoints().all(), Some(&token), tls)?;
+    logins::replace(logged_in.endpoints().all(), Some(&token), tls).map_err(Failure::Usage)?;
     *client = logged_in;
     report(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
 }
@@ -59,7 +46,7 @@ pub(crate) fn save_renewed(config: &Config) {
     if let (Some(Credentials::Token(old)), Some(new)) =
         (&config.credentials, config.renewed_token())
     {
-        saved::renew(old, &new);
+        logins::renew(old, &new);
     }
 }
 
@@ -69,7 +56,7 @@ pub(crate) fn logout(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    saved::replace(client.endpoints().all(), None, None)?;
+    logins::replace(client.endpoints().all(), None, None).map_err(Failure::Usage)?;
     let mut config = client.config();
     config.credentials = None;
     *client = Client::with_config(client.endpoints().all(), config)?;

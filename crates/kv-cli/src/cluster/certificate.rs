@@ -8,8 +8,9 @@ use kv_client::tls::{self, Inspection};
 use serde_json::json;
 
 use super::keyring;
+use kv_connect::tls::TlsArgs;
+
 use crate::args::commands::{CertAction, CertCheckArgs, CertUse};
-use crate::args::tls::TlsArgs;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 

@@ -14,9 +14,9 @@ use kv_client::kv_proto::certificates::{
 use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStatus, Stage};
 use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
+use kv_connect::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
 use serde_json::{Value, json};
 
-use crate::args::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};

@@ -13,12 +13,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kv_client::recipes::Held;
+use kv_connect::Environment;
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::args::Environment;
 use crate::coordination::descendants::{self, Descendants};
 use crate::coordination::supervisor::{self, Supervisor};
 use crate::failure::Failure;

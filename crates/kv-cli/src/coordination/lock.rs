@@ -9,10 +9,10 @@ use std::{fs, process};
 use kv_client::Kv;
 use kv_client::kv_proto::KeyValue;
 use kv_client::recipes::{Election, Leader, Wait};
+use kv_connect::Environment;
 use log::warn;
 use serde::Serialize;
 
-use crate::args::Environment;
 use crate::args::commands::{ElectArgs, HoldArgs, LockArgs};
 use crate::coordination::child;
 use crate::escape;

@@ -3,22 +3,11 @@
 pub(crate) mod lines;
 pub(crate) mod words;
 
-use std::env;
 use std::io::{self, Read};
-use std::path::PathBuf;
 
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
 
 use crate::failure::Failure;
-
-/// Returns the folder for what is kept between runs: in `$XDG_STATE_HOME` or `~/.local/state`.
-pub(crate) fn state_directory() -> Option<PathBuf> {
-    let state = match env::var_os("XDG_STATE_HOME") {
-        Some(state) if !state.is_empty() => PathBuf::from(state),
-        _ => env::home_dir()?.join(".local/state"),
-    };
-    Some(state.join("kv-cli"))
-}
 
 /// Whether standard input is available for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

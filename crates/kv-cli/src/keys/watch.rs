@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, RpcError, Watch};
 use kv_client::{Kv, Watcher};
+use kv_connect::Environment;
 use log::warn;
 
-use crate::args::Environment;
 use crate::args::commands::WatchArgs;
 use crate::escape;
 use crate::failure::Failure;

@@ -37,7 +37,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Reads and runs commands until the user leaves.
 pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
     let mut editor = editor(session)?;
-    let mut history = crate::input::state_directory().map(|state| state.join("history"));
+    let mut history = kv_connect::state_directory().map(|state| state.join("history"));
     if let Some(path) = &history {
         // The file does not exist the first time.
         let _ = editor.load_history(path);

@@ -6,12 +6,13 @@ use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{Compact, Consistency, Revision};
 use kv_client::{BackupOptions, Client, Config, Kv};
+use kv_connect::Environment;
+use kv_connect::context::Context;
+use kv_connect::password::LoginArgs;
+use kv_connect::tls::TlsArgs;
 
-use crate::args::auth::LoginArgs;
 use crate::args::commands::{Action, CertAction, CompactArgs, Overrides, SnapshotAction, UndoArgs};
-use crate::args::context::{self, Context};
-use crate::args::tls::TlsArgs;
-use crate::args::{Args, Environment};
+use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
@@ -52,22 +53,24 @@ impl Session {
                     | Action::RunWithParent { .. }
             )
         );
-        let mut config = if is_offline { Config::default() } else { args.config()? };
-        let endpoints = args.endpoints()?;
+        let connect = &args.connect;
+        let usage = Failure::Usage;
+        let mut config =
+            if is_offline { Config::default() } else { connect.config().map_err(usage)? };
+        let endpoints = connect.endpoints().map_err(usage)?;
         // These must neither prompt for a password nor fail for a login that has expired.
         if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
-            let tls = config.tls.is_some().then_some(&args.tls);
-            config.credentials = auth::credentials(&args.login, &endpoints, tls)?;
+            config.credentials = connect.credentials().map_err(usage)?;
         }
         let client = Client::with_config(endpoints, config)?;
         Ok(Self {
             client,
-            login: args.login.clone(),
+            login: connect.login.clone(),
             format: args.output,
-            environment: args.environment()?,
-            tls: args.tls.clone(),
-            context: args.to_context()?,
-            place: args.place()?,
+            environment: connect.environment().map_err(usage)?,
+            tls: connect.tls.clone(),
+            context: connect.to_context().map_err(usage)?,
+            place: connect.place().map_err(usage)?,
             is_in_line: false,
         })
     }

@@ -1,20 +1,11 @@
-//! The state of a backup, as the content of etcd's snapshot file.
-//!
-//! The file has the keys, leases and users of one revision, and no history before it.
+//! Opens the state of the node as the content of etcd's snapshot file.
 
 use std::io;
 use std::time::Duration;
 
-use etcd_file::{Auth, Content, Lease, Permission, Put, Role, Totals, User, Version};
-use kv_gateway::{IsWanted, OpenSnapshot};
-use kv_proto::auth::Right;
-use kv_proto::{LeaseId, Revision};
-use kv_store::snapshot::{Current, Snapshots};
-
-struct EtcdContent {
-    current: Current,
-    is_wanted: IsWanted,
-}
+use etcd_file::StoreContent;
+use kv_gateway::OpenSnapshot;
+use kv_store::snapshot::Snapshots;
 
 /// Returns the function that waits up to `timeout` for the state file, and takes its snapshot.
 pub(super) fn opener(snapshots: Snapshots, timeout: Duration) -> OpenSnapshot {
@@ -22,71 +13,6 @@ pub(super) fn opener(snapshots: Snapshots, timeout: Duration) -> OpenSnapshot {
         let snapshot = snapshots.take_within(timeout).map_err(io::Error::other)?;
         let late = "the state file is not written in time: the disk is slow or full";
         let snapshot = snapshot.ok_or_else(|| io::Error::new(io::ErrorKind::TimedOut, late))?;
-        let current = Current::find(snapshot, &is_wanted).map_err(io::Error::other)?;
-        let current = current.ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Box::new(EtcdContent { current, is_wanted }))
+        Ok(Box::new(StoreContent::new(snapshot, is_wanted)?))
     })
-}
-
-impl Content for EtcdContent {
-    fn totals(&self) -> Totals {
-        let (position, revision) = (self.current.position(), self.current.revision());
-        Totals { compacted: revision.get(), applied_index: position.index, term: position.term }
-    }
-
-    fn versions(&self, add: &mut dyn FnMut(&Version<'_>) -> io::Result<()>) -> io::Result<()> {
-        let (mut last, mut sub) = (Revision::ZERO, 0);
-        for pairs in self.current.pairs() {
-            if !(self.is_wanted)() {
-                return Err(io::ErrorKind::BrokenPipe.into());
-            }
-            for pair in pairs.map_err(io::Error::other)? {
-                sub = if pair.mod_revision == last { sub + 1 } else { 0 };
-                last = pair.mod_revision;
-                let put = Put {
-                    create_revision: pair.create_revision.get(),
-                    version: pair.version,
-                    value: &pair.value,
-                    lease: pair.lease.map_or(0, LeaseId::get),
-                };
-                add(&Version { revision: last.get(), sub, key: &pair.key, put: Some(put) })?;
-            }
-        }
-        Ok(())
-    }
-
-    fn leases(&self) -> Vec<Lease> {
-        let lease = |(id, ttl_millis): &(LeaseId, u64)| Lease {
-            id: id.get(),
-            ttl_seconds: ttl_millis.div_ceil(1000),
-        };
-        self.current.leases().iter().map(lease).collect()
-    }
-
-    fn auth(&self) -> Auth {
-        let auth = self.current.auth();
-        let user = |name: String| User {
-            hash: auth.user(&name).and_then(|(_, hash)| hash).map(|it| it.expose().to_owned()),
-            roles: auth.roles_of(&name).unwrap_or_default(),
-            name,
-        };
-        let permission = |kv_proto::auth::Permission { right, key, range_end, .. }| {
-            let kind = match right {
-                Right::Read => 0,
-                Right::Write => 1,
-                Right::ReadWrite => 2,
-            };
-            Permission { kind, key, range_end }
-        };
-        let role = |name: String| {
-            let permissions = auth.permissions_of(&name).into_iter().flatten();
-            Role { permissions: permissions.map(permission).collect(), name }
-        };
-        Auth {
-            is_enabled: auth.is_enabled(),
-            revision: auth.revision(),
-            users: auth.users().into_iter().map(user).collect(),
-            roles: auth.roles().into_iter().map(role).collect(),
-        }
-    }
 }

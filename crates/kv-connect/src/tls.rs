@@ -6,36 +6,36 @@ use std::path::{self, Path, PathBuf};
 
 use kv_client::tls::{ClientTls, KeyFiles, Options};
 
-use crate::args::selection::COMMON;
+use crate::COMMON;
 
 /// The files in a directory of credentials.
-pub(crate) const CA_FILE: &str = "ca.crt";
-pub(crate) const IDENTITY_FILE: &str = "client.pem";
-pub(crate) const ENDPOINTS_FILE: &str = "endpoints";
+pub const CA_FILE: &str = "ca.crt";
+pub const IDENTITY_FILE: &str = "client.pem";
+pub const ENDPOINTS_FILE: &str = "endpoints";
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct TlsArgs {
+pub struct TlsArgs {
     /// Connect to a secure cluster with this directory, from 'kv-server --secure' or 'kv-cli cert
     /// client'. It has the defaults for --endpoints, --cacert and --cert
     #[arg(long, value_name = "DIR", global = true, help_heading = COMMON)]
-    pub(super) credentials: Option<PathBuf>,
+    pub credentials: Option<PathBuf>,
 
     /// Use TLS, and trust these authorities [default for https:// endpoints: those of the system]
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
-    pub(crate) cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
 
     /// Use TLS, and present this client certificate
     #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
-    pub(crate) cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
 
     /// The private key of --cert [default: in the same file]
     // With `key` as its main name it would be read from KV_KEY, which `watch` sets for its command.
     #[arg(long, visible_alias = "key", value_name = "FILE", global = true, help_heading = COMMON)]
-    pub(crate) cert_key: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
 
     /// Use TLS, but accept any server certificate
     #[arg(long, global = true, help_heading = COMMON)]
-    pub(crate) insecure_skip_tls_verify: bool,
+    pub insecure_skip_tls_verify: bool,
 }
 
 impl TlsArgs {
@@ -49,7 +49,7 @@ impl TlsArgs {
     }
 
     /// Returns whether to use TLS with the addresses in `list`.
-    pub(crate) fn is_used(&self, list: &str) -> Result<bool, String> {
+    pub fn is_used(&self, list: &str) -> Result<bool, String> {
         let is_given =
             self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         let is_used = is_given || list.contains("https://");
@@ -63,12 +63,12 @@ impl TlsArgs {
     }
 
     /// Returns true if `file` is the client's certificate.
-    pub(crate) fn presents(&self, file: &Path) -> bool {
+    pub fn presents(&self, file: &Path) -> bool {
         let real = |path: &Path| fs::canonicalize(path).or_else(|_| path::absolute(path)).ok();
         self.cert.as_deref().is_some_and(|cert| real(cert) == real(file))
     }
 
-    pub(crate) fn load(&self, list: &str) -> Result<Option<ClientTls>, String> {
+    pub fn load(&self, list: &str) -> Result<Option<ClientTls>, String> {
         if self.cert_key.is_some() && self.cert.is_none() {
             return Err("--key needs the certificate that belongs to it: add --cert".into());
         }

@@ -11,9 +11,8 @@ use std::path::{self, Path, PathBuf};
 use kv_client::kv_proto::auth::Secret;
 use serde::{Deserialize, Serialize};
 
-use crate::args::tls::TlsArgs;
-use crate::failure::Failure;
-use crate::input::state_directory;
+use crate::state_directory;
+use crate::tls::TlsArgs;
 
 #[derive(Serialize, Deserialize)]
 struct Login {
@@ -44,7 +43,7 @@ impl Protection {
 }
 
 /// Returns the token for a cluster that has all of these addresses. `tls` is `None` for plaintext.
-pub(super) fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
+pub fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
     let mut logins = read(&path()?).into_iter();
     let login = logins.find(|login| endpoints.iter().all(|it| login.endpoints.contains(it)))?;
     // A certificate may name another user. With that of the login, it only opens the connection.
@@ -65,13 +64,12 @@ pub(super) fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret
 }
 
 /// Forgets the tokens for any of these addresses, and saves a new one.
-pub(super) fn replace(
+pub fn replace(
     endpoints: &[String],
     token: Option<&Secret>,
     tls: Option<&TlsArgs>,
-) -> Result<(), Failure> {
-    let no_home = || Failure::Usage("cannot save a login: set HOME or XDG_STATE_HOME".into());
-    let path = path().ok_or_else(no_home)?;
+) -> Result<(), String> {
+    let path = path().ok_or("cannot save a login: set HOME or XDG_STATE_HOME")?;
     let mut logins = read(&path);
     logins.retain(|login| !endpoints.iter().any(|it| login.endpoints.contains(it)));
     logins.extend(token.map(|token| Login {
@@ -80,12 +78,11 @@ pub(super) fn replace(
         protection: Protection::of(tls),
         certificate: tls.and_then(|it| path::absolute(it.cert.as_ref()?).ok()),
     }));
-    write(&path, &logins)
-        .map_err(|why| Failure::Usage(format!("cannot write {}: {why}", path.display())))
+    write(&path, &logins).map_err(|why| format!("cannot write {}: {why}", path.display()))
 }
 
 /// Replaces a token, unless another process has logged in or out meanwhile.
-pub(super) fn renew(old: &Secret, new: &Secret) {
+pub fn renew(old: &Secret, new: &Secret) {
     let Some(path) = path() else { return };
     let mut logins = read(&path);
     let Some(login) = logins.iter_mut().find(|login| login.token == *old) else { return };

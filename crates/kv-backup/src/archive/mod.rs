@@ -1,0 +1,183 @@
+//! [`Archive`]: the objects at one URL.
+//!
+//! An archive has *series*. Each is a part of one cluster's log without a missing entry, in
+//! numbered segments, with the full backups that were taken meanwhile. A series ends when the log
+//! has moved on without it, and when the cluster is restored.
+//!
+//! [`format`](mod@format) has the names and bytes, [`storage`] and [`encryption`] are the layers
+//! below, [`series`] finds what a series has, and [`span`] which moments follow from that.
+//!
+//! Invariants:
+//! 1. No object is ever changed.
+//! 2. Segments and full backups are numbered without holes, and a marker precedes every pruning. So
+//!    a missing object is always told from a pruned one.
+//! 3. An archiver continues a series only if the storage rejects a second object of the same name.
+//!    So a series has one history, however many archivers write it.
+//! 4. An archiver writes and deletes only in series of its own cluster's timeline.
+//!
+//! What it does not do: it cannot notice that the newest segments, or all of a series, were
+//! deleted. And encryption hides the content, but does not authenticate its writer.
+
+pub(crate) mod encryption;
+pub(crate) mod format;
+pub(crate) mod series;
+pub(crate) mod span;
+pub(crate) mod storage;
+
+use std::collections::VecDeque;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::warn;
+use object_store::PutPayload;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use self::encryption::Keys;
+use self::format::{
+    Batch, Header, MAX_HEADER_BYTES, Manifest, SeriesId, header_line, split_header,
+};
+use self::storage::Storage;
+use crate::failure::Failure;
+use crate::signals;
+
+/// The one object outside the series. It also tests the storage, so its content never changes.
+pub(crate) const README: (&str, &str) = (
+    "README",
+    "This is a continuous backup of Quorate. See 'kv-backup list' and 'kv-backup restore'.\n",
+);
+
+/// The size at which a segment or a part is closed, before compression.
+pub(crate) const OBJECT_BYTES: usize = 8 << 20;
+
+/// How long a transfer of many objects waits for a storage that has failed.
+const PATIENCE: Duration = Duration::from_mins(2);
+
+/// The number of objects that are read concurrently.
+const READ_AHEAD: usize = 6;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Archive {
+    pub(crate) storage: Storage,
+    pub(crate) keys: Keys,
+}
+
+impl Archive {
+    /// Returns the series whose names begin with `prefix`, and the names that belong to none.
+    pub(crate) fn series(&self, prefix: &str) -> Result<(Vec<SeriesId>, Vec<String>), Failure> {
+        let (mut series, mut others) = (Vec::new(), Vec::new());
+        for name in self.storage.children("")? {
+            match name.parse() {
+                Ok(id) if name.starts_with(prefix) => series.push(id),
+                Err(()) if name != README.0 => others.push(name),
+                _ => {}
+            }
+        }
+        Ok((series, others))
+    }
+
+    /// Returns the bytes of an object. Encryption is random, so a retry must send the same ones.
+    pub(crate) fn seal(
+        &self,
+        name: &str,
+        content: impl Serialize,
+        rest: Vec<u8>,
+    ) -> Result<PutPayload, Failure> {
+        let rest = if rest.is_empty() { rest } else { self.keys.encrypt(rest)? };
+        let line = header_line(name, self.keys.fingerprint, content, &rest);
+        Ok([line.into_bytes(), rest].into_iter().flat_map(PutPayload::from).collect())
+    }
+
+    /// Reads the first line of an object. `None` if it does not exist.
+    pub(crate) fn header<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<Header<T>>, Failure> {
+        let bytes = self.storage.get(name, Some(MAX_HEADER_BYTES))?;
+        bytes.map(|bytes| Ok(split_header(name, &bytes)?.0)).transpose()
+    }
+
+    /// Reads and checks an object. Returns the rest, and whether it is encrypted.
+    pub(crate) fn check(&self, name: &str) -> Result<(Vec<u8>, bool), Failure> {
+        let mut bytes = patiently(|| self.storage.get(name, None))?.ok_or_else(|| missing(name))?;
+        let (header, rest) = split_header::<IgnoredAny>(name, &bytes)?;
+        header.check(rest)?;
+        bytes.drain(..bytes.len() - rest.len());
+        Ok((bytes, header.key.is_some()))
+    }
+
+    fn open(&self, name: &str) -> Result<Vec<u8>, Failure> {
+        let (rest, is_encrypted) = self.check(name)?;
+        if is_encrypted { self.keys.decrypt(name, &rest) } else { Ok(rest) }
+    }
+
+    /// Reads the parts of a full backup, in order. Each is a sequence of snapshot pieces.
+    pub(crate) fn parts(
+        &self,
+        series: SeriesId,
+        full: Manifest,
+    ) -> impl Iterator<Item = Result<Vec<u8>, Failure>> + use<> {
+        self.each(part_names(series, full), Self::open)
+    }
+
+    /// Reads segments, in order.
+    pub(crate) fn segments<I: Iterator<Item = u64>>(
+        &self,
+        series: SeriesId,
+        numbers: I,
+    ) -> impl Iterator<Item = Result<Vec<Batch>, Failure>> + use<I> {
+        self.each(numbers.map(move |it| series.segment(it)), |archive, name| {
+            let compressed = archive.open(name)?;
+            // The size comes first, and is not trusted before it was checked.
+            let size = compressed.first_chunk().map(|it| u32::from_le_bytes(*it) as usize);
+            let plain = size.filter(|size| *size <= 4 * OBJECT_BYTES);
+            let plain = plain.and_then(|_| lz4_flex::decompress_size_prepended(&compressed).ok());
+            let batches = plain.and_then(|plain| Batch::decode_all(&plain));
+            batches.ok_or_else(|| Failure::damage(format!("{name} is damaged: it has no entries")))
+        })
+    }
+
+    /// Calls `read` for several names concurrently, and returns the results in order. One request
+    /// after the other would leave a distant storage idle.
+    pub(crate) fn each<T: Send + 'static, I: Iterator<Item = String>>(
+        &self,
+        mut names: I,
+        read: fn(&Self, &str) -> Result<T, Failure>,
+    ) -> impl Iterator<Item = Result<T, Failure>> + use<T, I> {
+        let (archive, mut reads) = (self.clone(), VecDeque::new());
+        std::iter::from_fn(move || {
+            for name in names.by_ref().take(READ_AHEAD - reads.len()) {
+                let archive = archive.clone();
+                reads.push_back(thread::Builder::new().spawn(move || read(&archive, &name)));
+            }
+            let result = reads.pop_front()?.ok().and_then(|thread| thread.join().ok());
+            let result = result.unwrap_or_else(|| Err(Failure::unavailable("a thread has failed")));
+            Some(signals::check().and(result))
+        })
+    }
+}
+
+pub(crate) fn part_names(series: SeriesId, full: Manifest) -> impl Iterator<Item = String> {
+    (0..full.parts).map(move |part| series.part(full.number, full.attempt, part))
+}
+
+pub(crate) fn missing(name: &str) -> Failure {
+    Failure::damage(format!("{name} is missing"))
+}
+
+/// Retries a request for a while, so that a short outage does not undo long work.
+pub(crate) fn patiently<T>(request: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let (start, mut has_warned) = (Instant::now(), false);
+    loop {
+        match request() {
+            Err(failure) if failure.is_temporary() && start.elapsed() < PATIENCE => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!("{failure}; trying again");
+                }
+                signals::sleep(Duration::from_secs(1));
+                signals::check()?;
+            }
+            result => return result,
+        }
+    }
+}

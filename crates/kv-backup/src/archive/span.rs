@@ -1,0 +1,113 @@
+//! [`Span`]: the moments that follow from the full backups and segments of a series. Pure.
+
+use std::ops::RangeInclusive;
+
+use super::format::{Gap, Manifest, Moment, SegmentHeader};
+
+/// Consecutive segments.
+#[derive(Clone, Debug)]
+pub(crate) struct Run {
+    pub(crate) segments: RangeInclusive<u64>,
+    /// The header of the last one.
+    pub(crate) end: SegmentHeader,
+    /// In order.
+    pub(crate) gaps: Vec<Gap>,
+}
+
+/// Every revision from a full backup to the end of the complete log after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) start: Moment,
+    pub(crate) end: Moment,
+    /// The full backups that a restore can begin with, the oldest first.
+    pub(crate) fulls: Vec<Manifest>,
+    /// 0 for a full backup without a log after it.
+    pub(crate) last_segment: u64,
+    gaps: Vec<Gap>,
+}
+
+/// Returns the spans, the oldest first.
+pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
+    let mut fulls = fulls.to_vec();
+    fulls.sort_by_key(|it| (it.moment.index, it.moment.millis));
+    let mut spans: Vec<Span> = Vec::new();
+    for full in fulls {
+        let start = full.moment;
+        // A backup may be ahead of the log. The revisions in between are then missing.
+        let follows = |run: &&Run| {
+            run.segments.contains(&full.segment) && run.end.newest.index >= start.index
+        };
+        let Some(run) = runs.iter().find(follows) else {
+            spans.push(Span {
+                start,
+                end: start,
+                fulls: vec![full],
+                last_segment: 0,
+                gaps: vec![],
+            });
+            continue;
+        };
+        let last_segment = *run.segments.end();
+        if !spans.iter().any(|it| it.last_segment == last_segment) {
+            let (end, gaps) = (run.end.newest, run.gaps.clone());
+            spans.push(Span { start, end, fulls: Vec::new(), last_segment, gaps });
+        }
+        for span in spans.iter_mut().filter(|it| it.last_segment == last_segment) {
+            span.fulls.push(full);
+            // In an idle cluster, the backup is the same state at a later time.
+            span.end.millis = span.end.millis.max(start.millis);
+        }
+    }
+    spans.sort_by_key(|it| (it.end.index, it.end.millis));
+    spans
+}
+
+impl Span {
+    /// Returns the first and the last moment of each part whose times are known.
+    pub(crate) fn ranges(&self) -> Vec<(Moment, Moment)> {
+        let (mut ranges, mut start) = (Vec::new(), self.start);
+        for gap in self.gaps.iter().filter(|gap| gap.to.millis > self.start.millis) {
+            ranges.push((start, if gap.from.millis > start.millis { gap.from } else { start }));
+            start = gap.to;
+        }
+        ranges.push((start, self.end));
+        ranges
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// In these tests, revision and index `n` are from second `n`, and in segment `n / 10`.
+    pub(crate) fn moment(n: u64) -> Moment {
+        Moment { millis: n * 1000, revision: n, index: n }
+    }
+
+    pub(crate) fn full(n: u64) -> Manifest {
+        Manifest { number: n, moment: moment(n), segment: n / 10, ..Manifest::default() }
+    }
+
+    pub(crate) fn run(from: u64, to: u64, gaps: &[(u64, u64)]) -> Run {
+        let gap = |&(from, to)| Gap { from: moment(from), to: moment(to), segment: to / 10 };
+        let end = SegmentHeader { newest: moment(to), ..SegmentHeader::default() };
+        Run { segments: from / 10..=to / 10, end, gaps: gaps.iter().map(gap).collect() }
+    }
+
+    fn ranges(fulls: &[u64], runs: &[Run]) -> Vec<(u64, u64)> {
+        let fulls: Vec<_> = fulls.iter().copied().map(full).collect();
+        let all = spans(&fulls, runs).into_iter().flat_map(|it| it.ranges());
+        all.map(|(from, to)| (from.revision, to.revision)).collect()
+    }
+
+    #[test]
+    fn a_range_begins_at_a_full_backup_and_ends_at_a_missing_segment_or_a_gap() {
+        assert_eq!(ranges(&[], &[run(10, 99, &[])]), []);
+        assert_eq!(ranges(&[15, 45], &[run(10, 99, &[])]), [(15, 99)]);
+        assert_eq!(ranges(&[15, 75], &[run(10, 39, &[]), run(50, 99, &[])]), [(15, 39), (75, 99)]);
+        assert_eq!(ranges(&[15, 45], &[run(10, 39, &[]), run(50, 99, &[])]), [(15, 39), (45, 45)]);
+        assert_eq!(ranges(&[15, 38], &[run(10, 33, &[])]), [(15, 33), (38, 38)]);
+        let gaps = [(11, 12), (14, 20), (50, 70)];
+        assert_eq!(ranges(&[15], &[run(10, 99, &gaps)]), [(15, 15), (20, 50), (70, 99)]);
+    }
+}

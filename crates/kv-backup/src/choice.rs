@@ -1,0 +1,188 @@
+//! Decides which span a restore uses. Pure. When several fit, or none, it asks instead of guessing.
+
+use std::fmt::Write;
+
+use crate::archive::format::{Manifest, Moment, SeriesId};
+use crate::archive::span::Span;
+use crate::failure::Failure;
+use crate::time::Zone;
+
+/// What the user has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Newest,
+    /// In milliseconds since 1970.
+    At(u64),
+    Revision(u64),
+}
+
+pub(crate) type Candidate<'a> = (SeriesId, &'a Span);
+
+impl Target {
+    /// Returns true if the state at `moment` is not after the target.
+    pub(crate) fn includes(self, moment: Moment) -> bool {
+        match self {
+            Self::Newest => true,
+            Self::At(millis) => moment.millis <= millis,
+            Self::Revision(revision) => moment.revision <= revision,
+        }
+    }
+
+    /// Returns true if the state at `moment` is not before the target.
+    pub(crate) fn is_reached_by(self, moment: Moment) -> bool {
+        match self {
+            Self::Newest => false,
+            Self::At(millis) => moment.millis >= millis,
+            Self::Revision(revision) => moment.revision >= revision,
+        }
+    }
+
+    /// Returns the full backups that lead to it, the best first.
+    pub(crate) fn bases(self, span: &Span) -> impl Iterator<Item = Manifest> {
+        span.fulls.iter().rev().copied().filter(move |full| self.includes(full.moment))
+    }
+
+    /// Returns the parts of a span that it can be in. Gaps have revisions, but no times.
+    fn ranges(self, span: &Span) -> Vec<(Moment, Moment)> {
+        if let Self::At(_) = self { span.ranges() } else { vec![(span.start, span.end)] }
+    }
+}
+
+pub(crate) fn choose<'a>(
+    all: &[Candidate<'a>],
+    target: Target,
+    zone: &Zone,
+) -> Result<Candidate<'a>, Failure> {
+    let Some(&newest) = all.iter().max_by_key(|(_, span)| span.end.millis) else {
+        return Err(Failure::not_found("the archive has no complete full backup yet"));
+    };
+    let fits = |&(id, span): &Candidate<'_>| match target {
+        // After a disaster, the newest backup may be that of a cluster that has started empty.
+        Target::Newest => {
+            id.timeline != newest.0.timeline || span.end.millis >= newest.1.start.millis
+        }
+        _ => {
+            let has =
+                |&(from, to): &(Moment, Moment)| target.includes(from) && target.is_reached_by(to);
+            target.ranges(span).iter().any(has)
+        }
+    };
+    let mut fitting: Vec<_> = all.iter().copied().filter(fits).collect();
+    // Spans of one series agree with each other, so its last one stands for it.
+    fitting.sort_by_key(|(id, span)| (*id, std::cmp::Reverse(span.end.millis)));
+    fitting.dedup_by_key(|(id, _)| *id);
+    match *fitting {
+        [] => Err(nearest(all, target, zone)),
+        [only] => Ok(only),
+        _ => Err(ambiguous(fitting, zone)),
+    }
+}
+
+fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
+    let ends = all.iter().flat_map(|(_, span)| target.ranges(span)).flat_map(<[Moment; 2]>::from);
+    let (before, after): (Vec<_>, Vec<_>) = ends.partition(|it| target.includes(*it));
+    let (what, key): (_, fn(&&Moment) -> u64) = match target {
+        Target::At(millis) => (zone.text(millis), |it| it.millis),
+        Target::Revision(revision) => (format!("revision {revision}"), |it| it.revision),
+        Target::Newest => ("the newest moment".into(), |it| it.millis),
+    };
+    let text = |it: &Moment| format!("{} (revision {})", zone.text(it.millis), it.revision);
+    let why = match (before.iter().max_by_key(key), after.iter().min_by_key(key)) {
+        (Some(before), Some(after)) => {
+            let has_both = |(_, span): &Candidate<'_>| {
+                span.start.millis <= before.millis && after.millis <= span.end.millis
+            };
+            let hint = if matches!(target, Target::At(_)) && all.iter().any(has_both) {
+                "; the writes in between are archived without their times, so --revision can \
+                 choose among them"
+            } else {
+                ""
+            };
+            format!(
+                "is in a gap: the nearest moments are {} and {}{hint}",
+                text(before),
+                text(after)
+            )
+        }
+        (Some(last), None) => format!(
+            "is after the newest moment, {}: omit --at and --revision to restore that",
+            text(last)
+        ),
+        (None, first) => {
+            format!("is before the oldest moment, {}", first.map(text).unwrap_or_default())
+        }
+    };
+    Failure::not_found(format!("{what} {why}"))
+}
+
+fn ambiguous(mut fitting: Vec<Candidate<'_>>, zone: &Zone) -> Failure {
+    let mut text = "several series fit, and they may be of different clusters: choose one with \
+                    --series"
+        .to_owned();
+    fitting.sort_by_key(|(_, span)| span.end.millis);
+    for (id, Span { start, end, .. }) in fitting {
+        let (from, to) = (zone.text(start.millis), zone.text(end.millis));
+        let _ = write!(
+            text,
+            "\n  {id}  {from} to {to}, revisions {} to {}",
+            start.revision, end.revision
+        );
+    }
+    Failure::usage(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::span::spans;
+    use crate::archive::span::tests::{full, run};
+
+    /// Chooses among series with a timeline, a first and a last second, and gaps. Returns the
+    /// position of the chosen one, or the message.
+    fn chosen(all: &[(u64, u64, u64, &[(u64, u64)])], target: Target) -> Result<u32, String> {
+        let series = (0..).zip(all).map(|(random, &(timeline, from, to, gaps))| {
+            (SeriesId { timeline, random }, spans(&[full(from)], &[run(from, to, gaps)]))
+        });
+        let series: Vec<_> = series.collect();
+        let candidates: Vec<_> = series.iter().map(|(id, spans)| (*id, &spans[0])).collect();
+        choose(&candidates, target, &Zone::utc()).map(|(id, _)| id.random).map_err(|it| it.text)
+    }
+
+    #[test]
+    fn a_moment_in_a_gap_names_the_nearest_ones() {
+        let all = [(1, 10, 50, &[(20, 30)][..]), (1, 70, 90, &[])];
+        for (millis, series) in [(10_000, 0), (20_000, 0), (30_000, 0), (70_000, 1), (90_000, 1)] {
+            assert_eq!(chosen(&all, Target::At(millis)), Ok(series));
+        }
+        assert_eq!(chosen(&all, Target::Revision(25)), Ok(0));
+        assert_eq!(chosen(&all, Target::Newest), Ok(1));
+        for (target, end) in [
+            (
+                Target::At(20_001),
+                "00:00:30.000+00:00 (revision 30); the writes in between are archived without their times, so --revision can choose among them",
+            ),
+            (Target::At(60_000), "(revision 50) and 1970-01-01 00:01:10.000+00:00 (revision 70)"),
+            (Target::Revision(51), "(revision 50) and 1970-01-01 00:01:10.000+00:00 (revision 70)"),
+            (
+                Target::At(9_999),
+                "before the oldest moment, 1970-01-01 00:00:10.000+00:00 (revision 10)",
+            ),
+            (Target::Revision(91), "(revision 90): omit --at and --revision to restore that"),
+        ] {
+            let error = chosen(&all, target).unwrap_err();
+            assert!(error.ends_with(end), "{error}");
+        }
+    }
+
+    #[test]
+    fn it_never_guesses_between_clusters_or_between_copies_of_one() {
+        let asks = |all: &[_], target| chosen(all, target).is_err_and(|it| it.contains("--series"));
+        let one_after_the_other = [(1, 10, 50, &[][..]), (2, 70, 90, &[])];
+        assert!(asks(&one_after_the_other, Target::Newest));
+        assert_eq!(chosen(&one_after_the_other, Target::At(40_000)), Ok(0));
+        let copies = [(1, 10, 80, &[][..]), (1, 70, 90, &[])];
+        for target in [Target::Newest, Target::At(75_000), Target::Revision(75)] {
+            assert!(asks(&copies, target), "{target:?}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! `list`: the moments that an archive can restore, according to its index.
+
+use std::io::{self, Write};
+
+use kv_doctor::size_text;
+use log::warn;
+use serde_json::json;
+
+use crate::archive::Archive;
+use crate::archive::encryption::Keys;
+use crate::archive::series::Series;
+use crate::args::ListArgs;
+use crate::failure::{Failure, written};
+use crate::time::{Zone, rfc_3339};
+
+pub(crate) fn run(args: &ListArgs, out: &mut impl Write) -> Result<(), Failure> {
+    let zone = Zone::of_system()?;
+    let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
+    let all = Series::load_all(&archive, None)?;
+    written(if args.json { print_json(&all, out) } else { print(&all, &zone, out) })?;
+    for problem in all.iter().flat_map(|it| &it.problems) {
+        warn!("{problem}");
+    }
+    Ok(())
+}
+
+fn print(all: &[Series], zone: &Zone, out: &mut impl Write) -> io::Result<()> {
+    for series in all {
+        let fulls = match series.fulls.len() {
+            0 => "no full backup, so nothing to restore".into(),
+            1 => "1 full backup".into(),
+            count => format!("{count} full backups"),
+        };
+        let encrypted = if series.key.is_some() { ", encrypted" } else { "" };
+        writeln!(
+            out,
+            "series {}: {fulls}, {}{encrypted}",
+            series.id,
+            size_text(series.size_bytes())
+        )?;
+        for (from, to) in series.spans.iter().flat_map(|span| span.ranges()) {
+            let (start, end) = (zone.text(from.millis), zone.text(to.millis));
+            writeln!(out, "  {start} to {end}  revisions {} to {}", from.revision, to.revision)?;
+        }
+    }
+    Ok(())
+}
+
+fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
+    let describe = |series: &Series| {
+        let ranges = series.spans.iter().flat_map(|span| span.ranges()).map(|(from, to)| {
+            json!({
+                "from": rfc_3339(from.millis),
+                "to": rfc_3339(to.millis),
+                "first_revision": from.revision,
+                "last_revision": to.revision,
+            })
+        });
+        json!({
+            "series": series.id.to_string(),
+            "full_backups": series.fulls.len(),
+            "bytes": series.size_bytes(),
+            "encrypted": series.key.is_some(),
+            "ranges": ranges.collect::<Vec<_>>(),
+            "problems": series.problems.iter().map(|it| &it.text).collect::<Vec<_>>(),
+        })
+    };
+    writeln!(out, "{}", all.iter().map(describe).collect::<serde_json::Value>())
+}

@@ -1,0 +1,240 @@
+//! [`Cluster`]: the members of the cluster that is archived, and connections to them.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kv_client::kv_proto::log_feed::{LogCall, LogReply};
+use kv_client::kv_proto::{ExitCode, Header, Rpc, RpcReply, Setting};
+use kv_client::{Client, Config, Connection, ConnectionError, Deadline};
+use log::info;
+
+use crate::failure::Failure;
+
+/// The first protocol version with [`Rpc::Log`].
+const SINCE_VERSION: u16 = 7;
+
+/// The `backup-max-age` that an archiver sets if the cluster has none.
+const MAX_AGE: Duration = Duration::from_mins(10);
+
+/// A member that does not respond must not delay the others for long.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Clones share what is known.
+#[derive(Clone, Debug)]
+pub(super) struct Cluster {
+    /// The endpoints that the operator has named.
+    given: Vec<String>,
+    config: Config,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Known {
+    timeline: Option<u64>,
+    /// The client addresses, with that of the leader last: reading costs a follower least.
+    members: Vec<String>,
+}
+
+impl Cluster {
+    pub(super) fn new(given: Vec<String>, mut config: Config) -> Self {
+        config.connect_timeout = Some(CONNECT_TIMEOUT.max(config.timeout / 3));
+        Self { given, config, known: Arc::default() }
+    }
+
+    /// Finds the cluster, and returns its timeline. It changes to another cluster at the given
+    /// endpoints, as after a restore, only when no member of the previous one responds.
+    pub(super) fn discover(&self) -> Result<u64, Failure> {
+        let previous = self.known().timeline;
+        let timeline = match previous {
+            Some(timeline) if !self.is_replaced() => timeline,
+            _ => self.timeline_of_given()?,
+        };
+        if previous != Some(timeline) {
+            *self.known() = Known { timeline: Some(timeline), members: Vec::new() };
+        }
+        // A node of an earlier release cannot be read, but can name the others.
+        self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
+        self.first(|address| self.read(address, &mut self.connect(address)?, LogCall::default()))?;
+        Ok(timeline)
+    }
+
+    /// Returns true if the endpoints now belong to another cluster, and no member is left.
+    pub(super) fn is_replaced(&self) -> bool {
+        let own = self.known().timeline;
+        let is_member = |it: &String| self.greet(it).is_ok_and(|it| it.timeline() == own);
+        !self.addresses().iter().any(is_member)
+            && self.timeline_of_given().is_ok_and(|timeline| Some(timeline) != own)
+    }
+
+    fn timeline_of_given(&self) -> Result<u64, Failure> {
+        let (mut timelines, mut failure) = (BTreeSet::new(), None);
+        for address in &self.given {
+            match self.greet(address).map(|it| it.timeline()) {
+                Ok(Some(timeline)) => _ = timelines.insert(timeline),
+                Ok(None) => {
+                    failure = Some(Failure::unavailable(format!(
+                        "{address} has no timeline yet: the cluster is starting, or has a member \
+                         of version 0.1.1 or earlier"
+                    )));
+                }
+                Err(why) => failure = failure.or(Some(why)),
+            }
+        }
+        match (timelines.first(), timelines.len(), failure) {
+            (Some(timeline), 1, _) => Ok(*timeline),
+            (None, _, Some(failure)) => Err(failure),
+            _ => Err(Failure::unavailable(
+                "the endpoints belong to different clusters: see 'kv-cli status'",
+            )),
+        }
+    }
+
+    /// Sets `backup-max-age`, unless an operator has. The nodes then expect reports.
+    pub(super) fn announce_backup(&self) -> Result<(), Failure> {
+        self.first(|address| {
+            let mut client = self.client(address)?;
+            let [set, _] = client.settings().map_err(|it| of_client(&it))?.reply;
+            if set.get(Setting::BackupMaxAge).is_none() {
+                let change = [(Setting::BackupMaxAge, MAX_AGE.as_millis().try_into().ok())];
+                client
+                    .change_settings(change.into_iter().collect())
+                    .map_err(|it| of_client(&it))?;
+                let age = flags::duration_text(MAX_AGE);
+                info!("set backup-max-age to {age}: the cluster reports an older backup as stale");
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the addresses to try, the best first.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let mut addresses = self.known().members.clone();
+        let others: Vec<_> = self.given.iter().filter(|it| !addresses.contains(it)).collect();
+        addresses.extend(others.into_iter().cloned());
+        addresses
+    }
+
+    /// Returns the first success at any address. Of the failures, a denial says the most.
+    pub(super) fn first<T>(
+        &self,
+        mut attempt: impl FnMut(&str) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut failures = Vec::new();
+        for address in self.addresses() {
+            match attempt(&address) {
+                Ok(result) => return Ok(result),
+                // Each failed login would count against this machine.
+                Err(failure) if failure.code == ExitCode::NotPermitted => return Err(failure),
+                Err(failure) => failures.push(failure.text),
+            }
+        }
+        Err(Failure::unavailable(failures.join("; ")))
+    }
+
+    /// Connects to a member whose log can be read.
+    pub(super) fn connect(&self, address: &str) -> Result<Connection, Failure> {
+        let connection = self.log_in(address)?;
+        if connection.welcome().version < SINCE_VERSION {
+            return Err(Failure::unavailable(format!(
+                "{address} runs a release without continuous backup: upgrade it"
+            )));
+        }
+        Ok(connection)
+    }
+
+    /// Returns a client that begins at a member whose log can be read.
+    pub(super) fn client(&self, address: &str) -> Result<Client, Failure> {
+        self.connect(address)?;
+        Client::with_config([address], self.config.clone()).map_err(|it| of_client(&it))
+    }
+
+    pub(super) fn read(
+        &self,
+        address: &str,
+        connection: &mut Connection,
+        call: LogCall,
+    ) -> Result<(Header, LogReply), Failure> {
+        match self.call(address, connection, Rpc::Log(Box::new(call)))? {
+            (header, RpcReply::Log(reply)) => Ok((header, *reply)),
+            _ => Err(Failure::unavailable(format!("{address} sent an unexpected reply"))),
+        }
+    }
+
+    pub(super) fn learn_members(
+        &self,
+        address: &str,
+        connection: &mut Connection,
+    ) -> Result<(), Failure> {
+        if let (_, RpcReply::Status(mut status)) = self.call(address, connection, Rpc::Status)? {
+            status.members.sort_by_key(|it| Some(it.id) == status.node.leader);
+            let members = status.members.into_iter().filter_map(|it| it.client_address);
+            let mut known = self.known();
+            // A node without a leader may not know the addresses of the others.
+            if status.node.leader.is_some() || known.members.is_empty() {
+                known.members = members.collect();
+            }
+        }
+        Ok(())
+    }
+
+    fn call(
+        &self,
+        address: &str,
+        connection: &mut Connection,
+        call: Rpc<'_>,
+    ) -> Result<(Header, RpcReply), Failure> {
+        let result = connection.call(call, &Deadline::after(self.config.timeout));
+        result.map(|it| (it.header, it.reply)).map_err(|it| of_connection(address, &it))
+    }
+
+    fn log_in(&self, address: &str) -> Result<Connection, Failure> {
+        let check = |connection: Connection| match connection.timeline() {
+            timeline if timeline == self.known().timeline => Ok(connection),
+            _ => Err(Failure::unavailable(format!("{address} does not have this cluster's state"))),
+        };
+        // An address that a member has given up may belong to anyone, who must get no password.
+        let anonymous = check(self.greet(address)?)?;
+        if self.config.credentials.is_none() {
+            return Ok(anonymous);
+        }
+        check(open(address, &self.config)?)
+    }
+
+    /// Connects without logging in.
+    fn greet(&self, address: &str) -> Result<Connection, Failure> {
+        let mut config = self.config.clone();
+        config.credentials = None;
+        open(address, &config)
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn open(address: &str, config: &Config) -> Result<Connection, Failure> {
+    Connection::open_with(address, config, &Deadline::after(config.timeout))
+        .map_err(|it| of_connection(address, &it))
+}
+
+fn of_connection(address: &str, error: &ConnectionError) -> Failure {
+    match error {
+        ConnectionError::Refused(error) if ExitCode::of(error) == ExitCode::NotPermitted => {
+            denied(&format!("{address}: {error}"))
+        }
+        error => Failure::unavailable(format!("{address}: {error}")),
+    }
+}
+
+pub(super) fn of_client(error: &kv_client::Error) -> Failure {
+    match error.exit_code() {
+        ExitCode::NotPermitted => denied(&error.to_string()),
+        _ => Failure::unavailable(error.to_string()),
+    }
+}
+
+fn denied(why: &str) -> Failure {
+    let remedy = "an archiver needs the role root, with --user or --credentials";
+    Failure::new(ExitCode::NotPermitted, format!("{why}; {remedy}"))
+}

@@ -1,0 +1,267 @@
+//! [`Follower`]: reads the log from any healthy member, and queues it for the uploader.
+//!
+//! A *round* asks a node for its current state, which is linearizable, and then fetches the entries
+//! up to there. Time, revision and digest of that state are the goal of all its batches.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use kv_client::kv_proto::log_feed::{LogCall, LogEntry, LogReply};
+use kv_client::{Connection, Consistency};
+use log::info;
+
+use super::Retries;
+use super::cluster::Cluster;
+use super::reports::Status;
+use super::segment::{CLOCK_TOLERANCE_MILLIS, Received};
+use crate::archive::format::{Batch, LogEnd, Moment, SegmentHeader};
+use crate::args::RunArgs;
+use crate::failure::Failure;
+use crate::signals;
+use crate::time::now_millis;
+
+/// The time between two rounds, and so the resolution of `restore --at`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// While the storage is down, this much waits in memory. The rest waits in the cluster's log.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+
+/// A channel that is bounded by bytes. A bound on messages would be reached within seconds.
+#[derive(Debug)]
+pub(super) struct Queue<T> {
+    pub(super) channel: T,
+    bytes: Arc<AtomicUsize>,
+}
+
+pub(super) fn queue() -> (Queue<Sender<Received>>, Queue<Receiver<Received>>) {
+    let ((sender, receiver), bytes) = (unbounded(), Arc::default());
+    (Queue { channel: sender, bytes: Arc::clone(&bytes) }, Queue { channel: receiver, bytes })
+}
+
+impl Queue<Receiver<Received>> {
+    pub(super) fn release(&self, received: &Received) {
+        self.bytes.fetch_sub(received.memory_bytes(), Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// A signal has arrived, or the uploader has finished.
+    Stopped,
+    /// The series cannot be continued, for this reason.
+    Closed(String),
+}
+
+/// Why a node was given up.
+#[derive(Debug, PartialEq, Eq)]
+enum Break {
+    Failed(Failure),
+    /// Its log does not continue the series, for this reason. That of another node may.
+    Discontinued(&'static str),
+    End(End),
+}
+
+impl From<Failure> for Break {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+pub(super) struct Follower<'a> {
+    cluster: &'a Cluster,
+    queue: Queue<Sender<Received>>,
+    status: &'a Status,
+    poll_interval: Duration,
+    /// `None` in a new series, which begins at the current state.
+    end: Option<LogEnd>,
+    millis: u64,
+    rounds: u64,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        tip: Option<SegmentHeader>,
+        queue: Queue<Sender<Received>>,
+        status: &'a Status,
+        args: &RunArgs,
+    ) -> Self {
+        let (end, millis) = (tip.map(|it| it.end), tip.map_or(0, |it| it.newest.millis));
+        let poll_interval = POLL_INTERVAL.min(args.interval);
+        Self { cluster, queue, status, poll_interval, end, millis, rounds: 0 }
+    }
+
+    pub(super) fn run(mut self) -> End {
+        let mut retries = Retries::new();
+        loop {
+            let (rounds, mut failures, mut discontinued) = (self.rounds, Vec::new(), None);
+            for address in self.cluster.addresses() {
+                let before = self.rounds;
+                match self.follow(&address, retries.has_failed) {
+                    Break::End(end) => return end,
+                    Break::Discontinued(why) => discontinued = Some(why),
+                    Break::Failed(failure) => failures.push(failure.text),
+                }
+                if self.rounds > before {
+                    info!("changing to another member: {}", failures.last().map_or("", |it| it));
+                    retries = Retries::new();
+                }
+                if self.is_stopping() {
+                    return End::Stopped;
+                }
+            }
+            // Only a pass without progress shows that no member can help.
+            if self.rounds > rounds {
+                continue;
+            }
+            if let Some(why) = discontinued {
+                return End::Closed(why.into());
+            }
+            if self.cluster.is_replaced() {
+                return End::Closed("the endpoints now belong to another cluster".into());
+            }
+            let why = format!("cannot read the log: {}", failures.join("; "));
+            retries.wait_after(&Failure::unavailable(why));
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        signals::is_stopping() || self.status.is_finished()
+    }
+
+    /// Reads from one node for as long as that works.
+    fn follow(&mut self, address: &str, has_failed: bool) -> Break {
+        let mut connection = match self.cluster.connect(address) {
+            Ok(connection) => connection,
+            Err(failure) => return failure.into(),
+        };
+        let first = self.rounds;
+        loop {
+            // One more round after a signal, so that every write before it is archived.
+            let (is_last, start) = (self.is_stopping(), Instant::now());
+            if let Err(why) = self.round(address, &mut connection, self.rounds == first) {
+                return why;
+            }
+            if has_failed && self.rounds == first {
+                info!("reading the log again, from {address}");
+            }
+            self.rounds += 1;
+            if is_last {
+                return Break::End(End::Stopped);
+            }
+            signals::sleep(self.poll_interval.saturating_sub(start.elapsed()));
+        }
+    }
+
+    fn round(
+        &mut self,
+        address: &str,
+        connection: &mut Connection,
+        is_first: bool,
+    ) -> Result<(), Break> {
+        let mut call = LogCall::default();
+        call.after = self.end.map(|end| end.index);
+        call.last = u64::MAX;
+        let (header, mut reply) = self.cluster.read(address, connection, call)?;
+        let (now, at) = (now_millis(), Instant::now());
+        if now + CLOCK_TOLERANCE_MILLIS < self.millis {
+            return Err(Break::End(End::Closed("the clock was set back".into())));
+        }
+        let (applied, term) = (reply.applied, reply.applied_term);
+        let goal_end = LogEnd { index: applied.index, term, check: Some(check_of(applied.digest)) };
+        let mut end = self.end.unwrap_or(goal_end);
+        if !continues(end, &reply)? && is_first {
+            // If the histories differ after all, this limits the moments that are lost.
+            self.status.request_full();
+        }
+        self.millis = self.millis.max(now);
+        let revision = header.revision.get();
+        let goal = Moment { millis: self.millis, revision, index: applied.index };
+        loop {
+            let after = end.index;
+            end = advance(end, &reply)?;
+            if end.index == goal.index {
+                end = goal_end;
+            } else if end.index == after || end.index > goal.index {
+                return Err(
+                    Failure::unavailable(format!("{address} sent the wrong entries")).into()
+                );
+            }
+            let batch = Batch { goal, digest: applied.digest, after, entries: reply.entries };
+            self.send(Received { batch, end, at })?;
+            self.end = Some(end);
+            if end == goal_end {
+                return Ok(());
+            }
+            call.after = Some(end.index);
+            call.last = goal.index;
+            call.consistency = Consistency::Stale;
+            reply = self.cluster.read(address, connection, call)?.1;
+        }
+    }
+
+    fn send(&self, received: Received) -> Result<(), Break> {
+        while self.queue.bytes.load(Ordering::Relaxed) > MAX_QUEUED_BYTES
+            && !self.status.is_finished()
+        {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.queue.bytes.fetch_add(received.memory_bytes(), Ordering::Relaxed);
+        self.queue.channel.send(received).map_err(|_| Break::End(End::Stopped))
+    }
+}
+
+fn check_of(digest: u64) -> u32 {
+    crc32c::crc32c(&digest.to_le_bytes())
+}
+
+/// Checks that a node's current history includes `end`. Returns false if that is only probable.
+///
+/// A timeline does not prove it: a cluster that runs from copies of its disks has the same one.
+fn continues(end: LogEnd, reply: &LogReply) -> Result<bool, Break> {
+    let checks = end.check.zip(reply.digest_before.map(check_of));
+    let is_behind = reply.applied.index < end.index || reply.applied_term < end.term;
+    if is_behind || checks.is_some_and(|(own, other)| own != other) {
+        return Err(Break::Discontinued(
+            "the cluster has another history: it was started from old or copied data directories",
+        ));
+    }
+    // A copy cannot start without an election.
+    Ok(checks.is_some() || reply.applied_term == end.term)
+}
+
+/// Returns the end of the log after the entries of a reply.
+fn advance(mut end: LogEnd, reply: &LogReply) -> Result<LogEnd, Break> {
+    if reply.is_compacted {
+        return Err(Break::Discontinued("the members have removed the next entry from their logs"));
+    }
+    for entry in LogEntry::decode_all(&reply.entries) {
+        let term = entry.map_err(|why| Failure::unavailable(why.to_string()))?.term;
+        end = LogEnd { index: end.index + 1, term, check: None };
+    }
+    Ok(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_is_continued_by_its_digest_and_doubted_without_one() {
+        let end = LogEnd { index: 10, term: 2, check: Some(check_of(77)) };
+        let verdict = |index, term, digest_before| {
+            let mut reply = LogReply::default();
+            (reply.applied.index, reply.applied_term) = (index, term);
+            reply.digest_before = digest_before;
+            continues(end, &reply).ok()
+        };
+        assert_eq!(verdict(20, 3, Some(77)), Some(true));
+        assert_eq!(verdict(20, 2, None), Some(true));
+        assert_eq!(verdict(20, 3, None), Some(false));
+        for (index, term, digest) in [(20, 2, Some(78)), (9, 3, None), (20, 1, None)] {
+            assert_eq!(verdict(index, term, digest), None);
+        }
+    }
+}

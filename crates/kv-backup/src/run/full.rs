@@ -1,0 +1,237 @@
+//! Full backups: when one is due, and how it is written. The log is archived meanwhile.
+
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use kv_client::BackupOptions;
+use kv_doctor::size_text;
+use kv_store::snapshot::Verifier;
+use log::{info, warn};
+use pacing::Backoff;
+
+use super::cluster::{Cluster, of_client};
+use super::random;
+use super::reports::Status;
+use crate::archive::format::{Manifest, Moment, Name, SeriesId};
+use crate::archive::series::{Scope, Series};
+use crate::archive::{Archive, OBJECT_BYTES, patiently};
+use crate::failure::Failure;
+use crate::progress::Progress;
+use crate::prune::delete_if;
+use crate::signals;
+use crate::time::now_millis;
+
+/// A request to the storage delays a restore about as much as this many bytes.
+const BYTES_PER_REQUEST: u64 = 64 << 10;
+
+/// A log that costs less than this is replayed in a moment.
+const NEGLIGIBLE_BYTES: u64 = 64 << 20;
+
+/// A busy cluster would otherwise be taking a full backup all the time.
+const MIN_INTERVAL: Duration = Duration::from_mins(10);
+
+/// Decides whether a full backup is due, from the previous one's size and age, and the cost of the
+/// log since. A restore then never replays much more than it loads.
+fn is_due(full_bytes: u64, age: Duration, log_bytes: u64, interval: Duration) -> bool {
+    age >= interval || age >= MIN_INTERVAL && log_bytes > full_bytes.max(NEGLIGIBLE_BYTES)
+}
+
+/// Starts full backups, one at a time. One that is in progress outlasts its session.
+#[derive(Debug)]
+pub(super) struct Fulls {
+    archive: Archive,
+    interval: Duration,
+    series: Option<SeriesId>,
+    /// The newest one from which the log is complete.
+    base: Option<Manifest>,
+    /// The cost of the segments since that one was started.
+    log_bytes: u64,
+    is_requested: bool,
+    running: Option<Running>,
+    backoff: Backoff,
+    not_before: Instant,
+}
+
+#[derive(Debug)]
+struct Running {
+    series: SeriesId,
+    /// The `log_bytes` that it makes unnecessary.
+    log_bytes: u64,
+    thread: JoinHandle<Result<Manifest, Failure>>,
+}
+
+impl Fulls {
+    pub(super) fn new(archive: Archive, interval: Duration) -> Self {
+        Self {
+            archive,
+            interval,
+            series: None,
+            base: None,
+            log_bytes: 0,
+            is_requested: false,
+            running: None,
+            backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(5)),
+            not_before: Instant::now(),
+        }
+    }
+
+    /// Begins a session.
+    pub(super) fn follow(&mut self, id: SeriesId, resumed: Option<&Series>) {
+        self.series = Some(id);
+        self.base = resumed.and_then(Series::base_of_tip);
+        let segments = resumed.into_iter().flat_map(|series| series.segments.values());
+        self.log_bytes = segments.map(|bytes| bytes + BYTES_PER_REQUEST).sum();
+    }
+
+    pub(super) fn note_segment(&mut self, bytes: u64) {
+        self.log_bytes += bytes + BYTES_PER_REQUEST;
+    }
+
+    pub(super) fn is_restorable(&self) -> bool {
+        self.base.is_some()
+    }
+
+    pub(super) fn last_number(&self) -> u64 {
+        self.base.map_or(0, |it| it.number)
+    }
+
+    /// Collects a backup that has finished, and starts one that is due. `segment` is the last that
+    /// was written: it has no entry that the backup will lack.
+    pub(super) fn poll(&mut self, cluster: &Cluster, segment: u64, status: &Status) {
+        if let Some(running) = self.running.take_if(|it| it.thread.is_finished()) {
+            self.collect(running);
+        }
+        self.is_requested |= status.take_full_request();
+        if let Some(lost) = status.take_lost_full() {
+            self.base.take_if(|base| base.number <= lost);
+        }
+        let is_due = self.base.is_none_or(|base| {
+            let age = Duration::from_millis(now_millis().saturating_sub(base.moment.millis));
+            self.is_requested || is_due(base.bytes, age, self.log_bytes, self.interval)
+        });
+        let may_start = self.running.is_none() && Instant::now() >= self.not_before;
+        if let Some(series) = self.series.filter(|_| is_due && may_start && !signals::is_stopping())
+        {
+            let (archive, cluster) = (self.archive.clone(), cluster.clone());
+            let thread = thread::spawn(move || take(&archive, &cluster, series, segment));
+            self.running = Some(Running { series, log_bytes: self.log_bytes, thread });
+            self.is_requested = false;
+        }
+    }
+
+    /// Waits for a backup in progress, which a signal aborts.
+    pub(super) fn wait(&mut self) {
+        if let Some(running) = self.running.take() {
+            self.collect(running);
+        }
+    }
+
+    fn collect(&mut self, Running { series, log_bytes, thread }: Running) {
+        match thread.join().unwrap_or_else(|_| Err(Failure::unavailable("its thread has failed"))) {
+            Ok(full) if Some(series) == self.series => {
+                self.base = Some(full);
+                self.log_bytes = self.log_bytes.saturating_sub(log_bytes);
+                self.backoff.reset();
+            }
+            Ok(_) => {}
+            Err(_) if signals::is_stopping() => {}
+            Err(failure) => {
+                let pause = self.backoff.next_wait();
+                warn!("the full backup failed: {failure}; trying again in {pause:.0?}");
+                self.not_before = Instant::now() + pause;
+                self.is_requested = true;
+            }
+        }
+    }
+}
+
+fn take(
+    archive: &Archive,
+    cluster: &Cluster,
+    series: SeriesId,
+    segment: u64,
+) -> Result<Manifest, Failure> {
+    let number = Series::load(archive, series, Scope::Newest)?.last_full + 1;
+    let mut full = Manifest { number, attempt: random()?, segment, ..Manifest::default() };
+    let start = Instant::now();
+    let delete_attempts = |matches: &dyn Fn(u32) -> bool| {
+        let is_part = |name| matches!(name, Name::Part { full, attempt } if full == number && matches(attempt));
+        // What stays is deleted after the next success, or by a pruning.
+        let _ = delete_if(archive, &series.fulls(), is_part);
+    };
+    if let Err(failure) = write_parts(archive, cluster, series, &mut full) {
+        delete_attempts(&|attempt| attempt == full.attempt);
+        return Err(failure);
+    }
+    // If this fails, the manifest may exist all the same, so the parts must stay.
+    let name = series.manifest(number);
+    let object = archive.seal(&name, full, Vec::new())?;
+    if !patiently(|| archive.storage.create(&name, &object))? {
+        delete_attempts(&|attempt| attempt == full.attempt);
+        let other = archive.header(&name)?.ok_or_else(|| crate::archive::missing(&name))?;
+        return Ok(other.content);
+    }
+    let (size, revision, took) = (size_text(full.bytes), full.moment.revision, start.elapsed());
+    info!("full backup {number} is complete: revision {revision}, {size} in {took:.1?}");
+    delete_attempts(&|attempt| attempt != full.attempt);
+    Ok(full)
+}
+
+/// Copies a backup from a member, and completes `full`.
+fn write_parts(
+    archive: &Archive,
+    cluster: &Cluster,
+    series: SeriesId,
+    full: &mut Manifest,
+) -> Result<(), Failure> {
+    let backup = cluster.first(|address| {
+        cluster.client(address)?.backup(BackupOptions::default()).map_err(|it| of_client(&it))
+    })?;
+    let (millis, address) = (now_millis(), backup.address().to_owned());
+    info!("taking full backup {} from {address}", full.number);
+    let invalid = |why| Failure::unavailable(format!("{address} sent an invalid backup: {why}"));
+    let mut progress = Progress::logged(format!("full backup {}", full.number));
+    let (mut verifier, mut part) = (Verifier::default(), Vec::new());
+    for piece in backup {
+        signals::check()?;
+        let piece = piece.map_err(|it| of_client(&it))?;
+        verifier.take(&piece.bytes).map_err(invalid)?;
+        // The pieces are compressed already.
+        part.extend_from_slice(&piece.bytes);
+        if part.len() >= OBJECT_BYTES || piece.is_last {
+            let name = series.part(full.number, full.attempt, full.parts);
+            let object = archive.seal(&name, (), std::mem::take(&mut part))?;
+            if !patiently(|| archive.storage.create(&name, &object))? {
+                return Err(Failure::unavailable(format!("{name} exists")));
+            }
+            full.parts += 1;
+            full.bytes += object.content_length() as u64;
+        }
+        progress.show(piece.done, piece.total);
+    }
+    let summary = verifier.finish().map_err(invalid)?;
+    if summary.timeline != Some(series.timeline) {
+        return Err(Failure::unavailable(format!("{address} belongs to another cluster")));
+    }
+    full.moment = Moment { millis, revision: summary.revision, index: summary.position.index };
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_backup_is_due_when_the_log_costs_more_but_not_all_the_time() {
+        let due = |full_mib: u64, minutes, log_mib: u64| {
+            is_due(
+                full_mib << 20,
+                Duration::from_mins(minutes),
+                log_mib << 20,
+                Duration::from_hours(24),
+            )
+        };
+        assert!(due(1000, 10, 1001) && due(1, 10, 65) && due(1000, 24 * 60, 0));
+        assert!(!due(1000, 600, 999) && !due(1, 600, 64) && !due(1, 9, 100_000));
+    }
+}

@@ -1,0 +1,143 @@
+//! [`OpenSegment`]: collects batches for the next segment, and decides what its header says. Pure.
+
+use std::mem;
+use std::time::Instant;
+
+use crate::archive::OBJECT_BYTES;
+use crate::archive::format::{Batch, Gap, LogEnd, SegmentHeader};
+
+/// A longer time between two rounds is a gap, if keys have changed in it.
+const MAX_BLIND_MILLIS: u64 = 10_000;
+
+/// While a clock is set back by less, times stand still. Beyond it, a new series begins.
+pub(super) const CLOCK_TOLERANCE_MILLIS: u64 = 10_000;
+
+#[derive(Debug)]
+pub(super) struct Received {
+    pub(super) batch: Batch,
+    /// The end of the log after it.
+    pub(super) end: LogEnd,
+    /// When its goal was the cluster's state.
+    pub(super) at: Instant,
+}
+
+impl Received {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.batch.entries.capacity()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct OpenSegment {
+    pub(super) number: u64,
+    pub(super) header: SegmentHeader,
+    bytes: Vec<u8>,
+    /// The latest batch if it has no entries. It only moves the time, so it replaces the one before.
+    idle: Option<Batch>,
+    /// The `at` of the newest complete state.
+    pub(super) current_at: Option<Instant>,
+    is_new_series: bool,
+}
+
+impl OpenSegment {
+    /// Begins the segment after `tip`, or the first one of a series.
+    pub(super) fn new(tip: Option<(u64, SegmentHeader)>, keep: Option<u64>) -> Self {
+        let (number, header) = tip.unwrap_or_default();
+        Self {
+            number: number + 1,
+            header: SegmentHeader { keep, ..header },
+            bytes: Vec::new(),
+            idle: None,
+            current_at: None,
+            is_new_series: tip.is_none(),
+        }
+    }
+
+    pub(super) fn add(&mut self, Received { batch, end, at }: Received) {
+        let (from, to) = (self.header.newest, batch.goal);
+        self.header.end = end;
+        if end.index == to.index {
+            let was_blind = to.millis.saturating_sub(from.millis) > MAX_BLIND_MILLIS;
+            if !mem::take(&mut self.is_new_series) && was_blind && to.revision != from.revision {
+                self.header.last_gap = Some(Gap { from, to, segment: self.number });
+            }
+            self.header.newest = to;
+            self.current_at = Some(at);
+        }
+        if batch.entries.is_empty() {
+            self.idle = Some(batch);
+        } else {
+            self.keep_idle();
+            batch.encode(&mut self.bytes);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_entries() && self.idle.is_none()
+    }
+
+    pub(super) fn has_entries(&self) -> bool {
+        !self.bytes.is_empty()
+    }
+
+    /// Returns true if it must be written before the next batch. A header has room for one gap.
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.len() >= OBJECT_BYTES
+            || self.header.last_gap.is_some_and(|gap| gap.segment == self.number)
+    }
+
+    /// Returns the compressed batches, and begins the next segment.
+    pub(super) fn close(&mut self) -> Vec<u8> {
+        self.keep_idle();
+        let compressed = lz4_flex::compress_prepend_size(&self.bytes);
+        self.bytes.clear();
+        self.number += 1;
+        compressed
+    }
+
+    fn keep_idle(&mut self) {
+        if let Some(idle) = self.idle.take() {
+            idle.encode(&mut self.bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::format::Moment;
+
+    /// A batch that ends at `index`, on the way to a revision with the same index.
+    fn batch(second: u64, revision: u64, index: u64, entries: &[u8]) -> Received {
+        let goal = Moment { millis: second * 1000, revision, index: revision };
+        let batch = Batch { goal, entries: entries.into(), ..Batch::default() };
+        Received { batch, end: LogEnd { index, ..LogEnd::default() }, at: Instant::now() }
+    }
+
+    #[test]
+    fn only_a_long_pause_in_which_keys_have_changed_is_a_gap() {
+        let mut segment = OpenSegment::new(None, None);
+        for received in [batch(100, 5, 5, b""), batch(500, 5, 5, b""), batch(510, 6, 6, b"x")] {
+            segment.add(received);
+            assert!(!segment.is_full());
+        }
+        // The state is restorable only when all its entries are there.
+        segment.add(batch(521, 9, 7, b"x"));
+        assert_eq!((segment.header.newest.revision, segment.header.last_gap), (6, None));
+        segment.add(batch(521, 9, 9, b"x"));
+        let gap = segment.header.last_gap.unwrap();
+        assert_eq!((gap.from.millis, gap.to.millis, gap.segment), (510_000, 521_000, 1));
+        assert!(segment.is_full());
+        segment.close();
+        assert!(!segment.is_full() && segment.is_empty());
+    }
+
+    #[test]
+    fn an_idle_cluster_takes_no_more_space_with_time() {
+        let mut segment = OpenSegment::new(None, None);
+        for second in 0..1000 {
+            segment.add(batch(second, 5, 5, b""));
+        }
+        assert_eq!(lz4_flex::decompress_size_prepended(&segment.close()).unwrap().len(), 48);
+    }
+}

@@ -1,0 +1,233 @@
+//! [`ConnectArgs`]: the flags that name a cluster and the way to connect to it.
+
+use std::env;
+use std::ffi::OsString;
+use std::process::Command;
+use std::time::Duration;
+
+use flags::{Configuration, Origin, whole};
+use kv_client::{Config, Credentials};
+
+use crate::context::{self, Context};
+use crate::password::LoginArgs;
+use crate::tls::TlsArgs;
+use crate::{COMMON, endpoints, logins};
+
+/// Client address of a server that was started without flags.
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:9080";
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ConnectArgs {
+    /// Comma-separated Raft addresses (HOST:PORT or ID=HOST:PORT), as given to kv-server --cluster.
+    /// Each client port is the Raft port plus --client-port-offset
+    #[arg(long, value_name = "RAFT_ADDRESSES", conflicts_with = "endpoints")]
+    #[arg(global = true, help_heading = COMMON)]
+    pub cluster: Option<String>,
+
+    /// Comma-separated client addresses (HOST:PORT), with https:// for TLS
+    /// [default: 127.0.0.1:9080]
+    #[arg(long, value_name = "CLIENT_ADDRESSES", global = true, help_heading = COMMON)]
+    pub endpoints: Option<String>,
+
+    /// Connect with the options that 'kv-cli context add NAME' has saved
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["cluster", "endpoints", "credentials"])]
+    #[arg(global = true, help_heading = COMMON)]
+    pub context: Option<String>,
+
+    /// With --cluster: offset from a server's Raft port to its client port
+    #[arg(long, value_name = "N", default_value_t = 1000, global = true, help_heading = COMMON)]
+    #[arg(value_parser = whole(0..=u16::MAX))]
+    pub client_port_offset: u16,
+
+    /// Request timeout, including retries (5s, 500ms, 1m); a bare number means milliseconds
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    #[arg(alias = "command-timeout", global = true, help_heading = COMMON)]
+    pub timeout: Duration,
+
+    #[command(flatten)]
+    pub login: LoginArgs,
+
+    #[command(flatten)]
+    pub tls: TlsArgs,
+}
+
+/// What may complete options that name no cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Fallbacks {
+    pub current_context: bool,
+    /// The variables `ETCDCTL_...`.
+    pub etcdctl: bool,
+    /// The user that either of them names.
+    pub user: bool,
+}
+
+impl Fallbacks {
+    pub const ALL: Self = Self { current_context: true, etcdctl: true, user: true };
+}
+
+/// Parses a duration that is not zero.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    match flags::duration(text)? {
+        Duration::ZERO => Err("must be at least 1ms".into()),
+        duration => Ok(duration),
+    }
+}
+
+impl ConnectArgs {
+    /// Drops the credentials from variables and files if `--context` was typed.
+    pub fn drop_inherited(&mut self, found: &Configuration) {
+        // `kv-cli lock` exports the credentials of its own cluster, which another one must not get.
+        if found.origin("context") == Some(&Origin::Flag) {
+            let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
+            let (tls, login) = (&mut self.tls, &mut self.login);
+            login.user.take_if(|_| is_inherited("user"));
+            login.password_file.take_if(|_| is_inherited("password-file"));
+            tls.cacert.take_if(|_| is_inherited("cacert"));
+            tls.cert.take_if(|_| is_inherited("cert"));
+            tls.cert_key.take_if(|_| is_inherited("cert-key"));
+            tls.insecure_skip_tls_verify &= !is_inherited("insecure-skip-tls-verify");
+        }
+    }
+
+    /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
+    pub fn open_context(&mut self, fallbacks: Fallbacks) -> Result<(), String> {
+        let is_named = self.cluster.is_some() || self.endpoints.is_some();
+        if is_named || self.tls.credentials.is_some() {
+            return Ok(());
+        }
+        let mut context = None;
+        if fallbacks.current_context || self.context.is_some() {
+            (self.context, context) = context::find(self.context.as_deref())?.unzip();
+        }
+        let Some(mut context) =
+            context.or_else(|| context::of_etcdctl().filter(|_| fallbacks.etcdctl))
+        else {
+            return Ok(());
+        };
+        // Its password belongs to its own user.
+        if !fallbacks.user {
+            context.password_file = None;
+            if let Some(user) = context.user.take() {
+                let name = user.split(':').next().unwrap_or_default();
+                log::warn!(
+                    "later commands still act as {name:?}, from the context or ETCDCTL_USER"
+                );
+            }
+        }
+        let (tls, login) = (&mut self.tls, &mut self.login);
+        self.endpoints = Some(context.endpoints);
+        tls.cacert = tls.cacert.take().or(context.cacert);
+        tls.insecure_skip_tls_verify |= context.insecure_skip_tls_verify;
+        // Another identity replaces both of its parts.
+        if tls.cert.is_none() {
+            (tls.cert, tls.cert_key) = (context.cert, context.key);
+        }
+        if login.user.is_none() {
+            let password_file = login.password_file.take().or(context.password_file);
+            (login.user, login.password_file) = (context.user, password_file);
+        }
+        let source = self
+            .context
+            .as_ref()
+            .map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
+        self.endpoints().map(drop).map_err(|why| format!("{why} (from {source})"))
+    }
+
+    /// Returns the options that a context would save.
+    pub fn to_context(&self) -> Result<Context, String> {
+        let Self { tls, login, .. } = self;
+        Ok(Context {
+            endpoints: self.urls()?,
+            cacert: tls.cacert.clone(),
+            cert: tls.cert.clone(),
+            key: tls.cert_key.clone(),
+            insecure_skip_tls_verify: tls.insecure_skip_tls_verify,
+            user: login.user.clone(),
+            password_file: login.password_file.clone(),
+        })
+    }
+
+    /// Returns a short name for the cluster: that of its context, or its first address.
+    pub fn place(&self) -> Result<String, String> {
+        let first = self.endpoints()?.into_iter().next();
+        Ok(self.context.clone().or(first).unwrap_or_default())
+    }
+
+    /// Returns the client addresses as a value for `--endpoints`.
+    fn urls(&self) -> Result<String, String> {
+        let uses_tls = self.tls.is_used(self.address_list())?;
+        let scheme = if uses_tls { "https://" } else { "" };
+        let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
+        Ok(list.join(","))
+    }
+
+    /// Completes the options from the directory of `--credentials`.
+    pub fn open_credentials(&mut self) {
+        let listed = self.tls.open_credentials();
+        if self.cluster.is_none() && self.endpoints.is_none() {
+            self.endpoints = listed;
+        }
+    }
+
+    /// Returns the client addresses that the flags specify.
+    pub fn endpoints(&self) -> Result<Vec<String>, String> {
+        // The scheme has its effect in `config`.
+        let list = self.address_list().replace("https://", "http://");
+        match (&self.cluster, &self.endpoints) {
+            (Some(_), _) => endpoints::of_cluster(&list, self.client_port_offset),
+            (None, Some(_)) => endpoints::of_endpoints(&list),
+            (None, None) => Ok(vec![DEFAULT_ENDPOINT.into()]),
+        }
+    }
+
+    fn address_list(&self) -> &str {
+        self.cluster.as_deref().or(self.endpoints.as_deref()).unwrap_or_default()
+    }
+
+    /// Returns the configuration of a client. Reads the files for TLS.
+    pub fn config(&self) -> Result<Config, String> {
+        let mut config = Config::default().with_timeout(self.timeout);
+        config.tls = self.tls.load(self.address_list())?;
+        Ok(config)
+    }
+
+    /// Returns the credentials that the options name, or else those of an earlier `kv-cli login`.
+    pub fn credentials(&self) -> Result<Option<Credentials>, String> {
+        if let Some(user) = &self.login.user {
+            return self.login.given_or_asked(user).map(Some);
+        }
+        let tls = self.tls.is_used(self.address_list())?.then_some(&self.tls);
+        Ok(logins::find(&self.endpoints()?, tls).map(Credentials::Token))
+    }
+
+    /// Returns the variables that point a `kv-cli` in a child process to the same cluster, as the
+    /// same user.
+    pub fn environment(&self) -> Result<Environment, String> {
+        let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
+        // The two ways to name a cluster conflict, so only one may be left. Scripts may read an
+        // inherited KV_CLUSTER themselves, so that stays.
+        let (cluster, removed) = if is_inherited {
+            (("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()), ENDPOINTS)
+        } else {
+            ((ENDPOINTS, self.urls()?.into()), CLUSTER)
+        };
+        let set = [vec![cluster], self.tls.variables(), self.login.variables()].concat();
+        Ok(Environment { set, removed })
+    }
+}
+
+const CLUSTER: &str = "KV_CLUSTER";
+const ENDPOINTS: &str = "KV_ENDPOINTS";
+
+/// What a child process needs in its environment to reach the cluster.
+#[derive(Debug)]
+pub struct Environment {
+    set: Vec<(&'static str, OsString)>,
+    removed: &'static str,
+}
+
+impl Environment {
+    pub fn apply(&self, child: &mut Command) {
+        child.envs(self.set.iter().cloned()).env_remove(self.removed).env_remove("KV_CONTEXT");
+    }
+}

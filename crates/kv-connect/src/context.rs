@@ -1,0 +1,100 @@
+//! Named contexts: the addresses of a cluster, with the options that connect to it.
+//!
+//! A context counts only as a whole, and only if nothing else names a cluster. So the credentials
+//! of one cluster never go to the addresses of another.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Write};
+use std::path::PathBuf;
+use std::{env, fs};
+
+use serde::{Deserialize, Serialize};
+
+use crate::state_directory;
+
+/// How to reach a cluster. The saved ones have paths of files, but never a password.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Context {
+    pub endpoints: String,
+    pub cacert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub insecure_skip_tls_verify: bool,
+    pub user: Option<String>,
+    pub password_file: Option<PathBuf>,
+}
+
+/// The file of all contexts.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Saved {
+    pub current: Option<String>,
+    pub contexts: BTreeMap<String, Context>,
+}
+
+impl Saved {
+    /// A damaged file is an error: without it, commands would go to another cluster.
+    pub fn read() -> Result<Self, String> {
+        let Some(path) = file() else { return Ok(Self::default()) };
+        let read = match fs::read(&path) {
+            // Scripts that use no context must work with any home directory.
+            Err(why) if why.kind() == ErrorKind::NotFound || !path.exists() => {
+                return Ok(Self::default());
+            }
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        };
+        let shown = path.display();
+        read.map_err(|why| format!("cannot read {shown}: {why}; fix or remove it"))
+    }
+
+    pub fn write(&self) -> Result<(), String> {
+        let path = file().ok_or("cannot save a context: set HOME or XDG_STATE_HOME")?;
+        let write = || -> std::io::Result<()> {
+            let dir = path.parent().unwrap_or(&path);
+            fs::create_dir_all(dir)?;
+            let mut partial = tempfile::NamedTempFile::new_in(dir)?;
+            partial.write_all(&serde_json::to_vec_pretty(self)?)?;
+            Ok(partial.persist(&path).map(drop)?)
+        };
+        write().map_err(|why| format!("cannot write {}: {why}", path.display()))
+    }
+
+    pub fn get(&self, name: &str) -> Result<&Context, String> {
+        self.contexts
+            .get(name)
+            .ok_or_else(|| format!("there is no context {name:?}: see 'kv-cli context list'"))
+    }
+}
+
+fn file() -> Option<PathBuf> {
+    Some(state_directory()?.join("contexts.json"))
+}
+
+/// Returns the context with this name, or else the one in use.
+pub(crate) fn find(name: Option<&str>) -> Result<Option<(String, Context)>, String> {
+    let saved = Saved::read()?;
+    let name = name.or(saved.current.as_deref());
+    name.map(|name| Ok((name.to_owned(), saved.get(name)?.clone()))).transpose()
+}
+
+/// Returns the cluster that the variables of `etcdctl` name, if they name one.
+pub(crate) fn of_etcdctl() -> Option<Context> {
+    let text = |name: &str| env::var(format!("ETCDCTL_{name}")).ok().filter(|it| !it.is_empty());
+    let endpoints = text("ENDPOINTS")?;
+    // Like etcdctl, ignore the files for http:// addresses.
+    let file = |name| text(name).filter(|_| !endpoints.contains("http://")).map(PathBuf::from);
+    let user = text("USER").map(|user| match text("PASSWORD") {
+        Some(password) if !user.contains(':') => format!("{user}:{password}"),
+        _ => user,
+    });
+    let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
+    let insecure_skip_tls_verify = text("INSECURE_SKIP_TLS_VERIFY").is_some_and(|it| it == "true");
+    Some(Context {
+        endpoints,
+        cacert,
+        cert,
+        key,
+        insecure_skip_tls_verify,
+        user,
+        ..Context::default()
+    })
+}

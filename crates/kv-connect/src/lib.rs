@@ -1,0 +1,32 @@
+//! The options with which `kv-cli` and `kv-backup` find a cluster and log in, so that both connect
+//! in the same way.
+//!
+//! [`ConnectArgs`] has the flags. It completes them from a saved [`context`], the variables of
+//! `etcdctl` or a directory of credentials. [`password`] reads passwords, and [`logins`] keeps the
+//! tokens of `kv-cli login`. Every error is a sentence with its remedy.
+//!
+//! This crate is internal: its API may change in any release.
+
+mod args;
+pub mod context;
+mod endpoints;
+pub mod logins;
+pub mod password;
+pub mod tls;
+
+use std::env;
+use std::path::PathBuf;
+
+pub use args::{ConnectArgs, Environment, Fallbacks, duration};
+
+/// The heading of these options in a help text.
+pub const COMMON: &str = "Global options";
+
+/// Returns the directory for what is kept between runs: in `$XDG_STATE_HOME` or `~/.local/state`.
+pub fn state_directory() -> Option<PathBuf> {
+    let state = match env::var_os("XDG_STATE_HOME") {
+        Some(state) if !state.is_empty() => PathBuf::from(state),
+        _ => env::home_dir()?.join(".local/state"),
+    };
+    Some(state.join("kv-cli"))
+}

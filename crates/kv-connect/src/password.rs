@@ -1,0 +1,90 @@
+//! Who to act as, and the password for that. None has to appear on a command line, where other
+//! users and the shell's history would see it.
+
+use std::env;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::{self, Path, PathBuf};
+
+use clap::Args;
+use kv_client::Credentials;
+
+use crate::COMMON;
+
+/// More than any password, so that a wrong file is not read to its end.
+const MAX_LINE_BYTES: u64 = 1024;
+
+/// Who to act as.
+#[derive(Clone, Debug, Args)]
+pub struct LoginArgs {
+    /// Act as this user. The password comes from --password-file, KV_PASSWORD or a prompt
+    /// [default: the user from 'kv-cli login']
+    #[arg(long, value_name = "NAME", global = true, help_heading = COMMON)]
+    pub user: Option<String>,
+
+    /// Read the password for --user or 'login' from the first line of this file
+    #[arg(long, value_name = "FILE", global = true, help_heading = COMMON)]
+    pub password_file: Option<PathBuf>,
+}
+
+impl LoginArgs {
+    /// Returns the credentials of `user`, if an option or a variable has the password.
+    pub fn given(&self, user: &str) -> Result<Option<Credentials>, String> {
+        let variable = env::var("KV_PASSWORD").ok().filter(|it| !it.is_empty());
+        Ok(match (&self.password_file, user.split_once(':')) {
+            (Some(file), _) => Some(Credentials::password(user, from_file(file)?)),
+            // The form that etcdctl takes.
+            (None, Some((user, password))) => Some(Credentials::password(user, password)),
+            (None, None) => variable.map(|password| Credentials::password(user, password)),
+        })
+    }
+
+    /// As [`given`](Self::given), but asks on the terminal otherwise.
+    pub fn given_or_asked(&self, user: &str) -> Result<Credentials, String> {
+        if let Some(credentials) = self.given(user)? {
+            return Ok(credentials);
+        }
+        let question = format!("Password for {}: ", user.escape_debug());
+        Ok(Credentials::password(user, prompt(&question, "--password-file or KV_PASSWORD")?))
+    }
+
+    /// Returns these options as variables for a child process, which may change its directory.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
+        let Some(user) = &self.user else { return Vec::new() };
+        // A pipe has been read already.
+        let file = self.password_file.as_ref().filter(|it| it.is_file());
+        let file = file.and_then(|it| Some(("KV_PASSWORD_FILE", path::absolute(it).ok()?.into())));
+        [("KV_USER", user.into())].into_iter().chain(file).collect()
+    }
+}
+
+pub fn prompt(text: &str, instead: &str) -> Result<String, String> {
+    rpassword::prompt_password(text)
+        .map_err(|why| format!("cannot ask for a password on a terminal ({why}): use {instead}"))
+}
+
+pub fn from_file(path: &Path) -> Result<String, String> {
+    File::open(path)
+        .and_then(|file| first_line(BufReader::new(file)))
+        .map_err(|why| format!("cannot read a password from {}: {why}", path.display()))
+}
+
+/// Spaces belong to the password. What an editor adds does not: a byte order mark, the line's end.
+pub fn first_line(source: impl BufRead) -> io::Result<String> {
+    let mut line = String::new();
+    source.take(MAX_LINE_BYTES).read_line(&mut line)?;
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_read_as_editors_save_it() {
+        for saved in [" p w ", " p w \n", " p w \r\n", "\u{feff} p w \r\nnote\n"] {
+            assert_eq!(first_line(saved.as_bytes()).unwrap(), " p w ");
+        }
+    }
+}
