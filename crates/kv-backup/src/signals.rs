@@ -1,4 +1,4 @@
-//! SIGINT and SIGTERM: the first asks the command to stop and clean up, and a second kills it.
+//! SIGINT and SIGTERM ask the command to stop and clean up. A second SIGINT kills it.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -16,17 +16,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 static SIGNAL: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
 pub(crate) fn catch() -> Result<(), Failure> {
-    let has_arrived = Arc::new(AtomicBool::new(false));
-    let catch = |signal: i32| {
-        // Handlers run in the order of their registration.
-        flag::register_conditional_default(signal, Arc::clone(&has_arrived))?;
-        flag::register(signal, Arc::clone(&has_arrived))?;
-        flag::register_usize(signal, Arc::clone(&SIGNAL), signal.unsigned_abs() as usize).map(drop)
+    let catch = || {
+        // Not for SIGTERM, which `timeout` sends twice. Handlers run in the order of registration.
+        let has_arrived = Arc::new(AtomicBool::new(false));
+        flag::register_conditional_default(SIGINT, Arc::clone(&has_arrived))?;
+        flag::register(SIGINT, has_arrived)?;
+        [SIGINT, SIGTERM].into_iter().try_for_each(|signal| {
+            let number = signal.unsigned_abs() as usize;
+            flag::register_usize(signal, Arc::clone(&SIGNAL), number).map(drop)
+        })
     };
-    [SIGINT, SIGTERM]
-        .into_iter()
-        .try_for_each(catch)
-        .map_err(|why| Failure::unavailable(format!("cannot handle signals: {why}")))
+    catch().map_err(|why| Failure::unavailable(format!("cannot handle signals: {why}")))
 }
 
 pub(crate) fn is_stopping() -> bool {

@@ -55,7 +55,8 @@ pub(super) const STEPS: [Step; 20] = [
     step("docs", Stage::Compiles, || {
         let mut doc = test_cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
         // With an example, cargo selects the same features for the dependencies as for clippy.
-        doc.args(["--lib", "--bin", "kv-cli", "--bin", "hot-paths", "--example", "election"]);
+        doc.args(["--lib", "--bin", "kv-cli", "--bin", "kv-backup", "--bin", "hot-paths"]);
+        doc.args(["--example", "election"]);
         succeed(doc.env("RUSTDOCFLAGS", "-D warnings"))
     }),
     step("doctests", Stage::Compiles, || succeed(&mut doctests(&["--workspace"]))),

@@ -58,6 +58,7 @@ fn each_caller_has_exactly_its_rights() {
         (Rpc::Lease(LeaseQuery::List { after: None }), true, false),
         (Rpc::Backup(backup), true, false),
         (Rpc::Digests, true, false),
+        (Rpc::Log(Box::default()), true, false),
         (Rpc::Admin(AdminCall::Health), true, false),
         (Rpc::Admin(AdminCall::TransferLeadership { to: None }), true, false),
         (Rpc::Forward(Forward::new(&status)), true, false),

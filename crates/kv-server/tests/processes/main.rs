@@ -1,6 +1,7 @@
 //! The server as a process: what only the operating system can break.
 
 mod addresses;
+mod archives;
 mod audit;
 mod backups;
 mod certificates;

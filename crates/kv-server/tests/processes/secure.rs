@@ -38,7 +38,7 @@ pub(crate) fn credentials(cluster: &Cluster, id: usize) -> PathBuf {
 }
 
 /// Trusts the authorities in `dir`, and presents the certificate in `identity`.
-fn config(dir: &Path, identity: Option<&Path>) -> Config {
+pub(crate) fn config(dir: &Path, identity: Option<&Path>) -> Config {
     let mut options = Options::default();
     options.trusted_ca_file = Some(dir.join("ca.crt"));
     options.identity = identity.map(|file| KeyFiles::new(file, file));
@@ -48,14 +48,14 @@ fn config(dir: &Path, identity: Option<&Path>) -> Config {
 }
 
 /// Returns a client of node `id`, with the credentials that this node has written.
-fn root(cluster: &Cluster, id: usize) -> Client {
+pub(crate) fn root(cluster: &Cluster, id: usize) -> Client {
     let (dir, address) = (credentials(cluster, id), cluster.client_address(id));
     wait_for("the credentials", || dir.join("client.pem").exists().then_some(()));
     Client::with_config([address], config(&dir, Some(&dir.join("client.pem")))).unwrap()
 }
 
 /// Starts node 1 of a cluster that has addresses for `size` nodes.
-fn found(size: usize) -> Cluster {
+pub(crate) fn found(size: usize) -> Cluster {
     let mut cluster = Cluster::unstarted(size);
     cluster.restart_as(1, node(&cluster, 1, &["--secure"]));
     cluster
@@ -79,7 +79,7 @@ fn join(cluster: &mut Cluster, id: usize, contact: usize) -> String {
 }
 
 /// Issues a certificate for a user, and returns its file and its serial number.
-fn issue(cluster: &Cluster, root: &mut Client, user: &str) -> (PathBuf, u64) {
+pub(crate) fn issue(cluster: &Cluster, root: &mut Client, user: &str) -> (PathBuf, u64) {
     let issued = root.issue_certificate(user).unwrap();
     let file = cluster.folder().join(issued.serial.to_string());
     fs::write(&file, issued.identity.expose()).unwrap();
@@ -95,12 +95,12 @@ fn read(cluster: &Cluster, config: &Config) -> Result<Connection, String> {
     Ok(connection)
 }
 
-fn wait_for_stage(client: &mut Client, stage: Stage) {
+pub(crate) fn wait_for_stage(client: &mut Client, stage: Stage) {
     wait_for("the next stage", || (client.keyring_status().ok()?.stage == stage).then_some(()));
 }
 
 /// Returns a line from each private key of the authorities.
-fn authority_keys(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn authority_keys(cluster: &Cluster) -> Vec<String> {
     let file = fs::read(cluster.data(1).join("tls/keyring")).unwrap();
     let text = String::from_utf8_lossy(&file);
     let keys = text.split("BEGIN PRIVATE KEY-----\n").skip(1);

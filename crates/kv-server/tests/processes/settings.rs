@@ -30,6 +30,7 @@ fn a_value_that_would_stop_ordinary_work_is_rejected_and_the_lowest_valid_ones_d
         (Setting::KeepSize, &[0, 256], 16 << 10),
         (Setting::KeepMemory, &[0, 256], 1 << 20),
         (Setting::CacheSize, &[u64::MAX], 0),
+        (Setting::BackupMaxAge, &[1], 0),
         (Setting::SnapshotRate, &[32], 16 << 10),
         (Setting::MaxTxnOps, &[0, 1, 4097, u64::MAX], 2),
         (Setting::MaxLeases, &[0], 1),

@@ -137,6 +137,7 @@ fn no_native_request_gets_past_a_missing_right_or_costs_a_log_entry() {
         Rpc::Watch(Watch::prefix(b"")),
         Rpc::Backup(BackupRequest { piece: 0, consistency: Consistency::Stale }),
         Rpc::Digests,
+        Rpc::Log(Box::default()),
         Rpc::Admin(AdminCall::TransferLeadership { to: None }),
         Rpc::Admin(AdminCall::SyncTime { index: 1 }),
         auth(AuthCall::Users),

@@ -1,0 +1,199 @@
+//! `kv-backup` with real clusters: what it archives is what a restore returns.
+
+mod damage;
+mod moments;
+mod pruning;
+mod rivals;
+mod s3;
+mod secrets;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use kv_client::Client;
+use kv_proto::{KeyValue, Range, Revision};
+use kv_store::Store;
+use kv_store::snapshot::{Restore, read_piece};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::node::{Cluster, run, server, terminate, wait_for};
+use crate::skip::skip;
+
+/// An archive, with a directory for its logs and restored files.
+struct Archive {
+    binary: PathBuf,
+    dir: TempDir,
+    url: String,
+    variables: Vec<(&'static str, String)>,
+}
+
+/// A running `kv-backup run`. It is killed when it is dropped.
+struct Archiver {
+    child: Child,
+    log: PathBuf,
+}
+
+/// The state in a restored file.
+struct Restored {
+    store: Store,
+    file: PathBuf,
+    warnings: String,
+    _dir: TempDir,
+}
+
+impl Archive {
+    /// Cargo builds `kv-backup` only for tests of the whole workspace.
+    fn new() -> Option<Self> {
+        let binary = Path::new(server().get_program()).with_file_name("kv-backup");
+        if !binary.exists() {
+            skip("kv-backup: test with --workspace");
+            return None;
+        }
+        let dir = TempDir::new().unwrap();
+        let url = dir.path().join("archive").to_str().unwrap().to_owned();
+        fs::create_dir(&url).unwrap();
+        Some(Self { binary, dir, url, variables: Vec::new() })
+    }
+
+    /// Encrypts what later archivers write, and gives the key to all other commands.
+    fn encrypt(&mut self) {
+        let key = self.dir.path().join("key.txt");
+        let (code, recipient, _) = run(Command::new(&self.binary).arg("keygen").arg(&key));
+        assert_eq!(code, Some(0));
+        self.variables.push(("KV_BACKUP_RECIPIENT", recipient));
+        self.variables.push(("KV_BACKUP_IDENTITY", key.to_str().unwrap().into()));
+    }
+
+    /// Without the caller's environment, which may name a proxy or a cloud.
+    fn command(&self, action: &str, flags: &[&str]) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.env_clear().envs(self.variables.iter().cloned()).env("HOME", self.dir.path());
+        command.env("TMPDIR", self.dir.path()).stdin(Stdio::null());
+        command.args([action, &self.url]).args(flags);
+        command
+    }
+
+    fn start(&self, endpoints: &str, flags: &[&str]) -> Archiver {
+        let log = tempfile::NamedTempFile::new_in(&self.dir).unwrap().keep().unwrap();
+        let mut command = self.command("run", &["--endpoints", endpoints, "--interval", "100ms"]);
+        Archiver { child: command.args(flags).stderr(log.0).spawn().unwrap(), log: log.1 }
+    }
+
+    /// Starts an archiver, and waits until it has archived the current revision.
+    fn follow(&self, cluster: &Cluster, flags: &[&str]) -> Archiver {
+        let archiver = self.start(&cluster.client_address(1), flags);
+        self.wait_for(revision(&mut cluster.client()));
+        archiver
+    }
+
+    fn series(&self) -> Vec<Value> {
+        serde_json::from_str(&run(&mut self.command("list", &["--json"])).1).unwrap_or_default()
+    }
+
+    fn ranges(&self) -> Vec<Value> {
+        self.series().iter().flat_map(|it| it["ranges"].as_array().unwrap().clone()).collect()
+    }
+
+    /// Waits until the newest series ends at or after `revision`. Returns the time of that end.
+    fn wait_for(&self, revision: u64) -> String {
+        wait_for("the archive", || {
+            let last =
+                self.ranges().pop().filter(|it| it["last_revision"].as_u64() >= Some(revision))?;
+            Some(last["to"].as_str().unwrap().to_owned())
+        })
+    }
+
+    /// Returns the state, or the exit code and the message.
+    fn restore(&self, flags: &[&str]) -> Result<Restored, (i32, String)> {
+        let dir = TempDir::new_in(&self.dir).unwrap();
+        let file = dir.path().join("restored.snap");
+        let (code, _, said) = run(self.command("restore", flags).arg("--output").arg(&file));
+        let left = fs::read_dir(&dir).unwrap().count();
+        assert_eq!(left, usize::from(code == Some(0)), "only a complete file is left: {said}");
+        if code != Some(0) {
+            return Err((code.unwrap(), said));
+        }
+        let state = dir.path().join("state");
+        fs::create_dir(&state).unwrap();
+        let (mut restore, mut pieces) =
+            (Restore::begin(&state).unwrap(), File::open(&file).unwrap());
+        while let Some(piece) = read_piece(&mut pieces).unwrap() {
+            restore.take(&piece).unwrap();
+        }
+        restore.finish().unwrap().put_in_place().unwrap();
+        let options = kv_store::Options { reserve_bytes: 0, ..kv_store::Options::default() };
+        let store = Store::open(&state, &options).unwrap();
+        Ok(Restored { store, file, warnings: said, _dir: dir })
+    }
+
+    fn restore_revision(&self, revision: u64) -> Result<Restored, (i32, String)> {
+        self.restore(&["--revision", &revision.to_string()])
+    }
+
+    fn assert_intact(&self) {
+        let (code, out, said) = run(&mut self.command("verify", &[]));
+        assert!(code == Some(0) && out.contains("digests of the cluster match"), "{out}{said}");
+    }
+
+    /// Returns the names of the objects in a directory archive that contain `part`, in order.
+    fn objects(&self, part: &str) -> Vec<String> {
+        let found = run(Command::new("find").args([&self.url, "-type", "f", "-printf", "%P\n"])).1;
+        let names = found.lines().filter(|name| name.contains(part) && !name.contains('#'));
+        let mut names: Vec<_> = names.map(str::to_owned).collect();
+        names.sort();
+        names
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        Path::new(&self.url).join(name)
+    }
+}
+
+impl Archiver {
+    fn said(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    fn wait_until_it_says(&self, part: &str) {
+        wait_for(part, || self.said().contains(part).then_some(()));
+    }
+
+    fn stop(mut self) {
+        assert!(terminate(&mut self.child, "-TERM").success());
+    }
+}
+
+impl Drop for Archiver {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("the archiver said:\n{}", self.said());
+        }
+    }
+}
+
+impl Restored {
+    fn pairs(&self) -> Vec<KeyValue> {
+        self.store.range(&Range::prefix(b"")).unwrap().kvs
+    }
+}
+
+fn revision(client: &mut Client) -> u64 {
+    client.get(b"none").unwrap().header.revision.get()
+}
+
+fn put(client: &mut Client, key: &str) -> u64 {
+    client.put(key.as_bytes(), b"value").unwrap().header.revision.get()
+}
+
+/// Reads what the cluster had at a revision, from its own history.
+fn pairs_at(client: &mut Client, revision: u64) -> Vec<KeyValue> {
+    let mut range = Range::prefix(b"");
+    range.options.revision = Some(Revision::new(revision));
+    let reply = client.range(&range).unwrap().reply;
+    assert!(!reply.more);
+    reply.kvs
+}

@@ -1,0 +1,163 @@
+//! Which state a time or a revision selects, and what the cluster knows about its backup.
+
+use std::fs::File;
+use std::time::Duration;
+
+use kv_client::Client;
+use kv_proto::{LeaseChange, LeaseCommand, LeaseId, Put, Setting};
+
+use super::{Archive, pairs_at, put, revision};
+use crate::cli::{command, kv_cli};
+use crate::http::get;
+use crate::node::{Cluster, run, send_signal, wait_for};
+
+fn set(client: &mut Client, setting: Setting, value: u64) {
+    client.change_settings([(setting, Some(value))].into_iter().collect()).unwrap();
+}
+
+fn put_leased(client: &mut Client, id: u64, ttl_millis: u64) {
+    let (id, key) = (LeaseId::new(id), format!("leased/{id}"));
+    client.change_leases(&LeaseCommand::Grant { id: Some(id), ttl_millis }).unwrap();
+    let put = Put { lease: LeaseChange::Attach(id), ..Put::new(key.as_bytes(), b"") };
+    client.put_with(put).unwrap();
+}
+
+#[test]
+fn a_time_restores_keys_leases_users_and_settings_without_the_cluster() {
+    let Some(mut archive) = Archive::new() else { return };
+    archive.encrypt();
+    let mut cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    let archiver = archive.follow(&cluster, &[]);
+    client.add_user("ann", None).unwrap();
+    set(&mut client, Setting::MaxLeases, 7);
+    put_leased(&mut client, 5, 600_000);
+    let before = put(&mut client, "a secret name");
+    let (time, expected) = (archive.wait_for(before), pairs_at(&mut client, before));
+    client.add_user("bob", None).unwrap();
+    set(&mut client, Setting::MaxLeases, 8);
+    client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(5) }).unwrap();
+    let last = put(&mut client, "last");
+    // A graceful stop archives every write that was acknowledged before.
+    archiver.stop();
+    cluster.kill_all();
+
+    let restored = archive.restore(&["--at", &time]).unwrap();
+    let store = &restored.store;
+    assert_eq!((restored.pairs(), store.lease_counts().live), (expected, 1));
+    assert_eq!(store.auth().users(), ["ann"]);
+    assert_eq!(store.settings().get(Setting::MaxLeases), Some(7));
+    assert_eq!(archive.restore(&[]).unwrap().store.revision().get(), last);
+
+    let file = archive.dir.path().join("etcd.db");
+    let flags = ["--format", "etcd", "--at", &time, "--output", file.to_str().unwrap()];
+    let (code, out, _) = run(archive.command("restore", &flags).env("TZ", "<+0530>-5:30"));
+    assert!(
+        code == Some(0) && out.contains("+05:30") && out.contains(&format!("revision {before},"))
+    );
+    let mut etcd = etcd_file::Reader::open(File::open(&file).unwrap()).unwrap();
+    assert!(etcd.has_checksum());
+    assert_eq!((etcd.compacted().unwrap(), etcd.leases().unwrap().len()), (before, 1));
+    assert_eq!(run(&mut archive.command("restore", &flags)).0, Some(2), "the file exists");
+
+    for name in archive.objects("") {
+        let bytes = std::fs::read(archive.path(&name)).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("secret"), "{name}");
+    }
+    archive.variables.clear();
+    let (code, said) = archive.restore(&[]).err().unwrap();
+    assert!(code == 6 && said.contains("--identity"), "{said}");
+    assert_eq!(run(&mut archive.command("verify", &[])).0, Some(6));
+    assert_eq!(run(&mut archive.command("verify", &["--checksums-only"])).0, Some(0));
+}
+
+#[test]
+fn each_of_several_revisions_of_one_entry_is_restored() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    let _archiver = archive.follow(&cluster, &[]);
+    let first = revision(&mut client);
+    // Granted within a few milliseconds, so that a tick expires several of them.
+    for id in 1..=8 {
+        put_leased(&mut client, id, 2000);
+    }
+    wait_for("the expiries", || (revision(&mut client) == first + 16).then_some(()));
+    archive.wait_for(first + 16);
+    for revision in first + 8..=first + 16 {
+        let restored = archive.restore_revision(revision).unwrap();
+        assert_eq!(restored.store.revision().get(), revision);
+        assert_eq!(restored.pairs(), pairs_at(&mut client, revision));
+    }
+}
+
+#[test]
+fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    set(&mut client, Setting::BackupMaxAge, 5000);
+    let archiver = archive.follow(&cluster, &[]);
+    let metric = |text: &str| {
+        wait_for(text, || {
+            get(&cluster.client_address(1), "/metrics").1.contains(text).then_some(())
+        });
+    };
+    metric("\nkv_backup_age_seconds ");
+    metric("\nkv_backup_stale 0");
+    send_signal(archiver.child.id(), "-STOP");
+    metric("\nkv_backup_stale 1");
+    let (unseen, time) = (put(&mut client, "a"), jiff::Timestamp::now().to_string());
+    let last = put(&mut client, "b");
+    if let Some(cli) = kv_cli() {
+        let (_, out, _) = run(command(&cli, &[cluster.client_address(1)]).arg("doctor"));
+        assert!(out.contains("the continuous backup is stale"), "{out}");
+    }
+    // A pause counts as a gap from ten seconds on.
+    std::thread::sleep(Duration::from_secs(8));
+    send_signal(archiver.child.id(), "-CONT");
+    archive.wait_for(last);
+    metric("\nkv_backup_stale 0");
+
+    let (code, said) = archive.restore(&["--at", &time]).err().unwrap();
+    let nearest = [format!("(revision {}) and", unseen - 1), format!("(revision {last})")];
+    assert!(code == 1 && nearest.iter().all(|it| said.contains(it)), "{said}");
+    assert_eq!(archive.restore_revision(unseen).unwrap().pairs(), pairs_at(&mut client, unseen));
+    assert_eq!(archive.series().len(), 1);
+}
+
+#[test]
+fn the_log_waits_for_an_archiver_only_while_the_cluster_expects_one() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start_with(1, &["--log-keep-entries", "1"]);
+    let mut client = cluster.client();
+    let first_segment = || {
+        let files = std::fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
+        files.filter(|it| it.extension().is_some_and(|it| it == "log")).min()
+    };
+    let write = |client: &mut Client| {
+        let puts = (0..30).map(|_| client.put(b"key", &vec![7; 200 << 10]).unwrap());
+        puts.last().unwrap().header.revision.get()
+    };
+    archive.follow(&cluster, &[]).stop();
+    let retained = write(&mut client);
+    write(&mut client);
+    archive.follow(&cluster, &[]).stop();
+    assert_eq!(archive.restore_revision(retained).unwrap().store.revision().get(), retained);
+    assert_eq!(archive.series().len(), 1);
+
+    set(&mut client, Setting::BackupMaxAge, 0);
+    let lost = write(&mut client);
+    // The segment with that write goes after all those that exist now.
+    let segments = std::fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
+    let newest = segments.filter(|it| it.extension().is_some_and(|it| it == "log")).max();
+    wait_for("the compaction", || {
+        write(&mut client);
+        (first_segment() > newest).then_some(())
+    });
+    archive.follow(&cluster, &[]).wait_until_it_says("removed the next entry");
+    assert_eq!(archive.series().len(), 2);
+    let (code, said) = archive.restore_revision(lost).err().unwrap();
+    assert!(code == 1 && said.contains("is in a gap"), "{said}");
+    archive.assert_intact();
+}

@@ -1,0 +1,69 @@
+//! `--keep`.
+
+use std::fs;
+
+use super::{Archive, pairs_at, put};
+use crate::node::{Cluster, run, wait_for};
+
+#[test]
+fn old_backups_go_while_every_kept_moment_stays() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client();
+    let archiver = archive.follow(&cluster, &["--keep", "2s", "--full-interval", "500ms"]);
+    let first = put(&mut client, "first");
+    wait_for("three prunings", || {
+        put(&mut client, "key");
+        (archiver.said().matches("pruned series").count() >= 3).then_some(())
+    });
+    archiver.stop();
+    let [range] = &archive.ranges()[..] else { panic!("{:?}", archive.series()) };
+    let time = |name: &str| range[name].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
+    assert!(time("to").duration_since(time("from")).as_millis() >= 1900, "{range}");
+    let oldest = range["first_revision"].as_u64().unwrap();
+    assert_eq!(archive.restore_revision(oldest).unwrap().pairs(), pairs_at(&mut client, oldest));
+    assert_eq!(archive.restore_revision(first).err().unwrap().0, 1);
+    assert!(archive.objects("/log/000000000001").is_empty());
+    assert!(archive.objects("/full/0000000001").is_empty());
+    archive.assert_intact();
+    assert_eq!(run(&mut archive.command("run", &["--keep", "7"])).0, Some(2), "it has no unit");
+}
+
+#[test]
+fn the_last_good_backup_stays_however_old_it_is() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+    let archiver = archive.follow(&cluster, &["--full-interval", "1ms"]);
+    archiver.wait_until_it_says("is complete");
+    archiver.stop();
+    for name in &archive.objects("/full/")[1..] {
+        let mut bytes = fs::read(archive.path(name)).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(archive.path(name), bytes).unwrap();
+    }
+    let archiver = archive.follow(&cluster, &["--keep", "1ms"]);
+    archiver.wait_until_it_says("so older backups are kept");
+    let last = put(&mut cluster.client(), "key");
+    archiver.stop();
+    assert_eq!(archive.restore(&[]).unwrap().store.revision().get(), last);
+}
+
+#[test]
+fn another_key_begins_a_series_and_the_old_one_goes_when_it_has_expired() {
+    let Some(mut archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+    let old = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    archive.encrypt();
+    let archiver = archive.follow(&cluster, &["--keep", "1s"]);
+    archiver.wait_until_it_says(&format!("pruned series {old}"));
+    archiver.stop();
+    assert_eq!(archive.objects(&old), [""; 0]);
+    archive.assert_intact();
+
+    archive.variables.clear();
+    let (code, _, said) =
+        run(&mut archive.command("run", &["--endpoints", &cluster.client_address(1)]));
+    assert!(code == Some(2) && said.contains("--plaintext"), "{said}");
+}
