@@ -1,7 +1,8 @@
 //! The step `install` of `cargo xtask ci --release`: tests every way to install the programs and
 //! libraries that the READMEs describe.
 //!
-//! 1. The command of the README installs the programs from a git address.
+//! 1. The command of the README installs the programs from a git address, and that of the manual
+//!    adds `kv-backup`.
 //! 2. Cargo understands the dependency line of every library.
 //! 3. The server is installed from its package, which has only the files of its own crate.
 //!
@@ -25,6 +26,7 @@ const ADDRESS: &str = "REPOSITORY";
 
 const SERVER: &str = "kv-server";
 const CLI: &str = "kv-cli";
+const BACKUP: &str = "kv-backup";
 
 /// Time limit of a request. A node can take long to start on a busy machine.
 const TIMEOUT: &str = "60s";
@@ -42,9 +44,11 @@ pub fn run() -> Result<(), Failure> {
     // packages, where all files have the same time. It would install the programs of the last run.
     make_empty(&ways.folder)?;
     let address = ways.make_repository()?;
-    ways.install_from_git(&address)?;
+    ways.install_from_git(&line_of(&ways.root.join("README.md"), "cargo install ")?, &address)?;
+    ways.install_from_git(&backup_command(&ways.root)?, &address)?;
     let installed = ways.folder.join("from-git/bin");
     try_out(&installed.join(SERVER), &installed.join(CLI))?;
+    succeed(Command::new(installed.join(BACKUP)).arg("--version"))?;
     ways.depend_on_libraries(&metadata, &address)?;
     ways.install_package(&metadata)?;
     try_out(&ways.folder.join("from-package/bin").join(SERVER), &installed.join(CLI))
@@ -64,6 +68,11 @@ pub fn package_libraries() -> Result<(), Failure> {
 
 fn package_command(root: &Path) -> Result<String, Failure> {
     line_of(&root.join("docs/hacking.md"), "cargo package ")
+}
+
+fn backup_command(root: &Path) -> Result<String, Failure> {
+    let start = format!("cargo install --locked --git {ADDRESS} {BACKUP}");
+    line_of(&root.join("docs/operations/installing.md"), &start)
 }
 
 struct Ways {
@@ -110,9 +119,8 @@ impl Ways {
         git
     }
 
-    /// Runs the installation command of the README.
-    fn install_from_git(&self, address: &str) -> Result<(), Failure> {
-        let line = line_of(&self.root.join("README.md"), "cargo install ")?;
+    /// Runs a documented installation command.
+    fn install_from_git(&self, line: &str, address: &str) -> Result<(), Failure> {
         let line = line.replace(ADDRESS, address);
         let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
         let mut install = self.cargo(&arguments);
@@ -275,6 +283,12 @@ mod tests {
         for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
             assert!(line.split(' ').any(|word| library.name == word), "{}", library.name);
         }
+    }
+
+    #[test]
+    fn the_manual_installs_kv_backup() {
+        let metadata = workspace::metadata().expect("cargo describes the workspace");
+        backup_command(metadata.workspace_root.as_std_path()).expect("it is there");
     }
 
     #[test]

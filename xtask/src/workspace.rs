@@ -96,6 +96,18 @@ pub fn build_programs(profile: Profile) -> Result<Programs, Failure> {
     Ok(Programs { server: built.program("kv-server")?, cli: built.program("kv-cli")? })
 }
 
+/// Builds `kv-backup`. It has a cargo invocation of its own: in a shared one, the features that its
+/// S3 client enables in common dependencies would also be compiled into `kv-server`.
+pub fn build_backup(profile: Profile) -> Result<PathBuf, Failure> {
+    let selection: &[&str] = match profile {
+        Profile::Quickstart => &["--profile", "quickstart", "-p", "kv-backup"],
+        Profile::Release => &["--release", "-p", "kv-backup"],
+        // See `TEST_PROGRAMS` for the example.
+        Profile::Test => &["--workspace", "--bin", "kv-backup", "--example", "election"],
+    };
+    build_selection(selection)?.program("kv-backup")
+}
+
 /// Builds `raft-sim` in the test profile, which has all assertions and builds quickly.
 pub fn build_simulator() -> Result<PathBuf, Failure> {
     build(Profile::Test)?.program("raft-sim")

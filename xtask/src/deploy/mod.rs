@@ -22,7 +22,7 @@ use clap::{Args, ValueEnum};
 
 use crate::dist::{self, Packages, output_of, source_path};
 use crate::failure::{Context, Failure};
-use crate::workspace::{self, Profile, succeed};
+use crate::workspace::succeed;
 
 /// Is set for the process that runs one part in its namespaces.
 const ISOLATED: &str = "XTASK_ISOLATED";
@@ -67,7 +67,7 @@ pub fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     let parts = if parts.is_empty() { Part::value_variants() } else { parts };
     let built = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
     if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
-        dist::package_for_test(&workspace::build_programs(Profile::Test)?, built.path())?;
+        dist::package_for_test(built.path())?;
     }
     for part in parts {
         let name = part.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();

@@ -39,11 +39,12 @@ pub(super) fn build(
          Maintainer: The Quorate developers\n\
          Installed-Size: {}\n\
          Depends: {}passwd\n\
+         Recommends: ca-certificates\n\
          Section: database\n\
          Priority: optional\n\
          Description: replicated key-value store with etcd's API\n \
-         This package has the server kv-server with its systemd unit, and the\n \
-         command-line client kv-cli.\n",
+         This package has the server kv-server, the command-line client kv-cli,\n \
+         kv-backup for continuous backups, and their systemd units.\n",
         architecture()?,
         size.split_whitespace().next().unwrap_or("0"),
         libc.unwrap_or_default(),

@@ -157,5 +157,7 @@ mod tests {
         for file in files.iter().map(String::as_str).chain(["lib/libgcc_s.so.1", "ld.so"]) {
             assert!(copied.join(file).exists(), "{file} is missing");
         }
+        let authorities = fs::read_to_string(root.join("etc/ssl/certs/ca-certificates.crt"));
+        assert!(authorities.unwrap().contains("-----BEGIN CERTIFICATE-----"));
     }
 }

@@ -23,7 +23,7 @@ use crate::workspace::{self, Profile, Programs, succeed};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const BINARIES: [&str; 2] = ["kv-server", "kv-cli"];
+const BINARIES: [&str; 3] = ["kv-server", "kv-cli", "kv-backup"];
 
 /// What etcd's image has besides the server.
 const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
@@ -31,7 +31,7 @@ const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
 /// The options of `cargo xtask dist`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Options {
-    /// Package kv-server and kv-cli from this directory instead of building them
+    /// Package kv-server, kv-cli and kv-backup from this directory instead of building them
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// Take etcdctl and etcdutl for the image from this directory instead of building them with Go
@@ -73,13 +73,13 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         Some(dir) => Some(dir.clone()),
         None => Some(build_etcd_tools(&target.join("etcd-tools"))?),
     };
-    let programs = match &options.binaries {
-        Some(dir) => Programs { server: dir.join(BINARIES[0]), cli: dir.join(BINARIES[1]) },
-        None => workspace::build_programs(Profile::Release)?,
+    let binaries = match &options.binaries {
+        Some(dir) => BINARIES.map(|name| dir.join(name)),
+        None => build_binaries(Profile::Release)?,
     };
     let output = options.output.clone().unwrap_or_else(|| target.join("dist"));
     let Packages { archive, debian, image } =
-        package(&programs, etcd_tools.as_deref(), &output, Packer::small())?;
+        package(&binaries, etcd_tools.as_deref(), &output, Packer::small())?;
     for file in [archive, debian, image] {
         println!("{}", file.display());
     }
@@ -87,12 +87,18 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 }
 
 /// Builds packages for a test: quickly, and without etcd's tools.
-pub(crate) fn package_for_test(programs: &Programs, output: &Path) -> Result<(), Failure> {
-    package(programs, None, output, Packer::quick()).map(drop)
+pub(crate) fn package_for_test(output: &Path) -> Result<(), Failure> {
+    package(&build_binaries(Profile::Test)?, None, output, Packer::quick()).map(drop)
+}
+
+/// Returns the paths in the order of [`BINARIES`].
+fn build_binaries(profile: Profile) -> Result<[PathBuf; 3], Failure> {
+    let Programs { server, cli } = workspace::build_programs(profile)?;
+    Ok([server, cli, workspace::build_backup(profile)?])
 }
 
 fn package(
-    programs: &Programs,
+    binaries: &[PathBuf; 3],
     etcd_tools: Option<&Path>,
     output: &Path,
     packer: Packer,
@@ -102,7 +108,7 @@ fn package(
     let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
     let name = format!("quorate-{VERSION}");
     let prefix = work.path().join(&name);
-    fill_prefix(programs, &prefix)?;
+    fill_prefix(binaries, &prefix)?;
     packer.compressed(work.path(), &[&name], &packages.archive)?;
     debian::build(&prefix, &work.path().join("debian"), packer, &packages.debian)?;
     image::build(&prefix, etcd_tools, &work.path().join("image"), packer, &packages.image)?;
@@ -114,9 +120,9 @@ fn package(
 }
 
 /// Lays out the files as they belong under `/usr` or `/usr/local`.
-fn fill_prefix(programs: &Programs, prefix: &Path) -> Result<(), Failure> {
+fn fill_prefix(binaries: &[PathBuf; 3], prefix: &Path) -> Result<(), Failure> {
     make_directory(&prefix.join("bin"))?;
-    for (name, built) in BINARIES.into_iter().zip([&programs.server, &programs.cli]) {
+    for (name, built) in BINARIES.into_iter().zip(binaries) {
         let binary = prefix.join("bin").join(name);
         // The symbols stay, for backtraces and profiles.
         succeed(Command::new("strip").arg("--strip-debug").arg(built).arg("-o").arg(&binary))?;
@@ -133,6 +139,8 @@ fn fill_prefix(programs: &Programs, prefix: &Path) -> Result<(), Failure> {
     for (source, dir) in [
         ("packaging/kv-server.service", "lib/systemd/system"),
         ("packaging/kv-server.toml", "share/quorate"),
+        ("packaging/kv-backup.service", "lib/systemd/system"),
+        ("packaging/kv-backup.env", "share/quorate"),
         ("packaging/compose.yaml", "share/quorate"),
         ("packaging/chart", "share/quorate"),
         ("packaging/restore.yaml", "share/quorate"),
