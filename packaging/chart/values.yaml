@@ -37,6 +37,44 @@ podMonitor:
   enabled: false
   labels: {}
 
+# Run kv-backup, which archives every write for a point-in-time restore.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX, or with existingClaim /backup or a directory below it.
+  url: ""
+  # Encrypt to these age public keys (age1...), separated by commas. See 'kv-backup keygen'.
+  recipient: ""
+  # Delete what is needed only for moments older than this, such as 7d. The default keeps all.
+  keep: ""
+
+  # The URL of an S3-compatible server. The default is AWS.
+  s3Endpoint: ""
+  s3Region: ""
+  # The name of your secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  s3Secret: ""
+  # The name of your secret with ca.crt, if a private authority has certified the endpoint.
+  s3CaSecret: ""
+  # Instead of s3Secret, use the role of the service account, or else that of the machine.
+  instanceCredentials: false
+  serviceAccountName: ""
+
+  # The name of your PersistentVolumeClaim, which is mounted at /backup.
+  existingClaim: ""
+
+  # With tls.serverSecret: the name of your secret with a client's tls.crt, tls.key and ca.crt.
+  clientSecret: ""
+  # With authentication, unless the certificate names a user with the role root: such a user, and
+  # the name of your secret that has the password under the key "password".
+  user: root
+  passwordSecret: ""
+
+  # Further flags for 'kv-backup run', such as --full-interval=6h.
+  extraArgs: []
+  resources:
+    requests:
+      cpu: 50m
+      memory: 192Mi
+
 resources:
   requests:
     cpu: 100m

@@ -50,7 +50,7 @@ spec:
         {{- end }}
       containers:
         - name: quorate
-          image: {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ include "quorate.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [kv-server]
           # The same for every pod and every start: a pod beyond --cluster joins, and one with an
@@ -176,23 +176,7 @@ spec:
                   matchLabels:
                     {{- include "quorate.selector" . | nindent 20 }}
         {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . | quote }}
-        {{- end }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . | quote }}
-      {{- end }}
+      {{- include "quorate.podSettings" . }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -128,8 +128,9 @@ fn run_isolated(part: Part, packages: &Packages) -> Result<(), Failure> {
         Part::Image => scenario::as_etcd(&mut site(work.path())?),
         Part::Compose => scenario::compose(&mut site(work.path())?, &render::compose()?),
         Part::Chart | Part::ChartTls => {
-            let pods = render::chart(part == Part::ChartTls, 5)?;
-            scenario::chart(&mut site(work.path())?, &pods, render::restore()?)
+            render::check_backup_values()?;
+            let (pods, archiver) = render::chart(part == Part::ChartTls, 5)?;
+            scenario::chart(&mut site(work.path())?, &pods, &archiver, render::restore()?)
         }
     }
 }

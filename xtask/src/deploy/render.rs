@@ -39,22 +39,15 @@ pub(super) fn compose() -> Result<Vec<Pod>, Failure> {
     documents.iter().flat_map(|it| entries(&it["services"])).map(pod).collect()
 }
 
-pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<Vec<Pod>, Failure> {
-    let helm = |arguments: &[&str]| {
-        let values = format!("--set=tls.enabled={has_tls},replicas={replicas}");
-        let mut helm = Command::new("helm");
-        helm.args(arguments).arg(source_path("packaging/chart"));
-        helm.args(["--namespace", NAMESPACE, &values]);
-        helm
-    };
-    succeed(&mut helm(&["lint", "--strict"]))?;
-    let rendered = output_of(&mut helm(&["template", "kv"]))?;
-    let objects = YamlLoader::load_from_str(&rendered).context(|| "Helm's output".into())?;
-    let find = |kind: &str, name: Option<&Yaml>| {
-        let is_named = |it: &Yaml| name.is_none_or(|name| it["metadata"]["name"] == *name);
-        let found = objects.iter().find(|it| text(&it["kind"]) == kind && is_named(it));
-        found.ok_or_else(|| Failure::new(format!("the chart has no {kind} {name:?}")))
-    };
+/// Returns the pods of the nodes, and that of the archiver, which writes to a directory.
+pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<(Vec<Pod>, Pod), Failure> {
+    let values = format!(
+        "tls.enabled={has_tls},replicas={replicas},podMonitor.enabled=true,backup.enabled=true,\
+         backup.url=/backup/kv,backup.existingClaim=backups,backup.keep=7d"
+    );
+    succeed(&mut helm(&["lint", "--strict"], &values))?;
+    let objects = template(&values)?;
+    let find = |kind, name| find(&objects, kind, name);
     let set = find("StatefulSet", None)?;
     let (service, spec) = (&set["spec"]["serviceName"], &set["spec"]["template"]["spec"]);
     // The site starts and publishes pods that are not ready. Kubernetes does so only on request.
@@ -65,19 +58,7 @@ pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<Vec<Pod>, Failure>
     }
     let container = &spec["containers"][0];
     check_image(container)?;
-    let (mut volume, mut files) = (String::new(), Vec::new());
-    for mount in items(&container["volumeMounts"]) {
-        let dir = text(&mount["mountPath"]);
-        let Some(source) = items(&spec["volumes"]).find(|it| it["name"] == mount["name"]) else {
-            volume = dir;
-            continue;
-        };
-        let secret = find("Secret", Some(&source["secret"]["secretName"]))?;
-        for (name, contents) in entries(&secret["data"]) {
-            let contents = BASE64_STANDARD.decode(text(contents)).context(|| name.clone())?;
-            files.push((format!("{dir}/{name}"), contents));
-        }
-    }
+    let (volume, files) = mounts(&objects, spec)?;
     let probe = |kind: &str| {
         let request = &container[kind]["httpGet"];
         let port = items(&container["ports"]).find(|port| port["name"] == request["port"]);
@@ -101,7 +82,116 @@ pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<Vec<Pod>, Failure>
             name,
         }
     };
-    Ok((0..replicas).map(pod).collect())
+    Ok(((0..replicas).map(pod).collect(), archiver(&objects)?))
+}
+
+fn archiver(objects: &[Yaml]) -> Result<Pod, Failure> {
+    let deployment = find(objects, "Deployment", None)?;
+    let template = &deployment["spec"]["template"];
+    // A service would send clients to it, and the disruption budget would count it as a node.
+    for object in objects.iter().filter(|it| *it != deployment) {
+        let selector = &object["spec"]["selector"];
+        let has_label =
+            |(name, value): (String, &Yaml)| template["metadata"]["labels"][&*name] == *value;
+        let selects = |labels: &Yaml| labels.is_hash() && entries(labels).all(has_label);
+        if selects(selector) || selects(&selector["matchLabels"]) {
+            let kind = text(&object["kind"]);
+            return Err(Failure::new(format!("a {kind} of the chart selects the archiver's pod")));
+        }
+    }
+    let (name, spec) = (text(&deployment["metadata"]["name"]), &template["spec"]);
+    let container = &spec["containers"][0];
+    check_image(container)?;
+    let (volume, files) = mounts(objects, spec)?;
+    let variable = |it: &Yaml| (text(&it["name"]), text(&it["value"]));
+    Ok(Pod {
+        host: name.clone(),
+        name,
+        command: items(&container["command"]).chain(items(&container["args"])).map(text).collect(),
+        variables: items(&container["env"]).map(variable).collect(),
+        user: number(&spec["securityContext"]["runAsUser"]).unwrap_or(0),
+        volume,
+        files,
+        ..Pod::default()
+    })
+}
+
+/// Checks that the archiver is optional, that S3 can be configured, and that values with which it
+/// would lose its backups or could not start are rejected.
+pub(super) fn check_backup_values() -> Result<(), Failure> {
+    // The second is what `helm upgrade --reuse-values` makes of a release without these values.
+    for values in ["backup.enabled=false", "backup=null"] {
+        if find(&template(values)?, "Deployment", None).is_ok() {
+            return Err(Failure::new(format!("the chart has an archiver with {values}")));
+        }
+    }
+    let (s3, secret) = ("backup.url=s3://bucket/kv", "backup.s3Secret=keys");
+    let (role, claim) = ("backup.instanceCredentials=true", "backup.existingClaim=backups");
+    let own_tls = "tls.enabled=true,tls.serverSecret=server";
+    for (values, is_valid, expected) in [
+        (&[s3, secret][..], true, "secretRef"),
+        (&[s3, secret, "backup.s3CaSecret=ca"], true, "SSL_CERT_FILE"),
+        (&[s3, secret, "backup.passwordSecret=root"], true, "KV_PASSWORD"),
+        (&[s3, secret, own_tls, "backup.clientSecret=own"], true, "secretName: \"own\""),
+        (&[s3, role], true, "KV_BACKUP_INSTANCE_CREDENTIALS"),
+        (&[secret], false, "backup.url must be"),
+        (&["backup.url=/elsewhere", claim], false, "backup.url must be"),
+        (&["backup.url=/backup"], false, "set backup.existingClaim"),
+        (&[s3, secret, claim], false, "backup.existingClaim is only"),
+        (&[s3], false, "either backup.s3Secret or"),
+        (&[s3, secret, role], false, "either backup.s3Secret or"),
+        (&[s3, secret, own_tls], false, "set backup.clientSecret"),
+        (&[s3, secret, "backup.recipient=AGE-SECRET-KEY-1"], false, "public keys"),
+    ] {
+        let values = format!("backup.enabled=true,{}", values.join(","));
+        let result = output_of(&mut helm(&["template", "kv"], &values));
+        let is_rendered = result.is_ok();
+        let output = result.unwrap_or_else(|failure| failure.to_string());
+        if is_rendered != is_valid || !output.contains(expected) {
+            return Err(Failure::new(format!("expected '{expected}' with {values}: {output}")));
+        }
+    }
+    Ok(())
+}
+
+fn helm(arguments: &[&str], values: &str) -> Command {
+    let mut helm = Command::new("helm");
+    helm.args(arguments).arg(source_path("packaging/chart"));
+    helm.args(["--namespace", NAMESPACE, "--set", values]);
+    helm
+}
+
+fn template(values: &str) -> Result<Vec<Yaml>, Failure> {
+    let rendered = output_of(&mut helm(&["template", "kv"], values))?;
+    YamlLoader::load_from_str(&rendered).context(|| "Helm's output".into())
+}
+
+fn find<'a>(objects: &'a [Yaml], kind: &str, name: Option<&Yaml>) -> Result<&'a Yaml, Failure> {
+    let is_named = |it: &Yaml| name.is_none_or(|name| it["metadata"]["name"] == *name);
+    let found = objects.iter().find(|it| text(&it["kind"]) == kind && is_named(it));
+    found.ok_or_else(|| Failure::new(format!("the chart has no {kind} {name:?}")))
+}
+
+/// The paths and contents of a pod's secrets.
+type Files = Vec<(String, Vec<u8>)>;
+
+/// Returns where a pod mounts its persistent volume, and the files of its secrets.
+fn mounts(objects: &[Yaml], spec: &Yaml) -> Result<(String, Files), Failure> {
+    let (mut volume, mut files) = (String::new(), Vec::new());
+    for mount in items(&spec["containers"][0]["volumeMounts"]) {
+        let dir = text(&mount["mountPath"]);
+        let source = items(&spec["volumes"]).find(|it| it["name"] == mount["name"]);
+        let Some(source) = source.filter(|it| it["secret"].is_hash()) else {
+            volume = dir;
+            continue;
+        };
+        let secret = find(objects, "Secret", Some(&source["secret"]["secretName"]))?;
+        for (name, contents) in entries(&secret["data"]) {
+            let contents = BASE64_STANDARD.decode(text(contents)).context(|| name.clone())?;
+            files.push((format!("{dir}/{name}"), contents));
+        }
+    }
+    Ok((volume, files))
 }
 
 /// Returns the pod of `restore.yaml`, which works on the volume of the first pod of the chart.

@@ -75,10 +75,28 @@ pub(super) fn compose(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Disrupts the chart's pods, and then restores a backup with the pod `restore`.
-pub(super) fn chart(site: &mut Site, pods: &[Pod], mut restore: Pod) -> Result<(), Failure> {
+/// Disrupts the chart's pods while `archiver` follows them, and then restores a backup with the pod
+/// `restore`.
+pub(super) fn chart(
+    site: &mut Site,
+    pods: &[Pod],
+    archiver: &Pod,
+    mut restore: Pod,
+) -> Result<(), Failure> {
+    // Beyond the addresses that the other pods go through.
+    site.start(archiver, 200)?;
     let mut run = Run { site, keys: 0, address: 0 };
     heal(&mut run, pods, 3)?;
+    // Every write has made a revision.
+    let (revision, dir) = (run.keys, &archiver.volume);
+    for line in [
+        format!("kv-backup restore --revision {revision} --output {dir}/restored"),
+        format!("kv-backup verify --work-dir {dir}"),
+    ] {
+        run.site.wait("the archive", |site| site.exec(archiver, &line))?;
+    }
+    run.site.stop(archiver, Signal::TERM)?;
+    println!("the archiver has followed all of that, and its archive restores revision {revision}");
     run.step("all volumes are replaced by a backup", pods, |run| {
         let source = &pods[1];
         run.site.exec(source, &format!("kv-cli snapshot save {}/backup", source.volume))?;
