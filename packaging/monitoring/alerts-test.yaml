@@ -1,4 +1,4 @@
-# For 'promtool test rules': every alert fires for the node "bad", and none for the node "good".
+# For 'promtool test rules': every alert about a node fires for "bad", and none for "good".
 
 rule_files: [alerts.yaml]
 
@@ -88,3 +88,28 @@ tests:
           - { labels: '{alertname="QuorateUserCertificateExpiring", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateAuthorityExpiring", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateTlsFilesInvalid", instance="bad"}', value: 1 }
+
+  # Each job is a cluster.
+  - interval: 1m
+    input_series:
+      # The archiver works, but cannot reach b any more, and has never reached c.
+      - { series: 'kv_backup_stale{job="unreachable", instance="a"}', values: 0+0x60 }
+      - { series: 'kv_backup_age_seconds{job="unreachable", instance="a"}', values: 2+0x60 }
+      - { series: 'kv_backup_stale{job="unreachable", instance="b"}', values: 0+0x10 1+0x49 }
+      - { series: 'kv_backup_age_seconds{job="unreachable", instance="b"}', values: 0+60x60 }
+      - { series: 'kv_backup_stale{job="unreachable", instance="c"}', values: 1+0x60 }
+      # No archiver has reported yet, and backup-max-age has not passed.
+      - { series: 'kv_backup_stale{job="starting", instance="a"}', values: _x52 0+0x8 }
+      # The archiver has stopped. The restart of b must not resolve the alert.
+      - { series: 'kv_backup_stale{job="stopped", instance="a"}', values: 0+0x10 1+0x49 }
+      - { series: 'kv_backup_age_seconds{job="stopped", instance="a"}', values: 0+60x60 }
+      - { series: 'kv_backup_stale{job="stopped", instance="b"}', values: 0+0x10 1+0x45 0+0x3 }
+      - { series: 'kv_backup_age_seconds{job="stopped", instance="b"}', values: 0+60x56 stale }
+      # The archiver has never completed a full backup.
+      - { series: 'kv_backup_stale{job="never", instance="a"}', values: 0+0x10 1+0x49 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="QuorateBackupStale", job="stopped"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupStale", job="never"}', value: 1 }

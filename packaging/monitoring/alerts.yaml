@@ -106,6 +106,18 @@ groups:
         annotations:
           summary: "The state of {{ $labels.instance }} differs from that of the majority."
           description: Stop the node, move its data directory aside, and start it again.
+      # One alert for the cluster, because a single node can be wrong. A node that the archiver
+      # cannot reach reports a stale backup, and one that has just restarted reports a fresh one,
+      # without an age.
+      - alert: QuorateBackupStale
+        expr: |
+          max by (job) (kv_backup_stale) == 1
+          unless on (job) (kv_backup_stale == 0 and kv_backup_age_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} is older than backup-max-age."
+          description: Start `kv-backup run`, or read its log. If the cluster needs no such backup, run `kv-cli config set backup-max-age 0`.
       - alert: QuorateConnectionsNearLimit
         expr: sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
         for: 5m
