@@ -63,7 +63,7 @@ enum Task {
     Dist(dist::Options),
     /// Test the packages, the Compose file, the chart and the alerts (needs root)
     Deploy(deploy::Options),
-    /// Let a real kubeadm build a control plane (needs kubeadm, kubectl and kube-apiserver)
+    /// Let a real kubeadm build a control plane (needs kubeadm, kubectl, kube-apiserver, etcdutl)
     Kubeadm(kubeadm::Options),
     /// Benchmark a three-node cluster, or a single component
     #[command(args_conflicts_with_subcommands = true)]

@@ -1,120 +1,24 @@
-//! `cargo xtask kubeadm`: a real kubeadm builds a control plane of three nodes on our binary.
-//!
-//! Each node is a network namespace with its own `/etc` and `/var/lib`. There is no container
-//! engine, so this task does the kubelet's part: it runs the command of each manifest that kubeadm
-//! writes, unchanged, and registers the pod. Nothing outside the namespaces is changed.
+//! [`Node`]: a machine of the control plane, and the kubelet's work on it.
 
 use std::fs::{self, File};
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use crate::dist::output_of;
 use crate::failure::{Context, Failure};
-use crate::workspace::{self, Profile, succeed};
 
 /// How long a step may take. An API server starts slowly on a small machine.
 const TIMEOUT: Duration = Duration::from_mins(3);
 
-/// The first node has the only API server.
-const ENDPOINT: &str = "10.77.0.1:6443";
-
-const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";
+pub(super) const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";
 
 const RUNNING: &str = r#"{"status": {"phase": "Running"}}"#;
 
-/// The flags of `cargo xtask kubeadm`.
-#[derive(Debug, clap::Args)]
-pub struct Options {
-    /// Test this kv-server instead of building one
-    #[arg(long, value_name = "BINARY")]
-    server: Option<PathBuf>,
-
-    /// This process is in the namespaces already
-    #[arg(long, hide = true, requires = "server")]
-    isolated: bool,
-}
-
-pub fn run(options: &Options) -> Result<(), Failure> {
-    let server = match &options.server {
-        Some(server) => server.canonicalize().context(|| format!("no {}", server.display()))?,
-        None => workspace::build_programs(Profile::Test)?.server,
-    };
-    if options.isolated {
-        let work = tempfile::tempdir().context(|| "cannot create a directory".into())?;
-        return check(&server, work.path()).map_err(|failure| {
-            Failure::new(format!("{failure}\nthe logs are in {}", work.keep().display()))
-        });
-    }
-    // The end of the first process ends all others in its namespace.
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]);
-    unshare.arg(env::current_exe().context(|| "cannot find xtask".into())?);
-    succeed(unshare.args(["kubeadm", "--isolated", "--server"]).arg(server))
-}
-
-fn check(server: &Path, work: &Path) -> Result<(), Failure> {
-    symlink(server, work.join("etcd")).context(|| "cannot link the server".into())?;
-    output_of(Command::new("sh").args(["-ec", "ip link add hub type bridge; ip link set hub up"]))?;
-    let [first, second, third] = [1, 2, 3].map(|number| Node::create(number, work));
-    let [first, second, third] = [first?, second?, third?];
-    let version = first.sh("kubeadm version -o short")?;
-    let version = version.split(['+', '-']).next().unwrap_or_default().trim();
-    first.write_config(&format!(
-        "kind: InitConfiguration\nlocalAPIEndpoint: {{advertiseAddress: 10.77.0.1}}\n\
-         nodeRegistration: {{name: cp1}}\n---\napiVersion: kubeadm.k8s.io/v1beta4\n\
-         kind: ClusterConfiguration\nkubernetesVersion: {version}\n\
-         controlPlaneEndpoint: {ENDPOINT}\n"
-    ))?;
-    let init = |phase: &str| first.sh(&format!("kubeadm init phase {phase} --config /etc/kubeadm"));
-    for phase in ["certs all", "kubeconfig all", "etcd local", "control-plane apiserver"] {
-        init(phase)?;
-    }
-    let mut first_member = first.start_pod("etcd")?;
-    let _api_server = first.start_pod("kube-apiserver")?;
-    first.until(&format!("{KUBECTL} get --raw /readyz"))?;
-    first.until(&format!("{KUBECTL} -n kube-system create serviceaccount default"))?;
-    first.register("etcd")?;
-    init("upload-config all")?;
-    init("bootstrap-token")?;
-    first.sh(&format!("{KUBECTL} create configmap before --from-literal=members=1"))?;
-    println!("kubeadm {version}: the first member carries an API server");
-
-    let [_second_member, third_member] = [second.join(&first)?, third.join(&first)?];
-    // Only a majority of three real voters can commit this.
-    first_member.kill().and_then(|()| first_member.wait()).context(|| "cannot stop cp1".into())?;
-    second.until("curl -fsS http://127.0.0.1:2381/readyz")?;
-    let _first_member = first.start_pod("etcd")?;
-    first.until(&format!("{KUBECTL} create configmap after --from-literal=members=3"))?;
-    println!("the cluster has survived the loss and the return of its first member");
-
-    third.identify()?;
-    let _third_member = third.upgrade(third_member)?;
-    println!("kubeadm upgrade has copied the data of cp3, and restarted it with new certificates");
-
-    let reset = third.sh("kubeadm reset phase remove-etcd-member 2>&1")?;
-    let members = first.sh(
-        "cd /etc/kubernetes/pki/etcd; curl -fsS --cacert ca.crt --cert healthcheck-client.crt \
-         --key healthcheck-client.key https://127.0.0.1:2379/v3/cluster/member/list \
-         -d '{\"linearizable\": true}'",
-    )?;
-    let is_listed = |name| members.contains(&format!("\"name\":\"{name}\""));
-    if ["cp1", "cp2", "cp3"].map(is_listed) != [true, true, false] || members.contains("isLearner")
-    {
-        return Err(Failure::new(format!(
-            "after the reset of cp3, the members are {members}: {reset}"
-        )));
-    }
-    first.until(&format!("{KUBECTL} get configmap before after"))?;
-    println!("kubeadm reset has removed cp3, and no object is lost");
-    Ok(())
-}
-
 /// A machine of the control plane.
-struct Node {
-    number: u8,
+pub(super) struct Node {
+    pub(super) number: u8,
     /// Has `etc` and `lib`, which the node sees as `/etc` and `/var/lib`.
     dir: PathBuf,
     /// Keeps the namespaces alive.
@@ -122,7 +26,7 @@ struct Node {
 }
 
 impl Node {
-    fn create(number: u8, work: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(number: u8, work: &Path) -> Result<Self, Failure> {
         let dir = work.join(format!("cp{number}"));
         let created =
             ["etc/kubernetes", "lib"].iter().try_for_each(|it| fs::create_dir_all(dir.join(it)));
@@ -158,13 +62,13 @@ impl Node {
         command
     }
 
-    fn sh(&self, script: &str) -> Result<String, Failure> {
+    pub(super) fn sh(&self, script: &str) -> Result<String, Failure> {
         output_of(self.command().args(["sh", "-ec", script]))
             .context(|| format!("cp{}: {script}", self.number))
     }
 
     /// Retries a script until it succeeds.
-    fn until(&self, script: &str) -> Result<String, Failure> {
+    pub(super) fn until(&self, script: &str) -> Result<String, Failure> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.sh(script) {
@@ -174,13 +78,13 @@ impl Node {
         }
     }
 
-    fn write_config(&self, text: &str) -> Result<(), Failure> {
+    pub(super) fn write_config(&self, text: &str) -> Result<(), Failure> {
         let text = format!("apiVersion: kubeadm.k8s.io/v1beta4\n{text}");
         fs::write(self.dir.join("etc/kubeadm"), text).context(|| "cannot configure kubeadm".into())
     }
 
     /// Starts a process, whose output goes to the log with this name.
-    fn start<'a>(
+    pub(super) fn start<'a>(
         &self,
         name: &str,
         words: impl IntoIterator<Item = &'a str>,
@@ -193,15 +97,21 @@ impl Node {
         started.context(|| format!("cannot start {name}"))
     }
 
+    /// Shuts a process down gracefully, as the kubelet does when its manifest is removed.
+    pub(super) fn stop(&self, process: &mut Child) -> Result<ExitStatus, Failure> {
+        self.sh(&format!("kill {}", process.id()))?;
+        process.wait().context(|| format!("cannot stop a process of cp{}", self.number))
+    }
+
     /// Waits for the manifest of a static pod, and runs its command.
-    fn start_pod(&self, name: &str) -> Result<Child, Failure> {
+    pub(super) fn start_pod(&self, name: &str) -> Result<Child, Failure> {
         let manifest = self.until(&format!("grep '' /etc/kubernetes/manifests/{name}.yaml"))?;
         let command = manifest.lines().skip_while(|line| *line != "  - command:").skip(1);
         self.start(name, command.map_while(|line| line.strip_prefix("    - ")))
     }
 
     /// Creates a mirror pod, in whose annotations kubeadm finds the addresses of this node.
-    fn register(&self, name: &str) -> Result<(), Failure> {
+    pub(super) fn register(&self, name: &str) -> Result<(), Failure> {
         let node = format!("cp{}", self.number);
         let rename = format!("s/^  name: {name}$/&-{node}/; s/^spec:$/&\\n  nodeName: {node}/");
         let manifest = format!("/etc/kubernetes/manifests/{name}.yaml");
@@ -217,7 +127,7 @@ impl Node {
     }
 
     /// Creates what kubeadm knows a node by: the kubelet's certificate, its object and its pods.
-    fn identify(&self) -> Result<(), Failure> {
+    pub(super) fn identify(&self) -> Result<(), Failure> {
         let name = format!("cp{}", self.number);
         let metadata = serde_json::json!({
             "name": name,
@@ -234,14 +144,13 @@ impl Node {
     }
 
     /// Lets kubeadm upgrade this member. Returns its new process.
-    fn upgrade(&self, mut member: Child) -> Result<Child, Failure> {
+    pub(super) fn upgrade(&self, mut member: Child) -> Result<Child, Failure> {
         let command = "kubeadm upgrade node phase control-plane \
                        --kubeconfig /etc/kubernetes/super-admin.conf";
         let mut kubeadm = self.start("upgrade", command.split(' '))?;
         // The version stays, but the new manifest lacks the flags for joining.
         self.until("grep -L initial-cluster-state /etc/kubernetes/manifests/etcd.yaml | grep .")?;
-        self.sh(&format!("kill {}", member.id()))?;
-        member.wait().context(|| "cannot stop the member".into())?;
+        self.stop(&mut member)?;
         let member = self.start_pod("etcd")?;
         self.register("etcd")?;
         if !kubeadm.wait().is_ok_and(|status| status.success()) {
@@ -252,7 +161,7 @@ impl Node {
     }
 
     /// Lets kubeadm add this node as a learner, and promote it. Returns the member's process.
-    fn join(&self, first: &Self) -> Result<Child, Failure> {
+    pub(super) fn join(&self, first: &Self) -> Result<Child, Failure> {
         let number = self.number;
         // These are the files that `--upload-certs` would carry.
         self.sh(&format!(
