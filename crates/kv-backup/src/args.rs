@@ -1,6 +1,7 @@
 //! The command line. The options that name a cluster are those of `kv-cli`.
 
 use std::env;
+use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -11,6 +12,7 @@ use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
 use kv_client::kv_proto::FEATURE_LEVEL;
 use kv_connect::{COMMON, ConnectArgs, Fallbacks};
 
+use crate::archive::encryption::Keys;
 use crate::archive::storage::Location;
 use crate::failure::{Failure, written};
 use crate::time::duration_with_unit;
@@ -86,6 +88,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DURATION", env = "KV_BACKUP_FULL_INTERVAL", default_value = "24h")]
     #[arg(value_parser = duration_with_unit)]
     pub(crate) full_interval: Duration,
+}
+
+impl RunArgs {
+    pub(crate) fn keep_millis(&self) -> Option<u64> {
+        self.keep.map(|keep| keep.as_millis().try_into().unwrap_or(u64::MAX))
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -180,7 +188,11 @@ fn command() -> Command {
         command
             .mut_args(|it| if it.get_help_heading() == Some(COMMON) { it.hide(true) } else { it })
     };
-    let mut command = Args::command();
+    // As in `KV_BACKUP_KEEP=`, which sets an empty variable.
+    let is_blank = |name: &OsStr| env::var(name).is_ok_and(|value| value.trim().is_empty());
+    let mut command = Args::command().mut_subcommands(|command| {
+        command.mut_args(|it| if it.get_env().is_some_and(is_blank) { it.env(None) } else { it })
+    });
     // This copies the global options into the subcommands.
     command.build();
     hide(command).mut_subcommands(|it| if it.get_name() == "run" { it } else { hide(it) })
@@ -204,8 +216,14 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
         ConfigurationFlags { print_config: true, .. } => write!(out, "{found}"),
         ConfigurationFlags { check_config: true, .. } => {
             complete(&mut args.connect)
-                .and_then(|_| args.connect.config())
+                .and_then(|()| args.connect.config())
                 .map_err(Failure::usage)?;
+            let Some(Action::Run(run)) = &args.action else {
+                let text = "the connection options are valid; add 'run' to check its options too";
+                return written(writeln!(out, "{text}")).map(|()| None);
+            };
+            Keys::for_writing(&run.recipient)?;
+            run.location.open(false)?;
             writeln!(out, "the configuration is valid")
         }
         _ => return Ok(Some(args)),
@@ -213,11 +231,11 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
     written(printed).map(|()| None)
 }
 
-/// Completes the options that name the cluster as `kv-cli` does, and returns its endpoints.
-pub(crate) fn complete(connect: &mut ConnectArgs) -> Result<Vec<String>, String> {
+/// Completes the options that name the cluster as `kv-cli` does.
+pub(crate) fn complete(connect: &mut ConnectArgs) -> Result<(), String> {
     connect.open_context(Fallbacks::ALL)?;
     connect.open_credentials();
-    connect.endpoints()
+    connect.endpoints().map(drop)
 }
 
 #[cfg(test)]

@@ -53,23 +53,23 @@ pub(crate) fn choose<'a>(
     target: Target,
     zone: &Zone,
 ) -> Result<Candidate<'a>, Failure> {
-    let Some(&newest) = all.iter().max_by_key(|(_, span)| span.end.millis) else {
+    let Some(&newest) = all.iter().max_by_key(|(id, span)| (*id, span.end.index)) else {
         return Err(Failure::not_found("the archive has no complete full backup yet"));
     };
-    let fits = |&(id, span): &Candidate<'_>| match target {
-        // After a disaster, the newest backup may be that of a cluster that has started empty.
-        Target::Newest => {
-            id.timeline != newest.0.timeline || span.end.millis >= newest.1.start.millis
-        }
-        _ => {
+    let fits = |&(id, span): &Candidate<'_>| {
+        if target != Target::Newest {
             let has =
                 |&(from, to): &(Moment, Moment)| target.includes(from) && target.is_reached_by(to);
-            target.ranges(span).iter().any(has)
+            return target.ranges(span).iter().any(has);
         }
+        // After a disaster, the newest backup may be that of a cluster that has started empty, or
+        // from an old copy of its disks. No clock decides this: it may have been wrong.
+        let first = all.iter().filter(|it| it.0 == newest.0).map(|it| it.1.start.index).min();
+        id == newest.0 || id.timeline != newest.0.timeline || Some(span.end.index) > first
     };
     let mut fitting: Vec<_> = all.iter().copied().filter(fits).collect();
     // Spans of one series agree with each other, so its last one stands for it.
-    fitting.sort_by_key(|(id, span)| (*id, std::cmp::Reverse(span.end.millis)));
+    fitting.sort_by_key(|(id, span)| (*id, std::cmp::Reverse((span.end.index, span.end.millis))));
     fitting.dedup_by_key(|(id, _)| *id);
     match *fitting {
         [] => Err(nearest(all, target, zone)),
@@ -116,9 +116,8 @@ fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
 }
 
 fn ambiguous(mut fitting: Vec<Candidate<'_>>, zone: &Zone) -> Failure {
-    let mut text = "several series fit, and they may be of different clusters: choose one with \
-                    --series"
-        .to_owned();
+    let mut text =
+        "several series fit, and their histories may differ: choose one with --series".to_owned();
     fitting.sort_by_key(|(_, span)| span.end.millis);
     for (id, Span { start, end, .. }) in fitting {
         let (from, to) = (zone.text(start.millis), zone.text(end.millis));
@@ -137,15 +136,17 @@ mod tests {
     use crate::archive::span::spans;
     use crate::archive::span::tests::{full, run};
 
-    /// Chooses among series with a timeline, a first and a last second, and gaps. Returns the
-    /// position of the chosen one, or the message.
-    fn chosen(all: &[(u64, u64, u64, &[(u64, u64)])], target: Target) -> Result<u32, String> {
-        let series = (0..).zip(all).map(|(random, &(timeline, from, to, gaps))| {
-            (SeriesId { timeline, random }, spans(&[full(from)], &[run(from, to, gaps)]))
+    /// A timeline, a first and a last second, and gaps.
+    type Described<'a> = (u64, u64, u64, &'a [(u64, u64)]);
+
+    /// Returns the position of the chosen series, or the message.
+    fn chosen(all: &[Described<'_>], target: Target) -> Result<u32, String> {
+        let series = (0..).zip(all).map(|(number, &(timeline, from, to, gaps))| {
+            (SeriesId { timeline, number }, spans(&[full(from)], &[run(from, to, gaps)]))
         });
         let series: Vec<_> = series.collect();
         let candidates: Vec<_> = series.iter().map(|(id, spans)| (*id, &spans[0])).collect();
-        choose(&candidates, target, &Zone::utc()).map(|(id, _)| id.random).map_err(|it| it.text)
+        choose(&candidates, target, &Zone::utc()).map(|(id, _)| id.number).map_err(|it| it.text)
     }
 
     #[test]
@@ -157,10 +158,7 @@ mod tests {
         assert_eq!(chosen(&all, Target::Revision(25)), Ok(0));
         assert_eq!(chosen(&all, Target::Newest), Ok(1));
         for (target, end) in [
-            (
-                Target::At(20_001),
-                "00:00:30.000+00:00 (revision 30); the writes in between are archived without their times, so --revision can choose among them",
-            ),
+            (Target::At(20_001), "so --revision can choose among them"),
             (Target::At(60_000), "(revision 50) and 1970-01-01 00:01:10.000+00:00 (revision 70)"),
             (Target::Revision(51), "(revision 50) and 1970-01-01 00:01:10.000+00:00 (revision 70)"),
             (
@@ -180,6 +178,7 @@ mod tests {
         let one_after_the_other = [(1, 10, 50, &[][..]), (2, 70, 90, &[])];
         assert!(asks(&one_after_the_other, Target::Newest));
         assert_eq!(chosen(&one_after_the_other, Target::At(40_000)), Ok(0));
+        assert!(asks(&[(1, 10, 50, &[][..]), (1, 20, 30, &[])], Target::Newest), "a rollback");
         let copies = [(1, 10, 80, &[][..]), (1, 70, 90, &[])];
         for target in [Target::Newest, Target::At(75_000), Target::Revision(75)] {
             assert!(asks(&copies, target), "{target:?}");

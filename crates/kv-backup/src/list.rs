@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::archive::Archive;
 use crate::archive::encryption::Keys;
 use crate::archive::series::Series;
+use crate::archive::span::Span;
 use crate::args::ListArgs;
 use crate::failure::{Failure, written};
 use crate::time::{Zone, rfc_3339};
@@ -16,7 +17,7 @@ use crate::time::{Zone, rfc_3339};
 pub(crate) fn run(args: &ListArgs, out: &mut impl Write) -> Result<(), Failure> {
     let zone = Zone::of_system()?;
     let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
-    let all = Series::load_all(&archive, None)?;
+    let all = Series::load_all(&archive)?;
     written(if args.json { print_json(&all, out) } else { print(&all, &zone, out) })?;
     for problem in all.iter().flat_map(|it| &it.problems) {
         warn!("{problem}");
@@ -38,9 +39,21 @@ fn print(all: &[Series], zone: &Zone, out: &mut impl Write) -> io::Result<()> {
             series.id,
             size_text(series.size_bytes())
         )?;
-        for (from, to) in series.spans.iter().flat_map(|span| span.ranges()) {
-            let (start, end) = (zone.text(from.millis), zone.text(to.millis));
-            writeln!(out, "  {start} to {end}  revisions {} to {}", from.revision, to.revision)?;
+        for span in &series.spans {
+            let mut next = span.start.revision;
+            for (from, to) in span.ranges() {
+                if next < from.revision {
+                    let last = from.revision - 1;
+                    writeln!(out, "  {:<62}  revisions {next} to {last}", "at unknown times")?;
+                }
+                let (start, end) = (zone.text(from.millis), zone.text(to.millis));
+                writeln!(
+                    out,
+                    "  {start} to {end}  revisions {} to {}",
+                    from.revision, to.revision
+                )?;
+                next = to.revision + 1;
+            }
         }
     }
     Ok(())
@@ -48,7 +61,7 @@ fn print(all: &[Series], zone: &Zone, out: &mut impl Write) -> io::Result<()> {
 
 fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
     let describe = |series: &Series| {
-        let ranges = series.spans.iter().flat_map(|span| span.ranges()).map(|(from, to)| {
+        let ranges = series.spans.iter().flat_map(Span::ranges).map(|(from, to)| {
             json!({
                 "from": rfc_3339(from.millis),
                 "to": rfc_3339(to.millis),
@@ -62,6 +75,7 @@ fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
             "bytes": series.size_bytes(),
             "encrypted": series.key.is_some(),
             "ranges": ranges.collect::<Vec<_>>(),
+            "revisions": series.spans.iter().map(|it| [it.start.revision, it.end.revision]).collect::<Vec<_>>(),
             "problems": series.problems.iter().map(|it| &it.text).collect::<Vec<_>>(),
         })
     };

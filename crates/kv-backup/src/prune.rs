@@ -3,13 +3,13 @@
 //! Rules:
 //! 1. The newest full backup from before the cutoff stays, with everything after it.
 //! 2. Older ones go only after that backup was read back and found intact.
-//! 3. An earlier series goes only when all of it is older than the cutoff, and the current series
-//!    has an intact full backup.
+//! 3. Another series goes only when all of it is older than the cutoff, and the current series has
+//!    an intact full backup. Its own archiver's `--keep` counts if that is longer.
 //! 4. Series of other timelines, and objects with unknown names, are never deleted.
 //! 5. A marker is written first, so an interrupted pruning does not look like damage.
+//! 6. Age is the time that archivers have watched since. A clock that jumps ahead prunes nothing.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use log::{info, warn};
 
@@ -17,41 +17,40 @@ use crate::archive::format::{Manifest, Name, SeriesId};
 use crate::archive::series::{ALL_PRUNED, Scope, Series};
 use crate::archive::{Archive, part_names};
 use crate::failure::Failure;
-use crate::time::{Zone, now_millis};
+use crate::time::Zone;
 
 #[derive(Debug)]
 pub(crate) struct Pruner {
     archive: Archive,
-    keep: Duration,
+    keep_millis: u64,
     /// Full backups that need not be read again.
     damaged: BTreeSet<(SeriesId, u64)>,
 }
 
 impl Pruner {
-    pub(crate) fn new(archive: Archive, keep: Duration) -> Self {
-        Self { archive, keep, damaged: BTreeSet::new() }
+    pub(crate) fn new(archive: Archive, keep_millis: u64) -> Self {
+        Self { archive, keep_millis, damaged: BTreeSet::new() }
     }
 
     /// Prunes the series that this archiver writes, and the others of its timeline.
     pub(crate) fn prune(&mut self, current: &Series) -> Result<(), Failure> {
-        // One clock that has jumped ahead must not empty the archive.
-        let now = now_millis().min(current.modified_millis);
-        let cutoff = now.saturating_sub(self.keep.as_millis().try_into().unwrap_or(u64::MAX));
-        self.shorten(current, cutoff)?;
-        let timeline = format!("{:016x}", current.id.timeline);
-        for id in self.archive.series(&timeline)?.0.into_iter().filter(|id| *id != current.id) {
+        let Some((_, own)) = current.tip else { return Ok(()) };
+        self.shorten(current, own.watched_millis.checked_sub(self.keep_millis))?;
+        let others = self.archive.series()?.0.into_iter();
+        for id in others.filter(|id| id.timeline == current.id.timeline && *id != current.id) {
             let series = Series::load(&self.archive, id, Scope::Newest)?;
-            // With damage, it is unknown how far the series reaches.
-            let newest = series.newest_millis().map(|millis| match series.tip {
-                Some(_) => millis,
-                None => millis.max(series.modified_millis),
-            });
-            let is_over = newest.is_some_and(|millis| millis < cutoff);
             if series.first_full == ALL_PRUNED {
                 self.sweep(id, None)?;
-            } else if is_over
-                && current.base_of_tip().map_or(Ok(false), |it| self.is_intact(current.id, it))?
-            {
+            }
+            // Without its last segment, it is unknown how far the series reaches.
+            let Some((_, tip)) = series.tip else { continue };
+            let keep_millis = tip.keep.unwrap_or(u64::MAX).max(self.keep_millis);
+            // A series that still grows may have been watched for less than this one.
+            let idle_millis = own.newest.millis.saturating_sub(tip.newest.millis);
+            let now = own.watched_millis.min(tip.watched_millis.saturating_add(idle_millis));
+            let cutoff = now.checked_sub(keep_millis);
+            let base = current.base_of_tip().filter(|_| Some(tip.watched_millis) < cutoff);
+            if base.map_or(Ok(false), |base| self.is_intact(current.id, base))? {
                 self.mark(id, ALL_PRUNED)?;
                 self.sweep(id, None)?;
                 info!("pruned series {id}");
@@ -62,27 +61,25 @@ impl Pruner {
         Ok(())
     }
 
-    fn shorten(&mut self, series: &Series, cutoff: u64) -> Result<(), Failure> {
+    fn shorten(&mut self, series: &Series, cutoff: Option<u64>) -> Result<(), Failure> {
         let mut old = Vec::new();
-        for number in series.first_full..=series.fulls.last().map_or(0, |it| it.number) {
-            match self.archive.header::<Manifest>(&series.id.manifest(number)) {
-                Ok(Some(it)) if it.content.moment.millis <= cutoff => old.push(it.content),
-                Ok(Some(it)) if number == series.first_full && series.has_leftovers => {
-                    return self.sweep(series.id, Some(it.content));
-                }
-                Ok(Some(_)) => break,
+        for number in &series.listed_fulls {
+            let full = match self.archive.header::<Manifest>(&series.id.manifest(*number)) {
+                Ok(Some(header)) => header.content,
                 Err(failure) if !failure.is_damage() => return Err(failure),
-                Ok(None) | Err(_) => {}
+                Ok(None) | Err(_) => continue,
+            };
+            if full.number == series.first_full {
+                if series.has_leftovers {
+                    self.sweep(series.id, Some(full))?;
+                }
+            } else if Some(full.watched_millis) <= cutoff {
+                old.push(full);
+            } else {
+                break;
             }
         }
         for base in old.into_iter().rev() {
-            if base.number == series.first_full {
-                return if series.has_leftovers {
-                    self.sweep(series.id, Some(base))
-                } else {
-                    Ok(())
-                };
-            }
             if self.is_intact(series.id, base)? {
                 self.mark(series.id, base.number)?;
                 self.sweep(series.id, Some(base))?;

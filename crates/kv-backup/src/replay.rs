@@ -28,6 +28,10 @@ pub(crate) struct Replay {
     segments: Segments,
     /// The number of the segment that is being applied.
     pub(crate) segment: u64,
+    /// The segments just before it that cannot be read. The next batch shows whether that matters.
+    unreadable: Vec<Failure>,
+    /// Unreadable segments that have had no entry that was needed, or that follow one that had.
+    pub(crate) skipped: Vec<Failure>,
     batches: vec::IntoIter<Batch>,
     /// The batch that is being applied.
     batch: Option<Batch>,
@@ -90,8 +94,10 @@ impl Replay {
         store.on_full_disk(move |is_full| flag.store(is_full, Ordering::Relaxed));
         Ok(Self {
             series,
-            segments: Box::new(archive.segments(series, full.segment..=last_segment)),
-            segment: full.segment.saturating_sub(1),
+            segments: Box::new(archive.segments(series, full.segment + 1..=last_segment)),
+            segment: full.segment,
+            unreadable: Vec::new(),
+            skipped: Vec::new(),
             batches: vec::IntoIter::default(),
             batch: None,
             verified: full.moment,
@@ -147,14 +153,22 @@ impl Replay {
     }
 
     fn next_batch(&mut self) -> Result<Option<Batch>, Failure> {
-        loop {
+        let batch = loop {
             if let Some(batch) = self.batch.take().or_else(|| self.batches.next()) {
-                return Ok(Some(batch));
+                break Some(batch);
             }
-            let Some(segment) = self.segments.next() else { return Ok(None) };
+            let Some(segment) = self.segments.next() else { break None };
             self.segment += 1;
-            self.batches = segment?.into_iter();
-        }
+            match segment {
+                Err(failure) if failure.is_damage() => self.unreadable.push(failure),
+                batches => self.batches = batches?.into_iter(),
+            }
+        };
+        let continues = batch.as_ref().is_some_and(|it| it.after <= self.store.applied_index());
+        let mut unreadable = self.unreadable.drain(..);
+        let failure = if continues { None } else { unreadable.next() };
+        self.skipped.extend(unreadable);
+        failure.map_or(Ok(batch), Err)
     }
 
     /// Applies the entries of a batch that the store lacks. Returns false if it was stopped.

@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use etcd_file::{Layout, StoreContent};
-use kv_client::kv_proto::Revision;
+use kv_client::kv_proto::{ExitCode, Revision};
 use kv_doctor::size_text;
 use kv_store::RevisionTime;
 use kv_store::snapshot::Snapshot;
@@ -45,14 +45,21 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let archive = Archive { storage: args.location.open(false)?, keys };
     signals::catch()?;
     let partial = create_partial(&args.output, args.force)?;
-    let all = Series::load_all(&archive, args.replay.series.as_deref())?;
-    let (series, span) = find(&all, target, &zone)?;
+    let all = Series::load_all(&archive)?;
+    let (series, span) =
+        find(&Series::select(&all, args.replay.series.as_deref())?, target, &zone)?;
 
     let work_dir = args.replay.work_dir.as_deref().unwrap_or(durable_fs::parent(&args.output));
     let mut replay = load_base(&archive, series, span, target, work_dir)?;
-    let (mut snapshot, moment) = replay_to(&mut replay, span, target, &zone)?;
+    let replayed = replay_to(&mut replay, span, target, &zone);
+    for problem in &replay.skipped {
+        warn!("{problem}");
+    }
+    let (mut snapshot, moment) = replayed?;
+    let latest = latest_moment(&all, replay.verified);
     snapshot.remove_secrets();
-    snapshot.set_time(latest_revision_time(&all, replay.verified));
+    let unix_micros = latest.millis.saturating_mul(1000);
+    snapshot.set_time(RevisionTime { revision: Revision::new(latest.revision), unix_micros });
     let bytes =
         write(snapshot, args.format, partial.as_file()).and_then(|()| persist(partial, args));
     let bytes = bytes.map_err(|why| {
@@ -78,15 +85,18 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
         Target::Newest | Target::Revision(_) => String::new(),
     };
     let next = match args.format {
-        FileFormat::Quorate => format!("kv-server restore --snapshot {file:?} --data-dir DIR"),
+        FileFormat::Quorate => format!("kv-server restore --snapshot {file:?}"),
         FileFormat::Etcd => {
-            format!("etcdutl snapshot restore {file:?} --bump-revision 1000000000 --mark-compacted")
+            // The same as `kv-server restore` would choose, which etcd's file cannot tell.
+            let since = now_millis().saturating_sub(latest.millis).saturating_mul(1000);
+            let bump = latest.revision.saturating_sub(moment.revision) + since + 1_000_000_000;
+            format!("etcdutl snapshot restore {file:?} --bump-revision {bump} --mark-compacted")
         }
     };
     written(writeln!(
         out,
         "{asked}wrote {} ({}): revision {}, as of {}, from series {series}\n\
-         load it into a new cluster with: {next}",
+         load it on each member of a new cluster, with its flags: {next}",
         visible(&file),
         size_text(bytes),
         moment.revision,
@@ -96,12 +106,10 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
 
 /// Chooses a span, and reports the problems that the index shows.
 fn find<'a>(
-    all: &'a [Series],
+    all: &[&'a Series],
     target: Target,
     zone: &Zone,
 ) -> Result<(SeriesId, &'a Span), Failure> {
-    let candidates = all.iter().flat_map(|series| series.spans.iter().map(|it| (series.id, it)));
-    let chosen = choose(&candidates.collect::<Vec<_>>(), target, zone);
     for series in all {
         for problem in &series.problems {
             warn!("{problem}");
@@ -110,23 +118,35 @@ fn find<'a>(
             warn!("ignoring {name}, which no archiver has written");
         }
     }
-    let is_damaged = |series: &Series| !series.problems.is_empty();
+    let candidates = all.iter().flat_map(|series| series.spans.iter().map(|it| (series.id, it)));
+    let chosen = choose(&candidates.collect::<Vec<_>>(), target, zone);
     let (id, span) = chosen.map_err(|failure| match failure.code {
-        kv_client::kv_proto::ExitCode::NotFound if all.iter().any(is_damaged) => {
+        ExitCode::NotFound if all.iter().any(|it| !it.problems.is_empty()) => {
             Failure::damage(failure.text)
         }
         _ => failure,
     })?;
-    // The newest moment that is intact is not the newest moment.
-    let hides_newer = |series: &Series| {
-        let is_later = series.newest_millis().is_none_or(|it| it > span.end.millis);
-        is_damaged(series) && (is_later || series.id == id && series.base_of_tip().is_none())
-    };
-    if target == Target::Newest && all.iter().any(hides_newer) {
-        return Err(Failure::damage(format!(
-            "the newest moment is lost{}",
-            instead(span.end, zone)
-        )));
+    if target != Target::Newest {
+        return Ok((id, span));
+    }
+    // The newest moment that can be restored may not be the one that the user has in mind.
+    for series in all {
+        if series.id.timeline != id.timeline {
+            return Err(Failure::usage(format!(
+                "series {} is of another cluster, and cannot be restored: if {id} is the right \
+                 one, choose it with --series",
+                series.id
+            )));
+        }
+        let is_later = series.tip.is_none_or(|(_, it)| it.newest.index > span.end.index);
+        if series.id < id || !is_later {
+            continue;
+        }
+        if !series.problems.is_empty() {
+            let instead = instead(span.end, zone);
+            return Err(Failure::damage(format!("the newest moment is lost{instead}")));
+        }
+        warn!("series {} has later writes, but no full backup to apply them to yet", series.id);
     }
     Ok((id, span))
 }
@@ -183,9 +203,11 @@ fn replay_to(
         };
         goal.index > span.end.index || is_past && !target.includes(goal)
     };
-    let with_remedy = |failure: Failure, replay: &Replay| match failure.is_damage() {
-        true => Failure::damage(format!("{failure}{}", instead(replay.verified, zone))),
-        false => failure,
+    let with_remedy = |mut failure: Failure, replay: &Replay| {
+        if failure.is_damage() {
+            failure.text += &instead(replay.verified, zone);
+        }
+        failure
     };
     match replay.advance(stops, |it| progress.show(position(it) - start, total)) {
         Ok(()) => {}
@@ -223,14 +245,13 @@ fn replay_to(
     Ok((snapshot, moment))
 }
 
-/// Returns the time from which `kv-server restore` computes its first revision, with a million for
+/// Returns the moment from which a restored cluster computes its first revision, with a million for
 /// each second since. That must exceed what clients have seen of any cluster in the archive.
-fn latest_revision_time(all: &[Series], restored: Moment) -> RevisionTime {
+fn latest_moment(all: &[Series], restored: Moment) -> Moment {
+    let tips = all.iter().filter_map(|it| Some(it.tip?.1.newest));
     let ends = all.iter().flat_map(|it| &it.spans).map(|span| span.end);
     let lead = |it: &Moment| i128::from(it.revision) - i128::from(it.millis) * 1000;
-    let latest = ends.chain([restored]).max_by_key(lead).unwrap_or(restored);
-    let unix_micros = latest.millis.saturating_mul(1000);
-    RevisionTime { revision: Revision::new(latest.revision), unix_micros }
+    tips.chain(ends).chain([restored]).max_by_key(lead).unwrap_or(restored)
 }
 
 /// Fails early if the file cannot be written.

@@ -56,7 +56,7 @@ impl Zone {
     /// Parses the value of `--at`. A time of day without a date is one of today.
     pub(crate) fn parse(&self, text: &str, now_millis: u64) -> Result<u64, String> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        if let Some(duration) = text.to_lowercase().strip_suffix("ago") {
+        if let Some(duration) = ["ago", "Ago", "AGO"].iter().find_map(|it| text.strip_suffix(it)) {
             let millis = duration_with_unit(duration.trim())?.as_millis();
             return Ok(now_millis.saturating_sub(millis.try_into().unwrap_or(u64::MAX)));
         }
@@ -79,9 +79,10 @@ impl Zone {
     }
 
     fn civil(&self, text: &str, now_millis: u64) -> Result<Typed, String> {
-        let today = format!("{} {text}", self.at(now_millis).date());
+        let zero = if text.find(':') == Some(1) { "0" } else { "" };
+        let today = format!("{} {zero}{text}", self.at(now_millis).date());
         // Without a colon, "2026" would pass for 20:26.
-        let is_of_today = text.as_bytes().get(2) == Some(&b':');
+        let is_of_today = matches!(text.find(':'), Some(1 | 2));
         let text = if is_of_today { &today } else { text };
         let pieces = Pieces::parse(text).map_err(|_| EXAMPLES)?;
         let time: Time = pieces.time().ok_or(format!("the time of day is missing: {EXAMPLES}"))?;
@@ -140,6 +141,7 @@ mod tests {
             "2026-12-26T14:05",
             "14:05",
             "13:05Z",
+            "8:05-05:00",
             "2026-12-26T13:05:00Z",
             "2026-12-26 13:05 UTC",
             "2026-12-26 08:05 -05:00",
@@ -159,6 +161,7 @@ mod tests {
             ("2026-03-29 02:30", "add the offset"),
             ("2026-12-26", "time of day is missing"),
             ("10 ago", "unit is missing"),
+            ("1M ago", "expected a duration"),
             ("10m", "'10m ago'"),
             ("2026", "expected a time"),
             ("2026-12-26 14:05 CET", "expected a time"),

@@ -52,7 +52,8 @@ pub(crate) fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<(), Failure
     let work_dir = Some(&*work_dir).filter(|_| !args.checksums_only);
     signals::catch()?;
     let (mut problems, mut is_restorable) = (0, false);
-    for mut series in Series::load_all(&archive, args.replay.series.as_deref())? {
+    let all = Series::load_all(&archive)?;
+    for mut series in Series::select(&all, args.replay.series.as_deref())?.into_iter().cloned() {
         let mut findings = verify(&archive, &series, work_dir)?;
         for _ in (0..MAX_RESTARTS).take_while(|_| !signals::is_stopping()) {
             if findings.problems.is_empty() {
@@ -84,7 +85,7 @@ pub(crate) fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<(), Failure
         problems += findings.problems.len();
         is_restorable |= !series.spans.is_empty();
     }
-    for name in archive.series("")?.1 {
+    for name in archive.series()?.1 {
         warn!("ignoring {name}, which no archiver has written");
     }
     match problems {
@@ -105,14 +106,20 @@ fn verify(
 ) -> Result<Findings, Failure> {
     let mut findings = Findings::default();
     findings.problems.extend(series.problems.iter().map(|it| it.text.clone()));
-    let fulls = series.id.fulls();
-    let parts = archive.storage.list(&fulls, None)?.into_iter();
-    let strangers = parts.filter(|it| Name::parse(&fulls, &it.name).is_none());
-    let strangers =
-        strangers.map(|it| format!("{fulls}/{}", it.name)).chain(series.strangers.clone());
-    findings
-        .problems
-        .extend(strangers.map(|it| format!("{it} is foreign: no archiver has written it")));
+    for object in archive.storage.list(&series.id.to_string(), None)? {
+        let name = object.name.split_once('/').and_then(|(dir, name)| Name::parse(dir, name));
+        // Parts without a manifest are those of a backup that is in progress, or was interrupted.
+        let is_surplus = |it: &Manifest| match name {
+            Some(Name::Part { full, attempt, part }) => {
+                (full, attempt) == (it.number, it.attempt) && part >= it.parts
+            }
+            _ => false,
+        };
+        if name.is_none() || series.fulls.iter().any(is_surplus) {
+            let name = format!("{}/{}", series.id, object.name);
+            findings.problems.insert(format!("{name} is foreign: no archiver has written it"));
+        }
+    }
     for span in &series.spans {
         for (place, full) in span.fulls.iter().enumerate() {
             if let Some(work_dir) = work_dir {
@@ -161,7 +168,8 @@ fn replay(
         |it| progress.show(it.segment - full.segment, last.saturating_sub(full.segment)),
     );
     findings.note(result)?;
-    findings.segments.extend(full.segment..=replay.segment);
+    findings.problems.extend(replay.skipped.iter().map(|it| it.text.clone()));
+    findings.segments.extend(full.segment + 1..=replay.segment);
     findings.digests += replay.compared_digests;
     Ok(())
 }

@@ -13,6 +13,7 @@ fn a_mistake_names_its_remedy_and_creates_nothing() {
         ("run s3:/bucket", 2, "s3://BUCKET/PREFIX"),
         ("run new --recipient AGE-SECRET-KEY-1XYZ", 2, "is a secret key"),
         ("run new --recipient key.txt", 2, "begins with age1"),
+        ("--check-config run s3:/bucket", 2, "s3://BUCKET/PREFIX"),
         ("run new --keep 7", 2, "write 7m, 7h or 7d"),
         ("restore . -o file --at yesterday", 2, "'10m ago'"),
         ("restore . -o file --identity AGE-SECRET-KEY-1XYZ", 2, "must be a file"),
@@ -21,6 +22,8 @@ fn a_mistake_names_its_remedy_and_creates_nothing() {
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kv-backup"));
         command.env_clear().env("HOME", dir.path()).current_dir(&dir);
+        // As an environment file has it.
+        command.env("KV_BACKUP_KEEP", "").env("KV_BACKUP_RECIPIENT", " ");
         let output = command.args(arguments.split_whitespace()).output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {said}");

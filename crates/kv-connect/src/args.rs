@@ -231,3 +231,16 @@ impl Environment {
         child.envs(self.set.iter().cloned()).env_remove(self.removed).env_remove("KV_CONTEXT");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_leaves_some_time() {
+        assert_eq!(duration("1"), Ok(Duration::from_millis(1)));
+        for none in ["0", "0s", "5x"] {
+            assert!(duration(none).is_err(), "{none}");
+        }
+    }
+}

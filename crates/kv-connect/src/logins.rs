@@ -7,6 +7,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{self, Path, PathBuf};
+use std::sync::Mutex;
 
 use kv_client::kv_proto::auth::Secret;
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,9 @@ pub fn replace(
 
 /// Replaces a token, unless another process has logged in or out meanwhile.
 pub fn renew(old: &Secret, new: &Secret) {
+    // The threads of a process share the name of its partial file.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let Some(path) = path() else { return };
     let mut logins = read(&path);
     let Some(login) = logins.iter_mut().find(|login| login.token == *old) else { return };

@@ -395,7 +395,7 @@ fn stale_backup(details: &[Details]) -> Option<Finding> {
         None,
         format!("the continuous backup is stale: {problem}"),
         "start 'kv-backup run', or see its log; if the cluster needs no such backup, run 'kv-cli \
-         config set backup-max-age 0'",
+         config set backup-max-age default'",
     ))
 }
 

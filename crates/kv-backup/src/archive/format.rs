@@ -27,7 +27,8 @@ pub(super) const MAX_HEADER_BYTES: u64 = 2048;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SeriesId {
     pub(crate) timeline: u64,
-    pub(crate) random: u32,
+    /// Rises with each series of the timeline, whatever the clocks say.
+    pub(crate) number: u32,
 }
 
 impl SeriesId {
@@ -75,7 +76,7 @@ pub(crate) enum Name {
     Segment(u64),
     Manifest(u64),
     Marker(u64),
-    Part { full: u64, attempt: u32 },
+    Part { full: u64, attempt: u32, part: u64 },
 }
 
 impl Name {
@@ -91,8 +92,9 @@ impl Name {
             ("full", None) => {
                 let (dir, part) = name.split_once('/')?;
                 let (full, attempt) = dir.split_once('-')?;
-                let attempt = u32::from_str_radix(attempt, 16).ok()?;
-                number(part, 6).and(number(full, 10)).map(|full| Self::Part { full, attempt })
+                let attempt =
+                    u32::from_str_radix(attempt, 16).ok().filter(|_| attempt.len() == 8)?;
+                Some(Self::Part { full: number(full, 10)?, attempt, part: number(part, 6)? })
             }
             _ => None,
         }
@@ -101,7 +103,7 @@ impl Name {
 
 impl fmt::Display for SeriesId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{:08x}", self.timeline, self.random)
+        write!(f, "{:016x}-{:08x}", self.timeline, self.number)
     }
 }
 
@@ -109,9 +111,9 @@ impl FromStr for SeriesId {
     type Err = ();
 
     fn from_str(name: &str) -> Result<Self, ()> {
-        let (timeline, random) = name.split_once('-').ok_or(())?;
+        let (timeline, number) = name.split_once('-').ok_or(())?;
         let timeline = u64::from_str_radix(timeline, 16).map_err(drop)?;
-        let id = Self { timeline, random: u32::from_str_radix(random, 16).map_err(drop)? };
+        let id = Self { timeline, number: u32::from_str_radix(number, 16).map_err(drop)? };
         if id.to_string() == name { Ok(id) } else { Err(()) }
     }
 }
@@ -125,7 +127,7 @@ pub(crate) struct Moment {
     pub(crate) index: u64,
 }
 
-/// A time in which keys have changed while no archiver was watching. Its revisions can be
+/// A time in which the state has changed while no archiver was watching. Its revisions can be
 /// restored, but their times are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gap {
@@ -147,6 +149,8 @@ pub(crate) struct LogEnd {
 /// The first line of a segment: the state of the series, up to and including this segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SegmentHeader {
+    /// The index before its first entry.
+    pub(crate) after: u64,
     pub(crate) end: LogEnd,
     /// The newest state whose entries are complete.
     pub(crate) newest: Moment,
@@ -155,6 +159,12 @@ pub(crate) struct SegmentHeader {
     pub(crate) full: u64,
     /// The `--keep` of the archiver, in milliseconds.
     pub(crate) keep: Option<u64>,
+    /// For how long archivers have watched this timeline. Unlike a clock, this never jumps, so
+    /// pruning counts by it.
+    pub(crate) watched_millis: u64,
+    /// The last segment that continues the one before without a proof, or 0. Only a full backup
+    /// from there on is certain to fit the later entries.
+    pub(crate) unproven: u64,
 }
 
 /// The index entry of a full backup. It is written after all parts.
@@ -165,8 +175,10 @@ pub(crate) struct Manifest {
     pub(crate) parts: u64,
     pub(crate) bytes: u64,
     pub(crate) moment: Moment,
-    /// The entries after the backup are in this segment and the later ones.
+    /// The last segment before the backup began. It has no entry that the backup lacks.
     pub(crate) segment: u64,
+    /// As in the header of a segment, when the backup began.
+    pub(crate) watched_millis: u64,
 }
 
 /// The first line of any object.
@@ -300,8 +312,11 @@ mod tests {
             last_gap: Some(Gap { from: moment, to: moment, segment: u64::MAX }),
             full: u64::MAX,
             keep: Some(u64::MAX),
+            after: u64::MAX,
+            watched_millis: u64::MAX,
+            unproven: u64::MAX,
         };
-        let name = SeriesId { timeline: 1, random: 2 }.segment(u64::MAX);
+        let name = SeriesId { timeline: 1, number: 2 }.segment(u64::MAX);
         let line = header_line(&name, Some(u32::MAX), header, b"");
         assert!((line.len() as u64) < MAX_HEADER_BYTES / 2, "{line}");
     }

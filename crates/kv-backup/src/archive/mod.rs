@@ -11,8 +11,8 @@
 //! 1. No object is ever changed.
 //! 2. Segments and full backups are numbered without holes, and a marker precedes every pruning. So
 //!    a missing object is always told from a pruned one.
-//! 3. An archiver continues a series only if the storage rejects a second object of the same name.
-//!    So a series has one history, however many archivers write it.
+//! 3. Archivers share a series only if the storage rejects a second object of the same name. So a
+//!    series has one history, however many archivers write it.
 //! 4. An archiver writes and deletes only in series of its own cluster's timeline.
 //!
 //! What it does not do: it cannot notice that the newest segments, or all of a series, were
@@ -63,14 +63,14 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// Returns the series whose names begin with `prefix`, and the names that belong to none.
-    pub(crate) fn series(&self, prefix: &str) -> Result<(Vec<SeriesId>, Vec<String>), Failure> {
+    /// Returns the series in order, and the names beside them that belong to none.
+    pub(crate) fn series(&self) -> Result<(Vec<SeriesId>, Vec<String>), Failure> {
         let (mut series, mut others) = (Vec::new(), Vec::new());
         for name in self.storage.children("")? {
             match name.parse() {
-                Ok(id) if name.starts_with(prefix) => series.push(id),
-                Err(()) if name != README.0 => others.push(name),
-                _ => {}
+                Ok(id) => series.push(id),
+                Err(()) if name == README.0 => {}
+                Err(()) => others.push(name),
             }
         }
         Ok((series, others))

@@ -28,7 +28,9 @@ pub(crate) struct Series {
     /// The number of the oldest full backup that was not pruned.
     pub(crate) first_full: u64,
     /// The highest number that a full backup is known to have had.
-    pub(crate) last_full: u64,
+    last_full: u64,
+    /// The numbers of the manifests that were not pruned, readable or not.
+    pub(crate) listed_fulls: BTreeSet<u64>,
     /// Whether a pruning was interrupted.
     pub(crate) has_leftovers: bool,
     /// The readable manifests, in order.
@@ -37,8 +39,6 @@ pub(crate) struct Series {
     pub(crate) segments: BTreeMap<u64, u64>,
     /// The last segment, unless it is unreadable.
     pub(crate) tip: Option<(u64, SegmentHeader)>,
-    /// When the storage has received that, by its own clock.
-    pub(crate) modified_millis: u64,
     /// The fingerprint of its recipients.
     pub(crate) key: Option<u32>,
     pub(crate) spans: Vec<Span>,
@@ -49,24 +49,43 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// Loads all series whose names begin with `prefix`, the oldest first. Fails if there is none.
-    pub(crate) fn load_all(archive: &Archive, prefix: Option<&str>) -> Result<Vec<Self>, Failure> {
-        let (url, prefix) = (archive.storage.url(), prefix.unwrap_or_default().trim());
-        let (ids, others) = archive.series(prefix)?;
-        let all = ids.into_iter().map(|id| Self::load(archive, id, Scope::All));
-        let mut all = all.collect::<Result<Vec<_>, _>>()?;
-        all.retain(|it| it.first_full != ALL_PRUNED);
-        all.sort_by_key(Self::newest_millis);
-        match (&*all, prefix) {
-            ([_, ..], _) => Ok(all),
-            (_, "") if others.iter().any(|it| it == "index" || it == "log") => {
-                Err(Failure::not_found(format!("{url} is one series: use the URL of its parent")))
+    /// Loads all series that have objects, by timelines in the order of their times. Fails if there
+    /// is none.
+    pub(crate) fn load_all(archive: &Archive) -> Result<Vec<Self>, Failure> {
+        let mut all = Vec::new();
+        for id in archive.series()?.0 {
+            let mut series = Self::load(archive, id, Scope::All)?;
+            // An archiver may have pruned what was listed a moment before.
+            if !series.problems.is_empty() {
+                series = Self::load(archive, id, Scope::All)?;
             }
-            (_, "") => Err(Failure::not_found(format!("{url} has no backup: check the URL"))),
-            _ => Err(Failure::not_found(format!(
-                "{url} has no series that begins with {prefix:?}: see 'kv-backup list'"
-            ))),
+            all.extend(Some(series).filter(|it| !it.is_empty()));
         }
+        let mut ends = BTreeMap::new();
+        for series in &all {
+            ends.insert(series.id.timeline, series.newest_millis());
+        }
+        all.sort_by_key(|it| (ends[&it.id.timeline], it.id));
+        if all.is_empty() {
+            let url = archive.storage.url();
+            return Err(Failure::not_found(format!("{url} has no backup: check the URL")));
+        }
+        Ok(all)
+    }
+
+    /// Returns the series whose names begin with the value of `--series`. Fails if there is none.
+    pub(crate) fn select<'a>(
+        all: &'a [Self],
+        prefix: Option<&str>,
+    ) -> Result<Vec<&'a Self>, Failure> {
+        let prefix = prefix.unwrap_or_default().trim();
+        let selected: Vec<_> =
+            all.iter().filter(|it| it.id.to_string().starts_with(prefix)).collect();
+        if selected.is_empty() {
+            let text = format!("no series begins with {prefix:?}: see 'kv-backup list'");
+            return Err(Failure::not_found(text));
+        }
+        Ok(selected)
     }
 
     pub(crate) fn load(archive: &Archive, id: SeriesId, scope: Scope) -> Result<Self, Failure> {
@@ -78,7 +97,7 @@ impl Series {
             fulls: Vec::new(),
             segments: BTreeMap::new(),
             tip: None,
-            modified_millis: 0,
+            listed_fulls: BTreeSet::new(),
             key: None,
             spans: Vec::new(),
             problems: Vec::new(),
@@ -97,11 +116,31 @@ impl Series {
         of_log.max(self.spans.iter().map(|it| it.end.millis).max())
     }
 
+    /// Returns true if it was pruned or never written. Some servers list such a directory.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.first_full == ALL_PRUNED
+            || self.segments.is_empty() && self.listed_fulls.is_empty() && self.problems.is_empty()
+    }
+
     /// Returns the newest full backup if the log from there to the tip is complete.
-    pub(crate) fn base_of_tip(&self) -> Option<Manifest> {
+    pub(crate) fn base_of_log(&self) -> Option<Manifest> {
         let (full, (tip, _)) = (self.fulls.last()?, self.tip?);
         let is_complete = self.segments.range(full.segment..).count() as u64 + full.segment > tip;
         (is_complete && full.segment <= tip).then_some(*full)
+    }
+
+    /// The same, if that log is also proven to continue the backup.
+    pub(crate) fn base_of_tip(&self) -> Option<Manifest> {
+        self.base_of_log().filter(|full| self.tip.is_some_and(|it| it.1.unproven <= full.segment))
+    }
+
+    /// Returns the number for another full backup.
+    pub(crate) fn next_full(&self) -> u64 {
+        let mut number = self.last_full + 1;
+        while self.listed_fulls.contains(&number) {
+            number += 1;
+        }
+        number
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -127,37 +166,41 @@ impl Series {
         }
         let kept = numbers.split_off(&self.first_full);
         self.has_leftovers = !numbers.is_empty() || self.first_full == ALL_PRUNED;
-        self.last_full = self.first_full - 1;
-        if scope == Scope::Newest {
-            for number in kept.iter().copied().rev() {
+        for number in kept.iter().copied().rev() {
+            if scope == Scope::All || self.fulls.is_empty() {
                 self.add_full(archive, number)?;
-                if !self.fulls.is_empty() {
-                    break;
-                }
             }
-            return Ok(());
         }
-        kept.into_iter().try_for_each(|number| self.add_fulls_up_to(archive, number))
+        self.listed_fulls = kept;
+        Ok(())
     }
 
-    /// Adds a full backup, and reports the missing ones before it.
-    fn add_fulls_up_to(&mut self, archive: &Archive, number: u64) -> Result<(), Failure> {
-        // A listing may miss an object that is created meanwhile, so each is asked for.
-        while self.last_full < number {
-            let (next, problems) = (self.last_full + 1, self.problems.len());
-            self.add_full(archive, next)?;
-            // A foreign name with a large number must not cause a request for every lower one.
-            if self.problems.len() > problems && number - next > 100 {
-                self.last_full = number - 1;
+    /// Reports the manifests that must exist, but were not listed.
+    fn find_missing_fulls(
+        &mut self,
+        archive: &Archive,
+        scope: Scope,
+        named: u64,
+    ) -> Result<(), Failure> {
+        let newest_read = self.fulls.last().map_or(0, |it| it.number);
+        // Only an intact object counts, or one stray name would hide all numbers below it.
+        self.last_full = newest_read.max(named).max(self.first_full - 1);
+        let first =
+            if scope == Scope::All { self.first_full } else { newest_read.max(self.first_full) };
+        for number in first..=self.last_full {
+            // A listing may miss an object that is created meanwhile, so each is asked for.
+            if !self.listed_fulls.contains(&number) {
+                self.add_full(archive, number)?;
             }
         }
         Ok(())
     }
 
     fn add_full(&mut self, archive: &Archive, number: u64) -> Result<(), Failure> {
-        self.last_full = self.last_full.max(number);
-        let manifest = self.header(archive, &self.id.manifest(number))?;
-        self.fulls.extend(manifest.map(|it: Header<Manifest>| it.content));
+        if let Some(manifest) = self.header::<Manifest>(archive, &self.id.manifest(number))? {
+            let place = self.fulls.partition_point(|it| it.number < number);
+            self.fulls.insert(place, manifest.content);
+        }
         Ok(())
     }
 
@@ -167,21 +210,29 @@ impl Series {
         for (name, object) in self.list(archive, &self.id.log(), after.as_deref())? {
             if let Name::Segment(number) = name {
                 self.segments.insert(number, object.bytes);
-                self.modified_millis = self.modified_millis.max(object.modified_millis);
             }
         }
         let ranges = self.find_runs(archive, from)?;
-        let mut runs = Vec::new();
+        let mut runs = Vec::<Run>::new();
         for range in ranges {
-            runs.extend(self.load_run(archive, range, scope)?);
+            let first = *range.start();
+            let Some(run) = self.load_run(archive, range, scope)? else { continue };
+            // The segments in between may have had no entries.
+            let mut before = runs.last_mut().filter(|_| scope == Scope::All);
+            if before.is_some() {
+                let header = self.header::<SegmentHeader>(archive, &self.id.segment(first))?;
+                before = before
+                    .filter(|it| header.is_some_and(|next| next.content.after == it.end.end.index));
+            }
+            match before {
+                Some(before) => before.extend(run),
+                None => runs.push(run),
+            }
         }
         let last = self.segments.last_key_value().map(|(number, _)| *number);
         let tip = runs.last().map(|run| (*run.segments.end(), run.end));
         self.tip = tip.filter(|(number, _)| Some(*number) == last);
-        if let Some((_, header)) = tip {
-            self.last_full = self.last_full.max(self.first_full - 1);
-            self.add_fulls_up_to(archive, header.full)?;
-        }
+        self.find_missing_fulls(archive, scope, tip.map_or(0, |(_, header)| header.full))?;
         self.spans = spans(&self.fulls, &runs);
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::format::{Gap, Manifest, Moment, SegmentHeader};
 
-/// Consecutive segments.
+/// Segments without a missing entry between them.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) segments: RangeInclusive<u64>,
@@ -12,6 +12,14 @@ pub(crate) struct Run {
     pub(crate) end: SegmentHeader,
     /// In order.
     pub(crate) gaps: Vec<Gap>,
+}
+
+impl Run {
+    pub(crate) fn extend(&mut self, next: Self) {
+        self.segments = *self.segments.start()..=*next.segments.end();
+        self.end = next.end;
+        self.gaps.extend(next.gaps);
+    }
 }
 
 /// Every revision from a full backup to the end of the complete log after it.
@@ -35,7 +43,8 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
         let start = full.moment;
         // A backup may be ahead of the log. The revisions in between are then missing.
         let follows = |run: &&Run| {
-            run.segments.contains(&full.segment) && run.end.newest.index >= start.index
+            let (first, last) = (*run.segments.start(), *run.segments.end());
+            (first - 1..=last).contains(&full.segment) && run.end.newest.index >= start.index
         };
         let Some(run) = runs.iter().find(follows) else {
             spans.push(Span {
@@ -105,7 +114,8 @@ pub(crate) mod tests {
         assert_eq!(ranges(&[], &[run(10, 99, &[])]), []);
         assert_eq!(ranges(&[15, 45], &[run(10, 99, &[])]), [(15, 99)]);
         assert_eq!(ranges(&[15, 75], &[run(10, 39, &[]), run(50, 99, &[])]), [(15, 39), (75, 99)]);
-        assert_eq!(ranges(&[15, 45], &[run(10, 39, &[]), run(50, 99, &[])]), [(15, 39), (45, 45)]);
+        assert_eq!(ranges(&[15, 45], &[run(10, 39, &[]), run(60, 99, &[])]), [(15, 39), (45, 45)]);
+        assert_eq!(ranges(&[45], &[run(50, 99, &[])]), [(45, 99)]);
         assert_eq!(ranges(&[15, 38], &[run(10, 33, &[])]), [(15, 33), (38, 38)]);
         let gaps = [(11, 12), (14, 20), (50, 70)];
         assert_eq!(ranges(&[15], &[run(10, 99, &gaps)]), [(15, 15), (20, 50), (70, 99)]);

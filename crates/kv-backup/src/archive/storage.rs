@@ -29,8 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// An upload that is slower than this, after [`TIMEOUT`], is started again.
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// A `DeleteObjects` request of S3 takes at most this many keys.
-const MAX_DELETIONS: usize = 1000;
+/// All objects are in this directory of the URL. The library cannot list a directory that has a
+/// name with a control character, so whatever else is at the URL must not be listed.
+const DIRECTORY: &str = "series";
 
 /// Where an archive is.
 #[derive(Clone, Debug, clap::Args)]
@@ -67,8 +68,6 @@ pub(crate) struct Listed {
     /// Relative to the directory that was listed.
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// By the clock of the storage.
-    pub(crate) modified_millis: u64,
 }
 
 impl Location {
@@ -89,7 +88,7 @@ impl Location {
                 ));
             }
         };
-        Storage::new(url, store, prefix)
+        Storage::new(url, store, prefix.join(DIRECTORY))
     }
 
     fn bucket(&self, rest: &str) -> Result<(Arc<dyn ObjectStore>, Path), Failure> {
@@ -158,6 +157,8 @@ impl Location {
                 builder = builder.with_config(key, "true");
             }
         }
+        // Not every server has DeleteObjects. The library sends 20 single requests concurrently.
+        builder = builder.with_disable_bulk_delete(true);
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(2), ..Default::default() };
         let retry = RetryConfig { backoff, max_retries: 4, retry_timeout: TIMEOUT / 2 };
         // Its limit of 30 s for a complete request is too short for a slow link.
@@ -170,8 +171,8 @@ fn directory(path: &FilePath, creates: bool) -> Result<(Arc<dyn ObjectStore>, Pa
     if creates && !path.exists() {
         let new = path.ancestors().take_while(|it| !it.exists() && !it.as_os_str().is_empty());
         let new: Vec<PathBuf> = new.map(Into::into).collect();
-        let created = fs::create_dir_all(path);
-        let synced = created.and_then(|()| new.iter().try_for_each(durable_fs::sync_name));
+        let synced =
+            fs::create_dir_all(path).and_then(|()| new.iter().try_for_each(durable_fs::sync_name));
         synced.map_err(|why| failed(why.to_string()))?;
     }
     fs::read_dir(path).map_err(|why| failed(why.to_string()))?;
@@ -180,11 +181,7 @@ fn directory(path: &FilePath, creates: bool) -> Result<(Arc<dyn ObjectStore>, Pa
 }
 
 impl Storage {
-    pub(crate) fn new(
-        url: &str,
-        store: Arc<dyn ObjectStore>,
-        prefix: Path,
-    ) -> Result<Self, Failure> {
+    fn new(url: &str, store: Arc<dyn ObjectStore>, prefix: Path) -> Result<Self, Failure> {
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime =
             runtime.map_err(|why| Failure::unavailable(format!("cannot start a thread: {why}")))?;
@@ -256,10 +253,21 @@ impl Storage {
                 Err(error) => Err(error),
             }
         };
-        let Some(chunks) = self.wait("read", TIMEOUT, get)? else { return Ok(None) };
-        let mut bytes = Vec::new();
-        self.for_each("read", chunks, |chunk| bytes.extend_from_slice(&chunk))?;
-        Ok(Some(bytes))
+        let read = self.wait("read", TIMEOUT, get).and_then(|chunks| {
+            let (Some(chunks), mut bytes) = (chunks, Vec::new()) else { return Ok(None) };
+            self.for_each("read", chunks, |chunk| bytes.extend_from_slice(&chunk))?;
+            Ok(Some(bytes))
+        });
+        // These concern one object, and do not pass. So moments that do not need it are restorable.
+        read.map_err(|failure| match &failure.text {
+            text if text.contains("InvalidObjectState") => {
+                Failure::damage(format!("{name} is in cold storage: retrieve it first"))
+            }
+            text if text.contains("Input/output error") => {
+                Failure::damage(format!("{name} is damaged: the disk cannot read it"))
+            }
+            _ => failure,
+        })
     }
 
     /// Lists the objects below a directory whose names sort after `after`, in any order.
@@ -274,11 +282,8 @@ impl Storage {
         let mut listed = Vec::new();
         self.for_each("list", objects, |object| {
             let name = object.location.as_ref().strip_prefix(path.as_ref()).unwrap_or_default();
-            listed.push(Listed {
-                name: name.trim_start_matches('/').to_owned(),
-                bytes: object.size,
-                modified_millis: object.last_modified.timestamp_millis().try_into().unwrap_or(0),
-            });
+            listed
+                .push(Listed { name: name.trim_start_matches('/').to_owned(), bytes: object.size });
         })?;
         // Some consoles of S3 create an empty object for each directory.
         listed.retain(|it| !it.name.is_empty());
@@ -298,13 +303,10 @@ impl Storage {
 
     /// Deletes objects, which need not exist.
     pub(crate) fn delete(&self, names: &[String]) -> Result<(), Failure> {
-        for names in names.chunks(MAX_DELETIONS) {
-            let paths: Vec<_> = names.iter().map(|it| self.path(it)).collect::<Result<_, _>>()?;
-            let results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
-            let results = results.filter(|it| !matches!(it, Err(Error::NotFound { .. })));
-            self.for_each("delete from", results, drop)?;
-        }
-        Ok(())
+        let paths: Vec<_> = names.iter().map(|it| self.path(it)).collect::<Result<_, _>>()?;
+        let results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
+        let results = results.filter(|it| !matches!(it, Err(Error::NotFound { .. })));
+        self.for_each("delete from", results, drop)
     }
 
     fn path(&self, name: &str) -> Result<Path, Failure> {
@@ -352,6 +354,7 @@ fn explain(error: &Error) -> (ExitCode, String) {
         (Some("NotImplemented"), _) => {
             (ExitCode::Usage, "; without conditional writes, set AWS_CONDITIONAL_PUT=disabled")
         }
+        (_, Error::InvalidPath { .. }) => (ExitCode::Usage, "; remove or rename that object"),
         (_, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
             (ExitCode::NotPermitted, "")
         }

@@ -1,14 +1,17 @@
 //! [`Cluster`]: the members of the cluster that is archived, and connections to them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_client::kv_proto::auth::{AuthCall, AuthReply};
 use kv_client::kv_proto::log_feed::{LogCall, LogReply};
-use kv_client::kv_proto::{ExitCode, Header, Rpc, RpcReply, Setting};
-use kv_client::{Client, Config, Connection, ConnectionError, Deadline};
-use log::info;
+use kv_client::kv_proto::{AdminReply, ExitCode, Header, Rpc, RpcReply, Setting};
+use kv_client::{Client, Config, Connection, ConnectionError, Credentials, Deadline};
+use kv_connect::{ConnectArgs, logins};
+use log::{info, warn};
 
+use super::login::Login;
 use crate::failure::Failure;
 
 /// The first protocol version with [`Rpc::Log`].
@@ -25,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Cluster {
     /// The endpoints that the operator has named.
     given: Vec<String>,
-    config: Config,
+    login: Arc<Login>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -37,13 +40,12 @@ struct Known {
 }
 
 impl Cluster {
-    pub(super) fn new(given: Vec<String>, mut config: Config) -> Self {
-        config.connect_timeout = Some(CONNECT_TIMEOUT.max(config.timeout / 3));
-        Self { given, config, known: Arc::default() }
+    pub(super) fn new(args: ConnectArgs) -> Result<Self, String> {
+        let given = args.endpoints()?;
+        Ok(Self { given, login: Login::new(args, CONNECT_TIMEOUT)?.into(), known: Arc::default() })
     }
 
-    /// Finds the cluster, and returns its timeline. It changes to another cluster at the given
-    /// endpoints, as after a restore, only when no member of the previous one responds.
+    /// Finds the cluster, and returns its timeline.
     pub(super) fn discover(&self) -> Result<u64, Failure> {
         let previous = self.known().timeline;
         let timeline = match previous {
@@ -55,23 +57,28 @@ impl Cluster {
         }
         // A node of an earlier release cannot be read, but can name the others.
         self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
-        self.first(|address| self.read(address, &mut self.connect(address)?, LogCall::default()))?;
-        Ok(timeline)
+        self.check_service().map(|()| timeline)
     }
 
-    /// Returns true if the endpoints now belong to another cluster, and no member is left.
+    /// Returns true if the endpoints now belong to another cluster, as after a restore, and the
+    /// previous one does not serve. A node that is left of it has no quorum.
     pub(super) fn is_replaced(&self) -> bool {
         let own = self.known().timeline;
-        let is_member = |it: &String| self.greet(it).is_ok_and(|it| it.timeline() == own);
-        !self.addresses().iter().any(is_member)
-            && self.timeline_of_given().is_ok_and(|timeline| Some(timeline) != own)
+        self.timeline_of_given().is_ok_and(|timeline| Some(timeline) != own)
+            && self.check_service().is_err()
     }
 
+    fn check_service(&self) -> Result<(), Failure> {
+        let read = |it: &str| self.read(it, &mut self.connect(it)?, LogCall::default()).map(drop);
+        self.first(read)
+    }
+
+    /// Returns the timeline of all endpoints that respond, or else that of their majority.
     fn timeline_of_given(&self) -> Result<u64, Failure> {
-        let (mut timelines, mut failure) = (BTreeSet::new(), None);
+        let (mut counts, mut failure) = (BTreeMap::<u64, usize>::new(), None);
         for address in &self.given {
             match self.greet(address).map(|it| it.timeline()) {
-                Ok(Some(timeline)) => _ = timelines.insert(timeline),
+                Ok(Some(timeline)) => *counts.entry(timeline).or_default() += 1,
                 Ok(None) => {
                     failure = Some(Failure::unavailable(format!(
                         "{address} has no timeline yet: the cluster is starting, or has a member \
@@ -81,9 +88,10 @@ impl Cluster {
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
-        match (timelines.first(), timelines.len(), failure) {
-            (Some(timeline), 1, _) => Ok(*timeline),
-            (None, _, Some(failure)) => Err(failure),
+        let is_clear = |count: usize| counts.len() == 1 || 2 * count > self.given.len();
+        match (counts.iter().find(|(_, count)| is_clear(**count)), failure) {
+            (Some((timeline, _)), _) => Ok(*timeline),
+            (None, Some(failure)) if counts.is_empty() => Err(failure),
             _ => Err(Failure::unavailable(
                 "the endpoints belong to different clusters: see 'kv-cli status'",
             )),
@@ -95,7 +103,12 @@ impl Cluster {
         self.first(|address| {
             let mut client = self.client(address)?;
             let [set, _] = client.settings().map_err(|it| of_client(&it))?.reply;
-            if set.get(Setting::BackupMaxAge).is_none() {
+            if set.get(Setting::BackupMaxAge) == Some(0) {
+                warn!(
+                    "backup-max-age is 0, so the cluster neither monitors this backup nor retains \
+                     its log for it: run 'kv-cli config set backup-max-age 10m'"
+                );
+            } else if set.get(Setting::BackupMaxAge).is_none() {
                 let change = [(Setting::BackupMaxAge, MAX_AGE.as_millis().try_into().ok())];
                 client
                     .change_settings(change.into_iter().collect())
@@ -146,7 +159,7 @@ impl Cluster {
     /// Returns a client that begins at a member whose log can be read.
     pub(super) fn client(&self, address: &str) -> Result<Client, Failure> {
         self.connect(address)?;
-        Client::with_config([address], self.config.clone()).map_err(|it| of_client(&it))
+        Client::with_config([address], self.login.config()).map_err(|it| of_client(&it))
     }
 
     pub(super) fn read(
@@ -178,13 +191,26 @@ impl Cluster {
         Ok(())
     }
 
+    /// Keeps a saved login alive, as each command of `kv-cli` does.
+    pub(super) fn renew_login(&self, address: &str, connection: &mut Connection) {
+        let Some(Credentials::Token(old)) = self.login.config().credentials else { return };
+        let call = Rpc::Auth(Box::new(AuthCall::Login(Credentials::Token(old.clone()))));
+        // It fails while authentication is disabled. Any other cause fails the next report too.
+        if let Ok((_, RpcReply::Admin(reply))) = self.call(address, connection, call)
+            && let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = *reply
+            && token != old
+        {
+            logins::renew(&old, &token);
+        }
+    }
+
     fn call(
         &self,
         address: &str,
         connection: &mut Connection,
         call: Rpc<'_>,
     ) -> Result<(Header, RpcReply), Failure> {
-        let result = connection.call(call, &Deadline::after(self.config.timeout));
+        let result = connection.call(call, &Deadline::after(self.login.timeout()));
         result.map(|it| (it.header, it.reply)).map_err(|it| of_connection(address, &it))
     }
 
@@ -195,17 +221,15 @@ impl Cluster {
         };
         // An address that a member has given up may belong to anyone, who must get no password.
         let anonymous = check(self.greet(address)?)?;
-        if self.config.credentials.is_none() {
-            return Ok(anonymous);
-        }
-        check(open(address, &self.config)?)
+        self.login.attempt(|config| match config.credentials {
+            Some(_) => check(open(address, config)?),
+            None => Ok(anonymous),
+        })
     }
 
     /// Connects without logging in.
     fn greet(&self, address: &str) -> Result<Connection, Failure> {
-        let mut config = self.config.clone();
-        config.credentials = None;
-        open(address, &config)
+        open(address, &self.login.anonymous())
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -235,6 +259,6 @@ pub(super) fn of_client(error: &kv_client::Error) -> Failure {
 }
 
 fn denied(why: &str) -> Failure {
-    let remedy = "an archiver needs the role root, with --user or --credentials";
+    let remedy = "check the credentials: an archiver needs the role root";
     Failure::new(ExitCode::NotPermitted, format!("{why}; {remedy}"))
 }

@@ -14,8 +14,8 @@ use log::info;
 
 use super::Retries;
 use super::cluster::Cluster;
-use super::reports::Status;
 use super::segment::{CLOCK_TOLERANCE_MILLIS, Received};
+use super::status::Status;
 use crate::archive::format::{Batch, LogEnd, Moment, SegmentHeader};
 use crate::args::RunArgs;
 use crate::failure::Failure;
@@ -24,6 +24,9 @@ use crate::time::now_millis;
 
 /// The time between two rounds, and so the resolution of `restore --at`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a series waits for a member that does not respond, if no other can continue it.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// While the storage is down, this much waits in memory. The rest waits in the cluster's log.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -94,7 +97,7 @@ impl<'a> Follower<'a> {
     }
 
     pub(super) fn run(mut self) -> End {
-        let mut retries = Retries::new();
+        let (mut retries, mut discontinued_at) = (Retries::new(), None);
         loop {
             let (rounds, mut failures, mut discontinued) = (self.rounds, Vec::new(), None);
             for address in self.cluster.addresses() {
@@ -102,10 +105,10 @@ impl<'a> Follower<'a> {
                 match self.follow(&address, retries.has_failed) {
                     Break::End(end) => return end,
                     Break::Discontinued(why) => discontinued = Some(why),
+                    Break::Failed(failure) if self.rounds > before => info!("{failure}"),
                     Break::Failed(failure) => failures.push(failure.text),
                 }
                 if self.rounds > before {
-                    info!("changing to another member: {}", failures.last().map_or("", |it| it));
                     retries = Retries::new();
                 }
                 if self.is_stopping() {
@@ -114,10 +117,15 @@ impl<'a> Follower<'a> {
             }
             // Only a pass without progress shows that no member can help.
             if self.rounds > rounds {
+                discontinued_at = None;
                 continue;
             }
             if let Some(why) = discontinued {
-                return End::Closed(why.into());
+                // A member that is restarting may have what the others lack.
+                let waited = discontinued_at.get_or_insert_with(Instant::now).elapsed();
+                if failures.is_empty() || waited > MEMBER_TIMEOUT {
+                    return End::Closed(why.into());
+                }
             }
             if self.cluster.is_replaced() {
                 return End::Closed("the endpoints now belong to another cluster".into());
@@ -144,8 +152,8 @@ impl<'a> Follower<'a> {
             if let Err(why) = self.round(address, &mut connection, self.rounds == first) {
                 return why;
             }
-            if has_failed && self.rounds == first {
-                info!("reading the log again, from {address}");
+            if (has_failed || first > 0) && self.rounds == first {
+                info!("reading the log from {address} now");
             }
             self.rounds += 1;
             if is_last {
@@ -172,10 +180,8 @@ impl<'a> Follower<'a> {
         let (applied, term) = (reply.applied, reply.applied_term);
         let goal_end = LogEnd { index: applied.index, term, check: Some(check_of(applied.digest)) };
         let mut end = self.end.unwrap_or(goal_end);
-        if !continues(end, &reply)? && is_first {
-            // If the histories differ after all, this limits the moments that are lost.
-            self.status.request_full();
-        }
+        // On one connection, the history cannot change.
+        let is_unproven = !continues(end, &reply)? && is_first;
         self.millis = self.millis.max(now);
         let revision = header.revision.get();
         let goal = Moment { millis: self.millis, revision, index: applied.index };
@@ -190,7 +196,7 @@ impl<'a> Follower<'a> {
                 );
             }
             let batch = Batch { goal, digest: applied.digest, after, entries: reply.entries };
-            self.send(Received { batch, end, at })?;
+            self.send(Received { batch, end, at, is_unproven })?;
             self.end = Some(end);
             if end == goal_end {
                 return Ok(());

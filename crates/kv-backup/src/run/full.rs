@@ -11,8 +11,7 @@ use pacing::Backoff;
 
 use super::cluster::{Cluster, of_client};
 use super::random;
-use super::reports::Status;
-use crate::archive::format::{Manifest, Moment, Name, SeriesId};
+use crate::archive::format::{Manifest, Moment, Name, SegmentHeader, SeriesId};
 use crate::archive::series::{Scope, Series};
 use crate::archive::{Archive, OBJECT_BYTES, patiently};
 use crate::failure::Failure;
@@ -46,7 +45,6 @@ pub(super) struct Fulls {
     base: Option<Manifest>,
     /// The cost of the segments since that one was started.
     log_bytes: u64,
-    is_requested: bool,
     running: Option<Running>,
     backoff: Backoff,
     not_before: Instant,
@@ -68,7 +66,6 @@ impl Fulls {
             series: None,
             base: None,
             log_bytes: 0,
-            is_requested: false,
             running: None,
             backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(5)),
             not_before: Instant::now(),
@@ -87,8 +84,9 @@ impl Fulls {
         self.log_bytes += bytes + BYTES_PER_REQUEST;
     }
 
-    pub(super) fn is_restorable(&self) -> bool {
-        self.base.is_some()
+    /// Returns the full backup from which the newest moment can be restored.
+    pub(super) fn base(&self) -> Option<Manifest> {
+        self.base
     }
 
     pub(super) fn last_number(&self) -> u64 {
@@ -97,25 +95,25 @@ impl Fulls {
 
     /// Collects a backup that has finished, and starts one that is due. `segment` is the last that
     /// was written: it has no entry that the backup will lack.
-    pub(super) fn poll(&mut self, cluster: &Cluster, segment: u64, status: &Status) {
+    pub(super) fn poll(&mut self, cluster: &Cluster, segment: u64, header: &SegmentHeader) {
         if let Some(running) = self.running.take_if(|it| it.thread.is_finished()) {
             self.collect(running);
         }
-        self.is_requested |= status.take_full_request();
-        if let Some(lost) = status.take_lost_full() {
-            self.base.take_if(|base| base.number <= lost);
-        }
+        self.base.take_if(|base| base.segment < header.unproven);
         let is_due = self.base.is_none_or(|base| {
-            let age = Duration::from_millis(now_millis().saturating_sub(base.moment.millis));
-            self.is_requested || is_due(base.bytes, age, self.log_bytes, self.interval)
+            let age = header.watched_millis.saturating_sub(base.watched_millis);
+            is_due(base.bytes, Duration::from_millis(age), self.log_bytes, self.interval)
         });
-        let may_start = self.running.is_none() && Instant::now() >= self.not_before;
-        if let Some(series) = self.series.filter(|_| is_due && may_start && !signals::is_stopping())
-        {
+        let may_start = self.running.is_none()
+            && Instant::now() >= self.not_before
+            && segment >= header.unproven
+            && !signals::is_stopping();
+        if let Some(series) = self.series.filter(|_| is_due && may_start) {
             let (archive, cluster) = (self.archive.clone(), cluster.clone());
-            let thread = thread::spawn(move || take(&archive, &cluster, series, segment));
+            let watched_millis = header.watched_millis;
+            let full = Manifest { segment, watched_millis, ..Manifest::default() };
+            let thread = thread::spawn(move || take(&archive, &cluster, series, full));
             self.running = Some(Running { series, log_bytes: self.log_bytes, thread });
-            self.is_requested = false;
         }
     }
 
@@ -139,7 +137,6 @@ impl Fulls {
                 let pause = self.backoff.next_wait();
                 warn!("the full backup failed: {failure}; trying again in {pause:.0?}");
                 self.not_before = Instant::now() + pause;
-                self.is_requested = true;
             }
         }
     }
@@ -149,13 +146,16 @@ fn take(
     archive: &Archive,
     cluster: &Cluster,
     series: SeriesId,
-    segment: u64,
+    begun: Manifest,
 ) -> Result<Manifest, Failure> {
-    let number = Series::load(archive, series, Scope::Newest)?.last_full + 1;
-    let mut full = Manifest { number, attempt: random()?, segment, ..Manifest::default() };
+    let number = Series::load(archive, series, Scope::Newest)?.next_full();
+    let mut full = Manifest { number, attempt: random()?, ..begun };
     let start = Instant::now();
     let delete_attempts = |matches: &dyn Fn(u32) -> bool| {
-        let is_part = |name| matches!(name, Name::Part { full, attempt } if full == number && matches(attempt));
+        let is_part = |name| match name {
+            Name::Part { full, attempt, .. } => full == number && matches(attempt),
+            _ => false,
+        };
         // What stays is deleted after the next success, or by a pruning.
         let _ = delete_if(archive, &series.fulls(), is_part);
     };

@@ -10,13 +10,15 @@
 //! when another archiver has written the next segment. The next session reads the archive again, so
 //! a crash and a lost race have the same recovery, and an archiver has no state of its own.
 //!
-//! [`cluster`] has the connections, and [`segment`] decides what goes into a segment.
+//! [`cluster`] and [`login`] make the connections, and [`segment`] decides what goes into a segment.
 
 mod cluster;
 mod follower;
 mod full;
+mod login;
 mod reports;
 mod segment;
+mod status;
 mod upkeep;
 mod uploader;
 
@@ -30,11 +32,11 @@ use pacing::{Backoff, LogThrottle};
 use self::cluster::Cluster;
 use self::follower::{End, Follower, queue};
 use self::full::Fulls;
-use self::reports::Status;
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
+use self::status::Status;
 use self::uploader::{Uploaded, Uploader};
 use crate::archive::encryption::Keys;
-use crate::archive::format::SeriesId;
+use crate::archive::format::{SegmentHeader, SeriesId};
 use crate::archive::series::{Scope, Series};
 use crate::archive::{Archive, README};
 use crate::args::{self, RunArgs};
@@ -43,9 +45,8 @@ use crate::signals;
 use crate::time::now_millis;
 
 pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
-    let endpoints = args::complete(&mut connect).map_err(Failure::usage)?;
-    let mut config = connect.config().map_err(Failure::usage)?;
-    config.credentials = connect.credentials().map_err(Failure::usage)?;
+    args::complete(&mut connect).map_err(Failure::usage)?;
+    let cluster = Cluster::new(connect).map_err(Failure::usage)?;
     let keys = Keys::for_writing(&args.recipient)?;
     let archive = Archive { storage: args.location.open(true)?, keys };
     signals::catch()?;
@@ -53,8 +54,8 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
         args,
         fulls: Fulls::new(archive.clone(), args.full_interval),
         archive,
-        cluster: Cluster::new(endpoints, config),
-        closed: Vec::new(),
+        cluster,
+        closed: None,
         has_rival: false,
         has_started: false,
     };
@@ -80,112 +81,137 @@ struct Archiver<'a> {
     archive: Archive,
     cluster: Cluster,
     fulls: Fulls,
-    /// The latest series that the cluster's log does not continue.
-    closed: Vec<SeriesId>,
+    /// The latest series that cannot be continued.
+    closed: Option<SeriesId>,
     /// Another archiver has won the last race for a segment.
     has_rival: bool,
     has_started: bool,
 }
 
+/// Where a session begins.
+struct Start {
+    id: SeriesId,
+    /// `None` for a new series.
+    series: Option<Series>,
+    /// The number and the header of its last segment: see [`OpenSegment::after`].
+    tip: (u64, SegmentHeader),
+}
+
 impl Archiver<'_> {
     fn session(&mut self) -> Result<(), Failure> {
         let timeline = self.cluster.discover()?;
-        let resumed = self.find_series(timeline)?;
-        self.cluster.announce_backup()?;
-        self.has_started = true;
-        let keep = self.args.keep.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
-        let id = match &resumed {
-            Some(series) => series.id,
-            None => SeriesId { timeline, random: random()? },
-        };
-        let tip = resumed.as_ref().and_then(|series| series.tip);
-        // The archiver that is at work keeps the series, so a second one with a shorter --keep
-        // prunes nothing.
-        let defers = tip.is_some_and(|(_, it)| {
-            self.has_rival || it.keep != keep && now_millis() < it.newest.millis + 60_000
-        });
-        if !self.has_rival {
-            let verb = if tip.is_some() { "continuing" } else { "starting" };
+        let Start { id, series, tip: (number, tip) } = self.find_start(timeline)?;
+        let (is_new, keep) = (series.is_none(), self.args.keep_millis());
+        if is_new || !self.has_rival {
+            self.cluster.announce_backup()?;
+            let verb = if is_new { "starting" } else { "continuing" };
             info!("{verb} series {id} in {}", self.archive.storage.url());
         }
-        self.fulls.follow(id, resumed.as_ref());
+        self.has_started = true;
+        self.fulls.follow(id, series.as_ref());
+        // The archiver that is at work keeps the series, so a second one with a shorter --keep
+        // prunes nothing.
+        let may_be_active = tip.keep != keep && now_millis() < tip.newest.millis + 60_000;
+        let defers = !is_new && (self.has_rival || may_be_active);
 
-        let status = Status::default();
-        let (sender, receiver) = queue();
+        let (status, (sender, receiver)) = (Status::default(), queue());
         let uploader = Uploader {
             archive: &self.archive,
             cluster: &self.cluster,
             series: id,
-            segment: OpenSegment::new(tip, keep),
+            segment: OpenSegment::after(number, SegmentHeader { keep, ..tip }),
             interval: self.args.interval,
             defers,
             fulls: &mut self.fulls,
             status: &status,
         };
-        let follower = Follower::new(&self.cluster, tip.map(|it| it.1), sender, &status, self.args);
-        let (end, uploaded) = thread::scope(|scope| {
-            let (cluster, archive, status) = (&self.cluster, &self.archive, &status);
-            let args = self.args;
+        let resumed = Some(tip).filter(|_| !is_new);
+        let follower = Follower::new(&self.cluster, resumed, sender, &status, self.args);
+        let (result, end, has_lost_objects) = thread::scope(|scope| {
+            let (cluster, archive, status, args) =
+                (&self.cluster, &self.archive, &status, self.args);
             scope.spawn(move || reports::run(cluster, status));
-            scope.spawn(move || upkeep::run(archive, id, args, status));
+            let upkeep = scope.spawn(move || upkeep::run(archive, id, args, status));
             let follower = scope.spawn(move || follower.run());
-            let uploaded = uploader.run(&receiver);
+            let result = uploader.run(&receiver);
             drop(receiver);
             status.finish();
-            (follower.join(), uploaded)
+            (result, follower.join(), upkeep.join().unwrap_or(false))
         });
         let had_rival = self.has_rival && status.archived().is_none();
-        self.has_rival = uploaded? == Uploaded::LostRace;
-        if self.has_rival && !had_rival {
-            warn!(
-                "another archiver writes series {id}: this one stands by, to take over if it stops"
-            );
-        }
-        if let Ok(End::Closed(why)) = end {
-            warn!("series {id} cannot be continued: {why}");
-            self.closed.truncate(16);
-            self.closed.insert(0, id);
-            self.has_rival = false;
-            signals::sleep(self.args.interval.min(Duration::from_millis(500)));
-        }
+        self.has_rival = result? == Uploaded::LostRace;
+        let why = match end {
+            Ok(End::Closed(why)) => why,
+            _ if has_lost_objects => "objects of it have disappeared from the storage".into(),
+            _ if self.has_rival && !had_rival => {
+                warn!("another archiver writes series {id}: this one stands by, to take over");
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        warn!("series {id} cannot be continued: {why}");
+        (self.closed, self.has_rival) = (Some(id), false);
+        signals::sleep(self.args.interval.min(Duration::from_millis(500)));
         Ok(())
     }
 
-    /// Returns the series to continue, if there is one.
-    fn find_series(&self, timeline: u64) -> Result<Option<Series>, Failure> {
-        let (archive, url) = (&self.archive, self.archive.storage.url());
+    fn find_start(&self, timeline: u64) -> Result<Start, Failure> {
+        let (archive, key) = (&self.archive, self.archive.keys.fingerprint);
         let all =
-            archive.series("")?.0.into_iter().map(|id| Series::load(archive, id, Scope::Newest));
+            archive.series()?.0.into_iter().map(|id| Series::load(archive, id, Scope::Newest));
         let mut all = all.collect::<Result<Vec<_>, _>>()?;
-        all.sort_by_key(Series::newest_millis);
+        // Another archiver may be about to write the first segment of an empty one.
+        all.retain(|it| !it.is_empty() || it.has_leftovers);
+        let is_exclusive = archive.storage.rejects_overwrites(README.0, README.1)?;
         if !self.has_started {
-            let is_encrypted = all.last().is_some_and(|it| it.key.is_some());
-            if is_encrypted && archive.keys.fingerprint.is_none() && !self.args.plaintext {
-                return Err(Failure::usage(format!(
-                    "the backups in {url} are encrypted: pass --recipient, or --plaintext to go \
-                     on without encryption"
-                )));
-            }
-            if all.iter().any(|it| it.id.timeline != timeline) {
-                warn!(
-                    "{url} also has backups of another cluster, or of this one before a restore: \
-                     they are never pruned, and 'kv-backup list' shows them"
-                );
-            }
+            self.check_archive(&all, timeline, is_exclusive)?;
         }
-        if !archive.storage.rejects_overwrites(README.0, README.1)? {
-            warn!("{url} has no conditional writes, so every start begins with a full backup");
-            return Ok(None);
-        }
+        all.retain(|it| it.id.timeline == timeline);
+        let closed = self.closed.filter(|id| id.timeline == timeline);
         // One key must be enough to restore a series, and its times must not go back.
+        let last = all.iter().rfind(|it| it.key == key).filter(|it| Some(it.id) > closed);
         let latest = now_millis() + CLOCK_TOLERANCE_MILLIS;
-        Ok(all
-            .into_iter()
-            .rfind(|it| {
-                (it.id.timeline, it.key) == (timeline, archive.keys.fingerprint)
-                    && it.newest_millis().is_some_and(|millis| millis <= latest)
-            })
-            .filter(|it| it.tip.is_some() && !self.closed.contains(&it.id)))
+        if let Some(series) = last.filter(|_| is_exclusive)
+            && let Some(tip) = series.tip.filter(|(_, header)| header.newest.millis <= latest)
+        {
+            return Ok(Start { id: series.id, series: Some(series.clone()), tip });
+        }
+        // Archivers that start together choose the same number, and race for its first segment.
+        // Where the storage would let both win, they must not.
+        let highest = all.iter().map(|it| it.id).chain(closed).max().map_or(0, |id| id.number);
+        let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
+        let id = SeriesId { timeline, number: highest.saturating_add(step) };
+        let watched = all.iter().filter_map(|it| Some(it.tip?.1.watched_millis)).max();
+        let header = SegmentHeader { watched_millis: watched.unwrap_or(0), ..Default::default() };
+        Ok(Start { id, series: None, tip: (0, header) })
+    }
+
+    /// Looks for signs that the operator has another archive in mind.
+    fn check_archive(
+        &self,
+        all: &[Series],
+        timeline: u64,
+        is_exclusive: bool,
+    ) -> Result<(), Failure> {
+        let url = self.archive.storage.url();
+        let newest = all.iter().max_by_key(|it| it.newest_millis());
+        let is_plaintext = self.archive.keys.fingerprint.is_none();
+        if newest.is_some_and(|it| it.key.is_some()) && is_plaintext && !self.args.plaintext {
+            return Err(Failure::usage(format!(
+                "the backups in {url} are encrypted: pass --recipient, or --plaintext to go on \
+                 without encryption"
+            )));
+        }
+        if all.iter().any(|it| it.id.timeline != timeline) {
+            warn!(
+                "{url} also has backups of another cluster, or of this one before a restore: they \
+                 are never pruned, and 'kv-backup list' shows them"
+            );
+        }
+        if !is_exclusive {
+            warn!("{url} has no conditional writes, so every start begins with a full backup");
+        }
+        Ok(())
     }
 }
 
@@ -197,7 +223,8 @@ fn random() -> Result<u32, Failure> {
 #[derive(Debug)]
 struct Retries {
     backoff: Backoff,
-    throttle: LogThrottle,
+    /// By the message without its numbers, so that a new cause is logged immediately.
+    throttle: LogThrottle<String>,
     has_failed: bool,
 }
 
@@ -205,13 +232,14 @@ impl Retries {
     fn new() -> Self {
         Self {
             backoff: Backoff::new(Duration::from_millis(100), Duration::from_secs(2)),
-            throttle: LogThrottle::new(Duration::from_secs(30)),
+            throttle: LogThrottle::with_max_keys(Duration::from_secs(30), 16),
             has_failed: false,
         }
     }
 
     fn wait_after(&mut self, failure: &Failure) {
-        if self.throttle.is_due((), Instant::now()) && !signals::is_stopping() {
+        let cause = failure.text.replace(|it: char| it.is_ascii_digit(), "");
+        if self.throttle.is_due(cause, Instant::now()) && !signals::is_stopping() {
             warn!("{failure}; trying again");
         }
         self.has_failed = true;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::archive::OBJECT_BYTES;
 use crate::archive::format::{Batch, Gap, LogEnd, SegmentHeader};
 
-/// A longer time between two rounds is a gap, if keys have changed in it.
+/// A longer time between two rounds is a gap, if the log has grown in it.
 const MAX_BLIND_MILLIS: u64 = 10_000;
 
 /// While a clock is set back by less, times stand still. Beyond it, a new series begins.
@@ -19,6 +19,8 @@ pub(super) struct Received {
     pub(super) end: LogEnd,
     /// When its goal was the cluster's state.
     pub(super) at: Instant,
+    /// Nothing proves that it continues the batch before.
+    pub(super) is_unproven: bool,
 }
 
 impl Received {
@@ -32,7 +34,7 @@ pub(super) struct OpenSegment {
     pub(super) number: u64,
     pub(super) header: SegmentHeader,
     bytes: Vec<u8>,
-    /// The latest batch if it has no entries. It only moves the time, so it replaces the one before.
+    /// The latest batch, if it has no entries. It only moves the time, so the next replaces it.
     idle: Option<Batch>,
     /// The `at` of the newest complete state.
     pub(super) current_at: Option<Instant>,
@@ -40,27 +42,35 @@ pub(super) struct OpenSegment {
 }
 
 impl OpenSegment {
-    /// Begins the segment after `tip`, or the first one of a series.
-    pub(super) fn new(tip: Option<(u64, SegmentHeader)>, keep: Option<u64>) -> Self {
-        let (number, header) = tip.unwrap_or_default();
+    /// Begins the segment after `number`, which has this header. Before the first segment of a
+    /// series, only the options of the archiver and the watched time are set.
+    pub(super) fn after(number: u64, header: SegmentHeader) -> Self {
         Self {
             number: number + 1,
-            header: SegmentHeader { keep, ..header },
+            header: SegmentHeader { after: header.end.index, ..header },
             bytes: Vec::new(),
             idle: None,
             current_at: None,
-            is_new_series: tip.is_none(),
+            is_new_series: number == 0,
         }
     }
 
-    pub(super) fn add(&mut self, Received { batch, end, at }: Received) {
+    pub(super) fn add(&mut self, Received { batch, end, at, is_unproven }: Received) {
+        if mem::take(&mut self.is_new_series) {
+            (self.header.after, self.header.newest) = (batch.after, batch.goal);
+        }
         let (from, to) = (self.header.newest, batch.goal);
         self.header.end = end;
+        if is_unproven {
+            self.header.unproven = self.number;
+        }
         if end.index == to.index {
-            let was_blind = to.millis.saturating_sub(from.millis) > MAX_BLIND_MILLIS;
-            if !mem::take(&mut self.is_new_series) && was_blind && to.revision != from.revision {
+            let pause_millis = to.millis.saturating_sub(from.millis);
+            // Not the revision: users, leases and settings change without it.
+            if pause_millis > MAX_BLIND_MILLIS && to.index != from.index {
                 self.header.last_gap = Some(Gap { from, to, segment: self.number });
             }
+            self.header.watched_millis += pause_millis.min(MAX_BLIND_MILLIS);
             self.header.newest = to;
             self.current_at = Some(at);
         }
@@ -92,6 +102,7 @@ impl OpenSegment {
         let compressed = lz4_flex::compress_prepend_size(&self.bytes);
         self.bytes.clear();
         self.number += 1;
+        self.header.after = self.header.end.index;
         compressed
     }
 
@@ -111,12 +122,17 @@ mod tests {
     fn batch(second: u64, revision: u64, index: u64, entries: &[u8]) -> Received {
         let goal = Moment { millis: second * 1000, revision, index: revision };
         let batch = Batch { goal, entries: entries.into(), ..Batch::default() };
-        Received { batch, end: LogEnd { index, ..LogEnd::default() }, at: Instant::now() }
+        Received {
+            batch,
+            end: LogEnd { index, ..LogEnd::default() },
+            at: Instant::now(),
+            is_unproven: false,
+        }
     }
 
     #[test]
-    fn only_a_long_pause_in_which_keys_have_changed_is_a_gap() {
-        let mut segment = OpenSegment::new(None, None);
+    fn only_a_long_pause_in_which_the_log_has_grown_is_a_gap() {
+        let mut segment = OpenSegment::after(0, SegmentHeader::default());
         for received in [batch(100, 5, 5, b""), batch(500, 5, 5, b""), batch(510, 6, 6, b"x")] {
             segment.add(received);
             assert!(!segment.is_full());
@@ -128,13 +144,14 @@ mod tests {
         let gap = segment.header.last_gap.unwrap();
         assert_eq!((gap.from.millis, gap.to.millis, gap.segment), (510_000, 521_000, 1));
         assert!(segment.is_full());
+        assert_eq!(segment.header.watched_millis, 30_000, "each pause counts ten seconds");
         segment.close();
         assert!(!segment.is_full() && segment.is_empty());
     }
 
     #[test]
     fn an_idle_cluster_takes_no_more_space_with_time() {
-        let mut segment = OpenSegment::new(None, None);
+        let mut segment = OpenSegment::after(0, SegmentHeader::default());
         for second in 0..1000 {
             segment.add(batch(second, 5, 5, b""));
         }

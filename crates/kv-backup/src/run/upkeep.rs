@@ -1,10 +1,10 @@
 //! Checks now and then that the storage still has what the newest moment needs, and prunes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use log::warn;
 
-use super::reports::Status;
+use super::status::Status;
 use crate::archive::Archive;
 use crate::archive::format::SeriesId;
 use crate::archive::series::{Scope, Series};
@@ -13,34 +13,48 @@ use crate::failure::Failure;
 use crate::prune::Pruner;
 use crate::signals;
 
-/// The time between two checks, in upload intervals: five minutes by default.
-const INTERVALS: u32 = 150;
+/// The time between two looks at one object, and between two listings, in upload intervals.
+const INTERVALS_PER_LOOK: u32 = 5;
+const INTERVALS_PER_LISTING: u32 = 150;
 
-pub(super) fn run(archive: &Archive, id: SeriesId, args: &RunArgs, status: &Status) {
-    let often = args.keep.map_or(Duration::MAX, |keep| (keep / 10).max(args.interval));
-    let pause = often.min(args.interval * INTERVALS);
-    let mut pruner = args.keep.map(|keep| Pruner::new(archive.clone(), keep));
-    // An archiver that restarts more often than that must prune too.
-    let mut next = pause.min(args.interval * 10);
-    while status.sleep(std::mem::replace(&mut next, pause)) {
-        let Some(archived) = status.archived() else { continue };
+/// Runs until the session ends. Ends it, and returns true, if objects have disappeared.
+pub(super) fn run(archive: &Archive, id: SeriesId, args: &RunArgs, status: &Status) -> bool {
+    let often = args.keep.map_or(Duration::MAX, |keep| keep / 10);
+    let pause = often.min(args.interval * INTERVALS_PER_LISTING);
+    let mut pruner = args.keep_millis().map(|keep| Pruner::new(archive.clone(), keep));
+    let mut listed_at = None::<Instant>;
+    while status.sleep(args.interval * INTERVALS_PER_LOOK) {
+        let Some(base) = status.base() else { continue };
+        // A directory that was emptied or unmounted takes new segments without any error.
+        let is_gone = archive.storage.get(&id.manifest(base.number), Some(1)) == Ok(None);
+        if !is_gone && listed_at.is_some_and(|at| at.elapsed() < pause) {
+            continue;
+        }
+        listed_at = Some(Instant::now());
         let result = Series::load(archive, id, Scope::Newest).and_then(|series| {
-            if archived.is_restorable && !is_complete(archive, &series)? {
-                warn!("objects of series {id} have disappeared: taking a full backup");
-                status.lose_full(if series.fulls.is_empty() { u64::MAX } else { series.last_full });
-                return Ok(());
+            let is_complete = is_complete(archive, &series)?;
+            if let Some(pruner) = pruner.as_mut().filter(|_| is_complete) {
+                pruner.prune(&series)?;
             }
-            pruner.as_mut().map_or(Ok(()), |pruner| pruner.prune(&series))
+            Ok(is_complete)
         });
-        if let (Err(failure), false) = (result, signals::is_stopping()) {
-            warn!("cannot check or prune the archive: {failure}");
+        match result {
+            Ok(false) => {
+                status.finish();
+                return true;
+            }
+            Err(failure) if !signals::is_stopping() => {
+                warn!("cannot check or prune the archive: {failure}");
+            }
+            Ok(true) | Err(_) => {}
         }
     }
+    false
 }
 
 /// Looks only at listings. Finding damaged content is the task of `verify`.
 fn is_complete(archive: &Archive, series: &Series) -> Result<bool, Failure> {
-    let Some(full) = series.base_of_tip() else { return Ok(false) };
+    let Some(full) = series.base_of_log() else { return Ok(false) };
     let parts = archive.storage.list(&series.id.parts(full.number, full.attempt), None)?;
     Ok(parts.iter().map(|it| it.bytes).sum::<u64>() >= full.bytes)
 }

@@ -9,8 +9,8 @@ use super::Retries;
 use super::cluster::Cluster;
 use super::follower::Queue;
 use super::full::Fulls;
-use super::reports::Status;
 use super::segment::{OpenSegment, Received};
+use super::status::Status;
 use crate::archive::Archive;
 use crate::archive::format::SeriesId;
 use crate::failure::Failure;
@@ -47,6 +47,9 @@ impl Uploader<'_> {
         }
         let (mut written_at, mut is_last) = (None::<Instant>, false);
         while !is_last {
+            if self.status.is_finished() {
+                break;
+            }
             let mut timeout = self.interval / 10;
             // After an outage, many batches share a segment.
             while !self.segment.is_full() {
@@ -77,9 +80,9 @@ impl Uploader<'_> {
             }
             // An archiver that has written nothing may be standing by.
             if written_at.is_some() && !is_last {
-                self.fulls.poll(self.cluster, self.segment.number - 1, self.status);
+                self.fulls.poll(self.cluster, self.segment.number - 1, &self.segment.header);
                 if let (Some(at), false) = (self.segment.current_at, self.segment.has_entries()) {
-                    self.status.note(self.segment.header.end.index, at, self.fulls.is_restorable());
+                    self.status.note(self.segment.header.end.index, at, self.fulls.base());
                 }
             }
         }

@@ -179,12 +179,4 @@ mod tests {
         );
         assert!(node_id("b").is_err() && node_id("0").is_err());
     }
-
-    #[test]
-    fn a_duration_leaves_some_time() {
-        assert_eq!(duration("1"), Ok(Duration::from_millis(1)));
-        for none in ["0", "0s", "5x"] {
-            assert!(duration(none).is_err(), "{none}");
-        }
-    }
 }

@@ -564,6 +564,7 @@ impl Node {
             Query::Redirect(error) => Err(error),
             Query::Trace(..) => return,
             Query::Transaction(_)
+            | Query::Log(_)
             | Query::Lease(..)
             | Query::Auth(..)
             | Query::Denied(_)

@@ -10,6 +10,17 @@ use crate::node::{Cluster, run, server, terminate, wait_for};
 use crate::secure::{credentials, node};
 use crate::skip::skip;
 
+/// Returns the library that gives a process another wall clock.
+pub(crate) fn faketime() -> Option<PathBuf> {
+    let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+    let mut files = folders.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
+    let library = files.find(|it| it.exists());
+    if library.is_none() {
+        skip("libfaketime");
+    }
+    library
+}
+
 /// A secure cluster and its operator. With `faketime`, all their processes share a wall clock.
 struct Site {
     cluster: Cluster,
@@ -23,13 +34,7 @@ impl Site {
     }
 
     fn with_clock(nodes: usize, days: i64) -> Option<Self> {
-        let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-        let mut files = folders.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
-        let Some(library) = files.find(|it| it.exists()) else {
-            skip("libfaketime");
-            return None;
-        };
-        let site = Self { faketime: Some(library), ..Self::new(nodes)? };
+        let site = Self { faketime: Some(faketime()?), ..Self::new(nodes)? };
         site.set_clock(days);
         Some(site)
     }

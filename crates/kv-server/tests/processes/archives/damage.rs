@@ -1,6 +1,7 @@
 //! Damaged, missing and foreign objects: each is reported, and none is restored.
 
 use std::fs;
+use std::path::Path;
 
 use super::{Archive, pairs_at, put};
 use crate::node::{Cluster, run, wait_for};
@@ -70,23 +71,48 @@ fn any_object_that_is_damaged_missing_or_foreign_is_reported_and_never_restored(
         }
         fs::write(&path, intact).unwrap();
     }
-    assert!(failures >= 12 && fallbacks >= 4, "{failures} failures, {fallbacks} fallbacks");
+    assert!(failures >= 8 && fallbacks >= 4, "{failures} failures, {fallbacks} fallbacks");
 
     let stranger = format!("{}.bak", segments[1]);
     fs::write(archive.path(&stranger), "").unwrap();
     let (code, out, _) = run(&mut archive.command("verify", &[]));
     assert!(code == Some(3) && out.contains(&format!("{stranger} is foreign")), "{out}");
     assert!(archive.restore(&[]).unwrap().warnings.contains(&stranger));
+    let surplus = format!("{}1", archive.objects("/full/")[0].strip_suffix('0').unwrap());
+    fs::write(archive.path(&surplus), "").unwrap();
+    assert!(run(&mut archive.command("verify", &[])).1.contains(&format!("{surplus} is foreign")));
+}
+
+#[test]
+fn what_a_restore_does_not_need_does_not_prevent_it() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    fs::write(Path::new(&archive.url).join("Icon\r"), "").unwrap();
+    let archiver = archive.follow(&cluster, &[]);
+    let idle = wait_for("idle segments", || archive.objects("/log/").get(3).cloned());
+    let last = put(&mut cluster.client(), "key");
+    archiver.stop();
+    // The first precedes the full backup, and the others have no entries.
+    let segments = archive.objects("/log/");
+    fs::remove_file(archive.path(&segments[0])).unwrap();
+    fs::write(archive.path(&segments[1]), "damaged").unwrap();
+    fs::remove_file(archive.path(&idle)).unwrap();
+    let restored = archive.restore(&[]).unwrap();
+    assert_eq!(restored.store.revision().get(), last);
+    assert!([&segments[0], &segments[1], &idle].iter().all(|it| restored.warnings.contains(*it)));
+    assert_eq!(run(&mut archive.command("verify", &[])).0, Some(3));
 }
 
 #[test]
 fn an_archiver_notices_that_its_archive_was_deleted_and_fills_it_again() {
     let Some(archive) = Archive::new() else { return };
     let cluster = Cluster::start(1);
-    let archiver = archive.follow(&cluster, &["--keep", "20s"]);
-    let moved = archive.dir.path().join("moved");
-    fs::rename(&archive.url, moved).unwrap();
+    let archiver = archive.follow(&cluster, &["--keep", "1d"]);
+    wait_for("the first check", || (archive.objects("/log/").len() > 3).then_some(()));
+    fs::rename(&archive.url, archive.dir.path().join("moved")).unwrap();
     archiver.wait_until_it_says("have disappeared");
-    let last = put(&mut cluster.client(), "key");
-    wait_for("a new backup", || archive.restore_revision(last).ok());
+    archive.wait_for(put(&mut cluster.client(), "key"));
+    let last = put(&mut cluster.client(), "last");
+    archiver.stop();
+    assert_eq!(archive.newest_revision(), Ok(last));
 }

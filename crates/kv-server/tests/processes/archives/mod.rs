@@ -1,6 +1,8 @@
 //! `kv-backup` with real clusters: what it archives is what a restore returns.
 
+mod clocks;
 mod damage;
+mod logins;
 mod moments;
 mod pruning;
 mod rivals;
@@ -12,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use kv_client::Client;
-use kv_proto::{KeyValue, Range, Revision};
+use kv_proto::{KeyValue, Range, Revision, Setting};
 use kv_store::Store;
 use kv_store::snapshot::{Restore, read_piece};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::http::get;
 use crate::node::{Cluster, run, server, terminate, wait_for};
 use crate::skip::skip;
 
@@ -132,6 +135,10 @@ impl Archive {
         self.restore(&["--revision", &revision.to_string()])
     }
 
+    fn newest_revision(&self) -> Result<u64, (i32, String)> {
+        self.restore(&[]).map(|it| it.store.revision().get())
+    }
+
     fn assert_intact(&self) {
         let (code, out, said) = run(&mut self.command("verify", &[]));
         assert!(code == Some(0) && out.contains("digests of the cluster match"), "{out}{said}");
@@ -141,13 +148,14 @@ impl Archive {
     fn objects(&self, part: &str) -> Vec<String> {
         let found = run(Command::new("find").args([&self.url, "-type", "f", "-printf", "%P\n"])).1;
         let names = found.lines().filter(|name| name.contains(part) && !name.contains('#'));
-        let mut names: Vec<_> = names.map(str::to_owned).collect();
+        let names = names.map(|name| name.trim_start_matches("series/").to_owned());
+        let mut names: Vec<_> = names.collect();
         names.sort();
         names
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        Path::new(&self.url).join(name)
+        Path::new(&self.url).join("series").join(name)
     }
 }
 
@@ -183,6 +191,15 @@ impl Restored {
 
 fn revision(client: &mut Client) -> u64 {
     client.get(b"none").unwrap().header.revision.get()
+}
+
+fn set(client: &mut Client, setting: Setting, value: u64) {
+    client.change_settings([(setting, Some(value))].into_iter().collect()).unwrap();
+}
+
+fn wait_for_metric(cluster: &Cluster, line: &str) {
+    let is_there = || get(&cluster.client_address(1), "/metrics").1.contains(&format!("\n{line}"));
+    wait_for(line, || is_there().then_some(()));
 }
 
 fn put(client: &mut Client, key: &str) -> u64 {

@@ -6,14 +6,10 @@ use std::time::Duration;
 use kv_client::Client;
 use kv_proto::{LeaseChange, LeaseCommand, LeaseId, Put, Setting};
 
-use super::{Archive, pairs_at, put, revision};
+use super::{Archive, pairs_at, put, revision, set, wait_for_metric};
 use crate::cli::{command, kv_cli};
-use crate::http::get;
 use crate::node::{Cluster, run, send_signal, wait_for};
-
-fn set(client: &mut Client, setting: Setting, value: u64) {
-    client.change_settings([(setting, Some(value))].into_iter().collect()).unwrap();
-}
+use crate::restore::restore;
 
 fn put_leased(client: &mut Client, id: u64, ttl_millis: u64) {
     let (id, key) = (LeaseId::new(id), format!("leased/{id}"));
@@ -98,15 +94,10 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
     let mut client = cluster.client();
     set(&mut client, Setting::BackupMaxAge, 5000);
     let archiver = archive.follow(&cluster, &[]);
-    let metric = |text: &str| {
-        wait_for(text, || {
-            get(&cluster.client_address(1), "/metrics").1.contains(text).then_some(())
-        });
-    };
-    metric("\nkv_backup_age_seconds ");
-    metric("\nkv_backup_stale 0");
+    wait_for_metric(&cluster, "kv_backup_age_seconds ");
+    wait_for_metric(&cluster, "kv_backup_stale 0");
     send_signal(archiver.child.id(), "-STOP");
-    metric("\nkv_backup_stale 1");
+    wait_for_metric(&cluster, "kv_backup_stale 1");
     let (unseen, time) = (put(&mut client, "a"), jiff::Timestamp::now().to_string());
     let last = put(&mut client, "b");
     if let Some(cli) = kv_cli() {
@@ -117,13 +108,32 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
     std::thread::sleep(Duration::from_secs(8));
     send_signal(archiver.child.id(), "-CONT");
     archive.wait_for(last);
-    metric("\nkv_backup_stale 0");
+    wait_for_metric(&cluster, "kv_backup_stale 0");
 
     let (code, said) = archive.restore(&["--at", &time]).err().unwrap();
     let nearest = [format!("(revision {}) and", unseen - 1), format!("(revision {last})")];
     assert!(code == 1 && nearest.iter().all(|it| said.contains(it)), "{said}");
     assert_eq!(archive.restore_revision(unseen).unwrap().pairs(), pairs_at(&mut client, unseen));
     assert_eq!(archive.series().len(), 1);
+    let listed = run(&mut archive.command("list", &[])).1;
+    assert!(listed.contains("at unknown times"), "{listed}");
+}
+
+#[test]
+fn revisions_rise_with_each_restore_even_of_an_older_series() {
+    let Some(archive) = Archive::new() else { return };
+    let restored = |flags: &[&str]| {
+        let (mut cluster, state) = (Cluster::unstarted(1), archive.restore(flags).unwrap());
+        assert_eq!(restore(&cluster, 1, &state.file).0, Some(0));
+        cluster.start_all();
+        archive.follow(&cluster, &[]).stop();
+        revision(&mut cluster.client())
+    };
+    archive.follow(&Cluster::start(1), &[]).stop();
+    let first = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    let second = restored(&[]);
+    let third = restored(&["--revision", &second.to_string()]);
+    assert!(third > second && restored(&["--series", &first]) > third);
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn the_last_good_backup_stays_however_old_it_is() {
 fn another_key_begins_a_series_and_the_old_one_goes_when_it_has_expired() {
     let Some(mut archive) = Archive::new() else { return };
     let cluster = Cluster::start(1);
-    archive.follow(&cluster, &[]).stop();
+    archive.follow(&cluster, &["--keep", "1s"]).stop();
     let old = archive.series()[0]["series"].as_str().unwrap().to_owned();
     archive.encrypt();
     let archiver = archive.follow(&cluster, &["--keep", "1s"]);

@@ -1,22 +1,29 @@
 //! Several archivers and several clusters at one URL.
 
+use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use super::{Archive, pairs_at, put};
-use crate::node::{Cluster, run, wait_for};
+use crate::node::{Cluster, run, send_signal, wait_for};
+use crate::restore::restore;
 
 #[test]
 fn a_second_archiver_stands_by_and_takes_over() {
     let Some(archive) = Archive::new() else { return };
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
-    let first = archive.follow(&cluster, &[]);
-    let second = archive.start(&cluster.client_address(1), &[]);
+    // Both find the archive empty.
+    send_signal(cluster.pid(1), "-STOP");
+    let [first, second] = [(); 2].map(|()| archive.start(&cluster.client_address(1), &[]));
+    std::thread::sleep(Duration::from_millis(500));
+    send_signal(cluster.pid(1), "-CONT");
     let stands_by = |said: String| said.contains("stands by");
     wait_for("one to stand by", || {
         put(&mut client, "key");
         (stands_by(first.said()) || stands_by(second.said())).then_some(())
     });
+    archive.wait_for(put(&mut client, "key"));
     let (_standby, active) =
         if stands_by(first.said()) { (first, second) } else { (second, first) };
     let before = put(&mut client, "before");
@@ -44,33 +51,103 @@ fn another_cluster_neither_changes_nor_prunes_an_archive_and_is_never_chosen_by_
     assert!(code == 2 && said.contains(&name), "{said}");
     let restored = archive.restore(&["--series", &name[..6]]).unwrap();
     assert_eq!(restored.pairs(), pairs_at(&mut cluster.client(), last));
+    fs::remove_dir_all(archive.path(&format!("{name}/index"))).unwrap();
+    assert_eq!(archive.restore(&[]).err().unwrap().0, 2, "even if only the other is restorable");
+}
+
+#[test]
+fn an_archiver_with_a_shorter_keep_prunes_nothing_of_another() {
+    let Some(mut archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    let first = archive.follow(&cluster, &["--keep", "30d", "--full-interval", "200ms"]);
+    first.wait_until_it_says("full backup 3 is complete");
+    let name = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    archive.encrypt();
+    let second =
+        archive.start(&cluster.client_address(1), &["--keep", "1ms", "--full-interval", "200ms"]);
+    wait_for("prunings", || (second.said().matches("pruned series").count() > 1).then_some(()));
+    assert!(!second.said().contains(&format!("pruned series {name}")), "{}", second.said());
+    assert_eq!(archive.objects(&format!("{name}/index/0000000001")).len(), 1);
+}
+
+/// Archives a key, and then starts the cluster from a copy without it. Returns the key's time.
+fn roll_back(archive: &Archive, cluster: &mut Cluster) -> String {
+    put(&mut cluster.client(), "shared");
+    cluster.stop(1);
+    let copy = cluster.folder().join("copy");
+    assert_eq!(run(Command::new("cp").arg("-a").arg(cluster.data(1)).arg(&copy)).0, Some(0));
+    cluster.restart(1);
+    let archiver = archive.follow(cluster, &[]);
+    let time = archive.wait_for(put(&mut cluster.client(), "original"));
+    archiver.stop();
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    fs::rename(copy, cluster.data(1)).unwrap();
+    cluster.restart(1);
+    // The same timeline and term, and a longer log.
+    for _ in 0..20 {
+        put(&mut cluster.client(), "copy");
+    }
+    time
+}
+
+fn keys(archive: &Archive, flags: &[&str]) -> Vec<String> {
+    let pairs = archive.restore(flags).unwrap().pairs().into_iter();
+    pairs.map(|it| String::from_utf8_lossy(&it.key).into_owned()).collect()
 }
 
 #[test]
 fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
     let Some(archive) = Archive::new() else { return };
     let mut cluster = Cluster::start(1);
-    put(&mut cluster.client(), "shared");
-    cluster.stop(1);
-    let copy = cluster.folder().join("copy");
-    assert_eq!(run(Command::new("cp").arg("-a").arg(cluster.data(1)).arg(&copy)).0, Some(0));
-    cluster.restart(1);
-    let archiver = archive.follow(&cluster, &[]);
-    let revision = put(&mut cluster.client(), "original");
-    let time = archive.wait_for(revision);
-    archiver.stop();
-    cluster.stop(1);
-    std::fs::remove_dir_all(cluster.data(1)).unwrap();
-    std::fs::rename(copy, cluster.data(1)).unwrap();
-    cluster.restart(1);
-    // The same timeline and term, and a longer log.
-    let last = (0..20).map(|_| put(&mut cluster.client(), "copy")).last().unwrap();
+    let time = roll_back(&archive, &mut cluster);
     archive.follow(&cluster, &[]).wait_until_it_says("another history");
-    let keys = |flags: &[&str]| {
-        let pairs = archive.restore(flags).unwrap().pairs().into_iter();
-        pairs.map(|it| String::from_utf8_lossy(&it.key).into_owned()).collect::<Vec<_>>()
-    };
-    assert_eq!(keys(&["--at", &time]), ["original", "shared"]);
-    assert_eq!(keys(&["--revision", &last.to_string()]), ["copy", "shared"]);
+    assert_eq!(keys(&archive, &["--at", &time]), ["original", "shared"]);
+    assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
     archive.assert_intact();
+}
+
+#[test]
+fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    roll_back(&archive, &mut cluster);
+    // It forgets its earlier digests.
+    cluster.stop(1);
+    cluster.restart(1);
+    // A file in place of its directory makes every full backup fail.
+    let fulls = archive.path(&format!("{}/full", archive.series()[0]["series"].as_str().unwrap()));
+    let aside = archive.dir.path().join("aside");
+    fs::rename(&fulls, &aside).unwrap();
+    fs::write(&fulls, "").unwrap();
+    let archiver = archive.start(&cluster.client_address(1), &[]);
+    archiver.wait_until_it_says("taking full backup 2");
+    drop(archiver);
+    fs::remove_file(&fulls).unwrap();
+    fs::rename(aside, fulls).unwrap();
+    let archiver = archive.start(&cluster.client_address(1), &[]);
+    archiver.wait_until_it_says("is complete");
+    archiver.stop();
+    assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
+}
+
+#[test]
+fn a_node_that_is_left_of_the_old_cluster_does_not_hold_the_archiver_back() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(3);
+    let endpoints = (1..=3).map(|id| cluster.client_address(id)).collect::<Vec<_>>().join(",");
+    let _archiver = archive.start(&endpoints, &["--timeout", "1s"]);
+    archive.wait_for(put(&mut cluster.client(), "key"));
+    let restored = archive.restore(&[]).unwrap();
+    for id in 1..=2 {
+        cluster.kill(id);
+    }
+    for id in 1..=2 {
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        assert_eq!(restore(&cluster, id, &restored.file).0, Some(0));
+    }
+    for id in 1..=2 {
+        cluster.restart(id);
+    }
+    archive.wait_for(1_000_000_000);
 }

@@ -49,10 +49,10 @@ fn every_series_of_the_dashboards_and_alerts_exists() {
         let samples: Vec<_> = page.lines().filter(|line| !line.starts_with('#')).collect();
         wanted = &wanted - &names(&samples.join("\n"));
     }
-    // `certificates.rs` shows these two, through `doctor`.
-    let of_secure =
-        "kv_authority_expiry_timestamp_seconds kv_user_certificate_expiry_timestamp_seconds";
-    assert_eq!(wanted, names(of_secure));
+    // `certificates.rs` shows the first two, through `doctor`, and `archives` the others.
+    let optional = "kv_authority_expiry_timestamp_seconds \
+        kv_user_certificate_expiry_timestamp_seconds kv_backup_stale kv_backup_age_seconds";
+    assert_eq!(wanted, names(optional));
 }
 
 #[test]

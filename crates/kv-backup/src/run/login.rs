@@ -1,0 +1,78 @@
+//! [`Login`]: the credentials of a process that runs for months.
+//!
+//! A password file and a saved login are read again for each connection, so that an operator can
+//! replace them without a restart.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::ExitCode;
+use kv_client::{Config, Credentials};
+use kv_connect::{ConnectArgs, logins};
+
+use crate::failure::Failure;
+
+/// Each failed login is in the audit log, and counts against this machine.
+const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Login {
+    args: ConnectArgs,
+    /// With the credentials from the start, which may have come from a prompt or a pipe.
+    config: Config,
+    denied: Mutex<Option<(Option<Credentials>, Instant, Failure)>>,
+}
+
+impl Login {
+    pub(super) fn new(args: ConnectArgs, connect_timeout: Duration) -> Result<Self, String> {
+        let mut config = args.config()?;
+        config.credentials = args.credentials()?;
+        config.connect_timeout = Some(connect_timeout.max(config.timeout / 3));
+        Ok(Self { args, config, denied: Mutex::default() })
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.config.timeout
+    }
+
+    pub(super) fn anonymous(&self) -> Config {
+        let mut config = self.config.clone();
+        config.credentials = None;
+        config
+    }
+
+    /// Returns the configuration with the current credentials.
+    pub(super) fn config(&self) -> Config {
+        let (mut config, login) = (self.config.clone(), &self.args.login);
+        if login.user.is_none() || login.password_file.as_ref().is_some_and(|it| it.is_file()) {
+            config.credentials = self.args.credentials().unwrap_or(config.credentials);
+        }
+        config
+    }
+
+    /// Calls `log_in`, unless the same credentials were denied a moment ago.
+    pub(super) fn attempt<T>(
+        &self,
+        log_in: impl FnOnce(&Config) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let config = self.config();
+        let denied = || self.denied.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((credentials, at, failure)) = &*denied()
+            && *credentials == config.credentials
+            && at.elapsed() < PAUSE_AFTER_DENIAL
+        {
+            return Err(failure.clone());
+        }
+        let result = log_in(&config);
+        if let (Some(Credentials::Token(old)), Some(new)) =
+            (&config.credentials, config.renewed_token())
+        {
+            logins::renew(old, &new);
+        }
+        result.inspect_err(|failure| {
+            if failure.code == ExitCode::NotPermitted {
+                *denied() = Some((config.credentials, Instant::now(), failure.clone()));
+            }
+        })
+    }
+}
