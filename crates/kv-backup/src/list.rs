@@ -69,13 +69,14 @@ fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
                 "last_revision": to.revision,
             })
         });
+        let revisions = series.spans.iter().map(|it| [it.start.revision, it.end.revision]);
         json!({
             "series": series.id.to_string(),
             "full_backups": series.fulls.len(),
             "bytes": series.size_bytes(),
             "encrypted": series.key.is_some(),
             "ranges": ranges.collect::<Vec<_>>(),
-            "revisions": series.spans.iter().map(|it| [it.start.revision, it.end.revision]).collect::<Vec<_>>(),
+            "revisions": revisions.collect::<Vec<_>>(),
             "problems": series.problems.iter().map(|it| &it.text).collect::<Vec<_>>(),
         })
     };

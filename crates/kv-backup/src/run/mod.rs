@@ -10,7 +10,7 @@
 //! when another archiver has written the next segment. The next session reads the archive again, so
 //! a crash and a lost race have the same recovery, and an archiver has no state of its own.
 //!
-//! [`cluster`] and [`login`] make the connections, and [`segment`] decides what goes into a segment.
+//! [`cluster`] and [`login`] make the connections, and [`segment`] decides what a segment has.
 
 mod cluster;
 mod follower;
