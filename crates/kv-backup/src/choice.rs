@@ -16,6 +16,8 @@ pub(crate) enum Target {
     Revision(u64),
 }
 
+pub(crate) const OMIT_TARGET: &str = ": omit --at and --revision to restore that";
+
 pub(crate) type Candidate<'a> = (SeriesId, &'a Span);
 
 impl Target {
@@ -104,10 +106,7 @@ fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
                 text(after)
             )
         }
-        (Some(last), None) => format!(
-            "is after the newest moment, {}: omit --at and --revision to restore that",
-            text(last)
-        ),
+        (Some(last), None) => format!("is after the newest moment, {}{OMIT_TARGET}", text(last)),
         (None, first) => {
             format!("is before the oldest moment, {}", first.map(text).unwrap_or_default())
         }

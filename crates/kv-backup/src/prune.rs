@@ -6,7 +6,7 @@
 //! 3. Another series goes only when all of it is older than the cutoff, and the current series has
 //!    an intact full backup. Its own archiver's `--keep` counts if that is longer.
 //! 4. Series of other timelines, and objects with unknown names, are never deleted.
-//! 5. A marker is written first, so an interrupted pruning does not look like damage.
+//! 5. A marker is written first if there is space, so an interruption does not look like damage.
 //! 6. Age is the time that archivers have watched since. A clock that jumps ahead prunes nothing.
 
 use std::collections::BTreeSet;
@@ -108,8 +108,14 @@ impl Pruner {
 
     fn mark(&self, series: SeriesId, first: u64) -> Result<(), Failure> {
         let name = series.marker(first);
+        let marker = self.archive.seal(&name, (), Vec::new())?;
         // Another archiver may have written it.
-        self.archive.storage.create(&name, &self.archive.seal(&name, (), Vec::new())?).map(drop)
+        let create = || self.archive.storage.create(&name, &marker).map(drop);
+        create().or_else(|_| {
+            // A storage that is full must be pruned too.
+            let is_old = |name| matches!(name, Name::Part { full, .. } if full < first);
+            delete_if(&self.archive, &series.fulls(), is_old).and_then(|()| create())
+        })
     }
 
     /// Deletes what precedes `base`, or all of the series.

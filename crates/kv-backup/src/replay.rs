@@ -24,7 +24,7 @@ use crate::signals;
 type Segments = Box<dyn Iterator<Item = Result<Vec<Batch>, Failure>>>;
 
 pub(crate) struct Replay {
-    series: SeriesId,
+    pub(crate) series: SeriesId,
     segments: Segments,
     /// The number of the segment that is being applied.
     pub(crate) segment: u64,
@@ -213,7 +213,8 @@ impl Replay {
             if (digest, self.store.revision().get()) != (batch.digest, batch.goal.revision) {
                 return Err(damaged(format!(
                     "does not reproduce the cluster's state: at index {index} the digest is \
-                     {digest:016x}, but the cluster had {:016x}",
+                     {digest:016x}, but the cluster had {:016x}; it may have been started from an \
+                     old copy of its disks",
                     batch.digest
                 )));
             }

@@ -24,7 +24,7 @@ use crate::archive::format::{Moment, SeriesId};
 use crate::archive::series::Series;
 use crate::archive::span::Span;
 use crate::args::{FileFormat, RestoreArgs};
-use crate::choice::{Target, choose};
+use crate::choice::{OMIT_TARGET, Target, choose};
 use crate::failure::{Failure, visible, written};
 use crate::progress::Progress;
 use crate::replay::Replay;
@@ -56,6 +56,12 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
         warn!("{problem}");
     }
     let (mut snapshot, moment) = replayed?;
+    if replay.store().is_cut_short() {
+        // The cluster never reports a state in the middle of an entry, so no digest would match
+        // this replay any more. Another one proves the entries up to there.
+        let mut second = load_base(&archive, series, span, target, work_dir)?;
+        prove(&mut second, moment.index, &zone)?;
+    }
     let latest = latest_moment(&all, replay.verified);
     snapshot.remove_secrets();
     let unix_micros = latest.millis.saturating_mul(1000);
@@ -122,7 +128,8 @@ fn find<'a>(
     let chosen = choose(&candidates.collect::<Vec<_>>(), target, zone);
     let (id, span) = chosen.map_err(|failure| match failure.code {
         ExitCode::NotFound if all.iter().any(|it| !it.problems.is_empty()) => {
-            Failure::damage(failure.text)
+            let why = failure.text.trim_end_matches(OMIT_TARGET);
+            Failure::damage(format!("{why}; the damage may be the cause"))
         }
         _ => failure,
     })?;
@@ -138,12 +145,28 @@ fn find<'a>(
                 series.id
             )));
         }
+        // An old copy of the cluster may have overtaken it, or be the only one that is restorable.
+        let is_left = |later: &&Series| {
+            let start = later.spans.first().map(|it| it.start.index);
+            let overlaps =
+                series.tip.zip(start).is_some_and(|(tip, start)| tip.1.newest.index > start);
+            later.id > series.id
+                && later.id <= id
+                && (overlaps || later.tip.is_some_and(|it| it.1.is_fork))
+        };
+        if all.iter().any(is_left) {
+            return Err(Failure::usage(format!(
+                "series {} has writes that the cluster of {id} may have lost, because it was \
+                 started from an old copy of its disks: choose one with --series",
+                series.id
+            )));
+        }
         let is_later = series.tip.is_none_or(|(_, it)| it.newest.index > span.end.index);
         if series.id < id || !is_later {
             continue;
         }
         if !series.problems.is_empty() {
-            let instead = instead(span.end, zone);
+            let instead = instead(id, span.end, zone);
             return Err(Failure::damage(format!("the newest moment is lost{instead}")));
         }
         warn!("series {} has later writes, but no full backup to apply them to yet", series.id);
@@ -151,12 +174,28 @@ fn find<'a>(
     Ok((id, span))
 }
 
-fn instead(intact: Moment, zone: &Zone) -> String {
-    let time = zone.text(intact.millis);
+fn instead(series: SeriesId, intact: Moment, zone: &Zone) -> String {
+    let (time, revision) = (zone.text(intact.millis), intact.revision);
     format!(
-        "; --revision {} restores the last state before the damage, as of {time}",
-        intact.revision
+        "; for the state before that, as of {time}, try --series {series} --revision {revision}"
     )
+}
+
+fn with_remedy(mut failure: Failure, replay: &Replay, zone: &Zone) -> Failure {
+    if failure.is_damage() {
+        failure.text += &instead(replay.series, replay.verified, zone);
+    }
+    failure
+}
+
+/// Replays to the first digest of the cluster at or after `index`.
+fn prove(replay: &mut Replay, index: u64, zone: &Zone) -> Result<(), Failure> {
+    let is_proven = |replay: &Replay| replay.verified.index >= index;
+    let result = replay.advance(|_, it| is_proven(it), |_| {}).and_then(|()| {
+        let unproven = || Failure::damage("the log ends before the next digest of the cluster");
+        is_proven(replay).then_some(()).ok_or_else(unproven)
+    });
+    result.map_err(|failure| with_remedy(failure, replay, zone))
 }
 
 fn load_base(
@@ -203,12 +242,6 @@ fn replay_to(
         };
         goal.index > span.end.index || is_past && !target.includes(goal)
     };
-    let with_remedy = |mut failure: Failure, replay: &Replay| {
-        if failure.is_damage() {
-            failure.text += &instead(replay.verified, zone);
-        }
-        failure
-    };
     match replay.advance(stops, |it| progress.show(position(it) - start, total)) {
         Ok(()) => {}
         // It has only looked ahead.
@@ -219,7 +252,7 @@ fn replay_to(
         {
             warn!("{failure}");
         }
-        Err(failure) => return Err(with_remedy(failure, replay)),
+        Err(failure) => return Err(with_remedy(failure, replay, zone)),
     }
     let (index, revision) = (replay.store().applied_index(), replay.store().revision().get());
     match target {
@@ -233,14 +266,9 @@ fn replay_to(
     }
     let (snapshot, moment) =
         (replay.snapshot()?, Moment { millis: replay.millis, revision, index });
-    // The cluster never reports a state in the middle of an entry, so no later digest would match.
     if !replay.store().is_cut_short() {
         replay.end_at(u64::MAX);
-        let proven = replay.advance(|_, it| it.is_verified(), |_| {}).and_then(|()| {
-            let unproven = || Failure::damage("the log ends before the next digest of the cluster");
-            replay.is_verified().then_some(()).ok_or_else(unproven)
-        });
-        proven.map_err(|failure| with_remedy(failure, replay))?;
+        prove(replay, index, zone)?;
     }
     Ok((snapshot, moment))
 }

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::Pieces;
+use jiff::tz::AmbiguousOffset::{Fold, Gap};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 
@@ -66,13 +67,15 @@ impl Zone {
         let time = match civil {
             Typed::Exact(time) => time,
             Typed::Local(local) => {
-                zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
-                    format!(
-                        "{local} is skipped or repeated in {}, because the clocks change then: add \
-                     the offset, as in '{local}+01:00'",
+                let time = zone.to_ambiguous_timestamp(local);
+                if let Gap { before, after } | Fold { before, after } = time.offset() {
+                    return Err(format!(
+                        "{local} is skipped or repeated in {}, because the clocks change then: \
+                         add the offset, as in '{local}{before}' or '{local}{after}'",
                         self.name()
-                    )
-                })?
+                    ));
+                }
+                time.unambiguous().map_err(|why| why.to_string())?
             }
         };
         Ok(time.as_millisecond().try_into().unwrap_or(0))
@@ -141,6 +144,7 @@ mod tests {
             "2026-12-26T14:05",
             "14:05",
             "13:05Z",
+            "2026-12-26T14:05:00+01",
             "8:05-05:00",
             "2026-12-26T13:05:00Z",
             "2026-12-26 13:05 UTC",
@@ -157,7 +161,7 @@ mod tests {
     #[test]
     fn a_time_that_could_mean_two_moments_is_rejected() {
         for (text, part) in [
-            ("2026-10-25 02:30", "add the offset"),
+            ("2026-10-25 02:30", "02:30:00+02' or '2026-10-25T02:30:00+01'"),
             ("2026-03-29 02:30", "add the offset"),
             ("2026-12-26", "time of day is missing"),
             ("10 ago", "unit is missing"),

@@ -622,6 +622,11 @@ impl Store {
         self.disk().map_or(0, |disk| disk.sources.view().size_bytes())
     }
 
+    /// The free space on the disk, as the writer has last seen it. Unlimited for a store in memory.
+    pub fn free_bytes(&self) -> u64 {
+        self.disk().map_or(u64::MAX, |disk| disk.sources.chores.free_bytes())
+    }
+
     pub(crate) fn disk(&self) -> Option<&ValueLog> {
         if let Values::Disk(disk) = &self.values { Some(disk) } else { None }
     }
@@ -710,8 +715,7 @@ impl Store {
         }
         let mut retention = self.retention_by_log;
         if retention.history_bytes < u64::MAX {
-            let free_bytes = self.disk().map_or(u64::MAX, |disk| disk.sources.chores.free_bytes());
-            let reachable = self.links.size_bytes().saturating_add(free_bytes);
+            let reachable = self.links.size_bytes().saturating_add(self.free_bytes());
             // A compaction is final and for all nodes, so it is not worth a little space.
             let of_disk = (reachable / 2).max(retention.history_bytes / 64);
             let holds = self.holds_alarm(self.size_in_use(), quota_bytes);

@@ -165,6 +165,8 @@ pub(crate) struct SegmentHeader {
     /// The last segment that continues the one before without a proof, or 0. Only a full backup
     /// from there on is certain to fit the later entries.
     pub(crate) unproven: u64,
+    /// The series has begun because the cluster had another history than the one before.
+    pub(crate) is_fork: bool,
 }
 
 /// The index entry of a full backup. It is written after all parts.
@@ -315,6 +317,7 @@ mod tests {
             after: u64::MAX,
             watched_millis: u64::MAX,
             unproven: u64::MAX,
+            is_fork: false,
         };
         let name = SeriesId { timeline: 1, number: 2 }.segment(u64::MAX);
         let line = header_line(&name, Some(u32::MAX), header, b"");

@@ -205,7 +205,10 @@ impl Series {
     }
 
     fn load_log(&mut self, archive: &Archive, scope: Scope) -> Result<(), Failure> {
+        // Without the oldest manifest, it is unknown where the log begins.
+        let has_oldest = self.fulls.first().is_some_and(|it| it.number == self.first_full);
         let from = self.fulls.iter().map(|it| it.segment).min();
+        let from = from.filter(|_| has_oldest || scope == Scope::Newest);
         let after = from.map(|first| segment_name(first.saturating_sub(1)));
         for (name, object) in self.list(archive, &self.id.log(), after.as_deref())? {
             if let Name::Segment(number) = name {
@@ -216,15 +219,13 @@ impl Series {
         let mut runs = Vec::<Run>::new();
         for range in ranges {
             let first = *range.start();
-            let Some(run) = self.load_run(archive, range, scope)? else { continue };
-            // The segments in between may have had no entries.
-            let mut before = runs.last_mut().filter(|_| scope == Scope::All);
-            if before.is_some() {
+            let Some(mut run) = self.load_run(archive, range, scope)? else { continue };
+            // The missing segments before it may have had no entries.
+            if scope == Scope::All && from.is_some_and(|from| from < first) || !runs.is_empty() {
                 let header = self.header::<SegmentHeader>(archive, &self.id.segment(first))?;
-                before = before
-                    .filter(|it| header.is_some_and(|next| next.content.after == it.end.end.index));
+                run.after = header.map(|it| it.content.after);
             }
-            match before {
+            match runs.last_mut().filter(|it| run.after == Some(it.end.end.index)) {
                 Some(before) => before.extend(run),
                 None => runs.push(run),
             }
@@ -233,6 +234,10 @@ impl Series {
         let tip = runs.last().map(|run| (*run.segments.end(), run.end));
         self.tip = tip.filter(|(number, _)| Some(*number) == last);
         self.find_missing_fulls(archive, scope, tip.map_or(0, |(_, header)| header.full))?;
+        // Parts are written only after the first segment.
+        if self.is_empty() && !archive.storage.list(&self.id.fulls(), None)?.is_empty() {
+            self.problems.push(missing(&self.id.log()));
+        }
         self.spans = spans(&self.fulls, &runs);
         Ok(())
     }
@@ -293,7 +298,7 @@ impl Series {
             next = before.and_then(|(_, it)| it.last_gap).filter(|it| it.segment < gap.segment);
         }
         gaps.reverse();
-        Ok(Some(Run { segments: first..=last, end, gaps }))
+        Ok(Some(Run { segments: first..=last, after: None, end, gaps }))
     }
 
     fn last_header(

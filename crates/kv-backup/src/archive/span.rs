@@ -8,6 +8,8 @@ use super::format::{Gap, Manifest, Moment, SegmentHeader};
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) segments: RangeInclusive<u64>,
+    /// The index before its first entry, if segments before it are missing.
+    pub(crate) after: Option<u64>,
     /// The header of the last one.
     pub(crate) end: SegmentHeader,
     /// In order.
@@ -44,7 +46,9 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
         // A backup may be ahead of the log. The revisions in between are then missing.
         let follows = |run: &&Run| {
             let (first, last) = (*run.segments.start(), *run.segments.end());
-            (first - 1..=last).contains(&full.segment) && run.end.newest.index >= start.index
+            let reaches_back =
+                first <= full.segment + 1 || run.after.is_some_and(|it| it <= start.index);
+            reaches_back && full.segment <= last && run.end.newest.index >= start.index
         };
         let Some(run) = runs.iter().find(follows) else {
             spans.push(Span {
@@ -100,7 +104,12 @@ pub(crate) mod tests {
     pub(crate) fn run(from: u64, to: u64, gaps: &[(u64, u64)]) -> Run {
         let gap = |&(from, to)| Gap { from: moment(from), to: moment(to), segment: to / 10 };
         let end = SegmentHeader { newest: moment(to), ..SegmentHeader::default() };
-        Run { segments: from / 10..=to / 10, end, gaps: gaps.iter().map(gap).collect() }
+        Run {
+            segments: from / 10..=to / 10,
+            after: None,
+            end,
+            gaps: gaps.iter().map(gap).collect(),
+        }
     }
 
     fn ranges(fulls: &[u64], runs: &[Run]) -> Vec<(u64, u64)> {

@@ -33,6 +33,10 @@ const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// name with a control character, so whatever else is at the URL must not be listed.
 const DIRECTORY: &str = "series";
 
+/// How file systems and S3 servers say that they are full.
+const FULL: [&str; 4] = ["No space left", "quota exceeded", "StorageFull", "QuotaExceeded"];
+const WHEN_FULL: &str = "; add space, or restart with a shorter --keep";
+
 /// Where an archive is.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Location {
@@ -59,6 +63,7 @@ pub(crate) struct Storage {
     url: String,
     store: Arc<dyn ObjectStore>,
     prefix: Path,
+    is_directory: bool,
     runtime: Arc<Runtime>,
 }
 
@@ -185,7 +190,8 @@ impl Storage {
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime =
             runtime.map_err(|why| Failure::unavailable(format!("cannot start a thread: {why}")))?;
-        Ok(Self { url: url.into(), store, prefix, runtime: Arc::new(runtime) })
+        let is_directory = !url.to_lowercase().starts_with("s3:");
+        Ok(Self { url: url.into(), store, prefix, is_directory, runtime: Arc::new(runtime) })
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -211,7 +217,13 @@ impl Storage {
         name: &str,
         content: &'static str,
     ) -> Result<bool, Failure> {
-        Ok(!self.put(name, &content.into())? || !self.put(name, &content.into())?)
+        let is_rejected = || self.put(name, &content.into()).map(|is_created| !is_created);
+        match is_rejected() {
+            Ok(false) => is_rejected(),
+            // A directory always does, and one that is full must be continued and pruned.
+            Err(failure) if is_full(&failure) && self.is_directory => Ok(true),
+            result => result,
+        }
     }
 
     fn put(&self, name: &str, content: &PutPayload) -> Result<bool, Failure> {
@@ -341,6 +353,10 @@ impl Storage {
     }
 }
 
+pub(crate) fn is_full(failure: &Failure) -> bool {
+    failure.text.ends_with(WHEN_FULL)
+}
+
 /// The library has no types for the errors of a listing, so this looks for the codes of S3.
 fn explain(error: &Error) -> (ExitCode, String) {
     let text = causes(error);
@@ -358,6 +374,7 @@ fn explain(error: &Error) -> (ExitCode, String) {
         (_, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
             (ExitCode::NotPermitted, "")
         }
+        _ if FULL.iter().any(|it| text.contains(it)) => (ExitCode::Unavailable, WHEN_FULL),
         _ if text.contains("Permission denied") => (ExitCode::NotPermitted, ""),
         _ => (ExitCode::Unavailable, ""),
     };

@@ -30,6 +30,7 @@ pub(super) struct Cluster {
     given: Vec<String>,
     login: Arc<Login>,
     known: Arc<Mutex<Known>>,
+    skipped: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -42,7 +43,12 @@ struct Known {
 impl Cluster {
     pub(super) fn new(args: ConnectArgs) -> Result<Self, String> {
         let given = args.endpoints()?;
-        Ok(Self { given, login: Login::new(args, CONNECT_TIMEOUT)?.into(), known: Arc::default() })
+        Ok(Self {
+            given,
+            login: Login::new(args, CONNECT_TIMEOUT)?.into(),
+            known: Arc::default(),
+            skipped: 0,
+        })
     }
 
     /// Finds the cluster, and returns its timeline.
@@ -125,6 +131,8 @@ impl Cluster {
         let mut addresses = self.known().members.clone();
         let others: Vec<_> = self.given.iter().filter(|it| !addresses.contains(it)).collect();
         addresses.extend(others.into_iter().cloned());
+        let first = self.skipped % addresses.len().max(1);
+        addresses.rotate_left(first);
         addresses
     }
 
@@ -143,6 +151,11 @@ impl Cluster {
             }
         }
         Err(Failure::unavailable(failures.join("; ")))
+    }
+
+    /// Returns a handle that prefers the members after the first `count`.
+    pub(super) fn skipping(&self, count: usize) -> Self {
+        Self { skipped: count, ..self.clone() }
     }
 
     /// Connects to a member whose log can be read.

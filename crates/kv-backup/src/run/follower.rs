@@ -28,6 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a series waits for a member that does not respond, if no other can continue it.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
+pub(super) const OTHER_HISTORY: &str =
+    "the cluster has another history: it was started from old or copied data directories";
+
 /// While the storage is down, this much waits in memory. The rest waits in the cluster's log.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
@@ -51,10 +54,10 @@ impl Queue<Receiver<Received>> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// A signal has arrived, or the uploader has finished.
+    /// A signal has arrived, the uploader has finished, or the archive must be read again.
     Stopped,
     /// The series cannot be continued, for this reason.
-    Closed(String),
+    Closed(&'static str),
 }
 
 /// Why a node was given up.
@@ -124,11 +127,12 @@ impl<'a> Follower<'a> {
                 // A member that is restarting may have what the others lack.
                 let waited = discontinued_at.get_or_insert_with(Instant::now).elapsed();
                 if failures.is_empty() || waited > MEMBER_TIMEOUT {
-                    return End::Closed(why.into());
+                    // Another archiver may have continued the series meanwhile.
+                    return if self.rounds == 0 { End::Closed(why) } else { End::Stopped };
                 }
             }
             if self.cluster.is_replaced() {
-                return End::Closed("the endpoints now belong to another cluster".into());
+                return End::Closed("the endpoints now belong to another cluster");
             }
             let why = format!("cannot read the log: {}", failures.join("; "));
             retries.wait_after(&Failure::unavailable(why));
@@ -175,7 +179,7 @@ impl<'a> Follower<'a> {
         let (header, mut reply) = self.cluster.read(address, connection, call)?;
         let (now, at) = (now_millis(), Instant::now());
         if now + CLOCK_TOLERANCE_MILLIS < self.millis {
-            return Err(Break::End(End::Closed("the clock was set back".into())));
+            return Err(Break::End(End::Closed("the clock was set back")));
         }
         let (applied, term) = (reply.applied, reply.applied_term);
         let goal_end = LogEnd { index: applied.index, term, check: Some(check_of(applied.digest)) };
@@ -230,9 +234,7 @@ fn continues(end: LogEnd, reply: &LogReply) -> Result<bool, Break> {
     let checks = end.check.zip(reply.digest_before.map(check_of));
     let is_behind = reply.applied.index < end.index || reply.applied_term < end.term;
     if is_behind || checks.is_some_and(|(own, other)| own != other) {
-        return Err(Break::Discontinued(
-            "the cluster has another history: it was started from old or copied data directories",
-        ));
+        return Err(Break::Discontinued(OTHER_HISTORY));
     }
     // A copy cannot start without an election.
     Ok(checks.is_some() || reply.applied_term == end.term)

@@ -3,7 +3,9 @@
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{SendTimeoutError, bounded};
 use kv_client::BackupOptions;
+use kv_client::kv_proto::Bytes;
 use kv_doctor::size_text;
 use kv_store::snapshot::Verifier;
 use log::{info, warn};
@@ -29,6 +31,12 @@ const NEGLIGIBLE_BYTES: u64 = 64 << 20;
 /// A busy cluster would otherwise be taking a full backup all the time.
 const MIN_INTERVAL: Duration = Duration::from_mins(10);
 
+/// If a backup seems to have taken longer to start, the clock has jumped.
+const MAX_START_MILLIS: u64 = 600_000;
+
+/// A node gives up a backup after 30 seconds without a request.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
+
 /// Decides whether a full backup is due, from the previous one's size and age, and the cost of the
 /// log since. A restore then never replays much more than it loads.
 fn is_due(full_bytes: u64, age: Duration, log_bytes: u64, interval: Duration) -> bool {
@@ -46,6 +54,8 @@ pub(super) struct Fulls {
     /// The cost of the segments since that one was started.
     log_bytes: u64,
     running: Option<Running>,
+    /// After each, another member is asked.
+    failures: usize,
     backoff: Backoff,
     not_before: Instant,
 }
@@ -67,6 +77,7 @@ impl Fulls {
             base: None,
             log_bytes: 0,
             running: None,
+            failures: 0,
             backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(5)),
             not_before: Instant::now(),
         }
@@ -109,9 +120,10 @@ impl Fulls {
             && segment >= header.unproven
             && !signals::is_stopping();
         if let Some(series) = self.series.filter(|_| is_due && may_start) {
-            let (archive, cluster) = (self.archive.clone(), cluster.clone());
+            let (archive, cluster) = (self.archive.clone(), cluster.skipping(self.failures));
             let watched_millis = header.watched_millis;
-            let full = Manifest { segment, watched_millis, ..Manifest::default() };
+            let moment = header.newest;
+            let full = Manifest { segment, watched_millis, moment, ..Manifest::default() };
             let thread = thread::spawn(move || take(&archive, &cluster, series, full));
             self.running = Some(Running { series, log_bytes: self.log_bytes, thread });
         }
@@ -130,10 +142,12 @@ impl Fulls {
                 self.base = Some(full);
                 self.log_bytes = self.log_bytes.saturating_sub(log_bytes);
                 self.backoff.reset();
+                self.failures = 0;
             }
             Ok(_) => {}
             Err(_) if signals::is_stopping() => {}
             Err(failure) => {
+                self.failures += 1;
                 let pause = self.backoff.next_wait();
                 warn!("the full backup failed: {failure}; trying again in {pause:.0?}");
                 self.not_before = Instant::now() + pause;
@@ -191,35 +205,88 @@ fn write_parts(
     info!("taking full backup {} from {address}", full.number);
     let invalid = |why| Failure::unavailable(format!("{address} sent an invalid backup: {why}"));
     let mut progress = Progress::logged(format!("full backup {}", full.number));
-    let (mut verifier, mut part) = (Verifier::default(), Vec::new());
-    for piece in backup {
+    let mut verifier = Verifier::default();
+    let pieces = backup.map(|piece| {
         signals::check()?;
         let piece = piece.map_err(|it| of_client(&it))?;
         verifier.take(&piece.bytes).map_err(invalid)?;
-        // The pieces are compressed already.
-        part.extend_from_slice(&piece.bytes);
-        if part.len() >= OBJECT_BYTES || piece.is_last {
-            let name = series.part(full.number, full.attempt, full.parts);
-            let object = archive.seal(&name, (), std::mem::take(&mut part))?;
-            if !patiently(|| archive.storage.create(&name, &object))? {
-                return Err(Failure::unavailable(format!("{name} exists")));
-            }
-            full.parts += 1;
-            full.bytes += object.content_length() as u64;
-        }
         progress.show(piece.done, piece.total);
-    }
+        Ok(piece.bytes)
+    });
+    // The pieces are compressed already.
+    in_parts(pieces, KEEP_ALIVE, |part| {
+        let name = series.part(full.number, full.attempt, full.parts);
+        let object = archive.seal(&name, (), part)?;
+        if !patiently(|| archive.storage.create(&name, &object))? {
+            return Err(Failure::unavailable(format!("{name} exists")));
+        }
+        full.parts += 1;
+        full.bytes += object.content_length() as u64;
+        Ok(())
+    })?;
     let summary = verifier.finish().map_err(invalid)?;
     if summary.timeline != Some(series.timeline) {
         return Err(Failure::unavailable(format!("{address} belongs to another cluster")));
     }
+    // The backup is later than the header, and must not count as old before its time.
+    full.watched_millis += millis.saturating_sub(full.moment.millis).min(MAX_START_MILLIS);
     full.moment = Moment { millis, revision: summary.revision, index: summary.position.index };
     Ok(())
+}
+
+/// Joins pieces into parts, and writes those on another thread. While that is busy with a slow
+/// storage, one more piece is taken after each `keep_alive`.
+fn in_parts(
+    pieces: impl Iterator<Item = Result<Bytes, Failure>>,
+    keep_alive: Duration,
+    write: impl FnMut(Vec<u8>) -> Result<(), Failure> + Send,
+) -> Result<(), Failure> {
+    thread::scope(|scope| {
+        let (sender, parts) = bounded(0);
+        let writer = scope.spawn(move || parts.into_iter().try_for_each(write));
+        let mut part = Vec::new();
+        for piece in pieces {
+            part.extend_from_slice(&piece?);
+            if part.len() >= OBJECT_BYTES {
+                match sender.send_timeout(std::mem::take(&mut part), keep_alive) {
+                    Ok(()) => {}
+                    Err(SendTimeoutError::Timeout(unsent)) => part = unsent,
+                    Err(SendTimeoutError::Disconnected(_)) => break,
+                }
+            }
+        }
+        if !part.is_empty() {
+            // If this fails, the writer has the reason.
+            let _ = sender.send(part);
+        }
+        drop(sender);
+        writer.join().unwrap_or_else(|_| Err(Failure::unavailable("a thread has failed")))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pieces_are_still_requested_while_an_upload_hangs() {
+        let (all_taken, wait) = bounded(1);
+        let pieces = (0..5).map(|number| {
+            if number == 4 {
+                all_taken.send(()).unwrap();
+            }
+            Ok(vec![number; OBJECT_BYTES].into())
+        });
+        let mut written = Vec::new();
+        let result = in_parts(pieces, Duration::from_millis(1), |part| {
+            if written.is_empty() {
+                wait.recv_timeout(Duration::from_secs(30)).expect("the node is left waiting");
+            }
+            written.extend(part.into_iter().step_by(OBJECT_BYTES));
+            Ok(())
+        });
+        assert_eq!((result, written), (Ok(()), vec![0, 1, 2, 3, 4]));
+    }
 
     #[test]
     fn a_full_backup_is_due_when_the_log_costs_more_but_not_all_the_time() {

@@ -30,7 +30,7 @@ use log::{info, warn};
 use pacing::{Backoff, LogThrottle};
 
 use self::cluster::Cluster;
-use self::follower::{End, Follower, queue};
+use self::follower::{End, Follower, OTHER_HISTORY, queue};
 use self::full::Fulls;
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
 use self::status::Status;
@@ -56,6 +56,8 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
         archive,
         cluster,
         closed: None,
+        is_fork: false,
+        keep: args.keep_millis(),
         has_rival: false,
         has_started: false,
     };
@@ -83,6 +85,10 @@ struct Archiver<'a> {
     fulls: Fulls,
     /// The latest series that cannot be continued.
     closed: Option<SeriesId>,
+    /// That is because the cluster has another history.
+    is_fork: bool,
+    /// `--keep` in milliseconds, or the longer one of an archiver that this one has stood by for.
+    keep: Option<u64>,
     /// Another archiver has won the last race for a segment.
     has_rival: bool,
     has_started: bool,
@@ -101,7 +107,15 @@ impl Archiver<'_> {
     fn session(&mut self) -> Result<(), Failure> {
         let timeline = self.cluster.discover()?;
         let Start { id, series, tip: (number, tip) } = self.find_start(timeline)?;
-        let (is_new, keep) = (series.is_none(), self.args.keep_millis());
+        let is_new = series.is_none();
+        if self.has_rival
+            && !is_new
+            && self.keep.is_some_and(|own| own < tip.keep.unwrap_or(u64::MAX))
+        {
+            warn!("the other archiver keeps more than --keep, so this one does too");
+            self.keep = tip.keep;
+        }
+        let (keep, previous) = (self.keep, self.closed.filter(|it| it.timeline == timeline));
         if is_new || !self.has_rival {
             self.cluster.announce_backup()?;
             let verb = if is_new { "starting" } else { "continuing" };
@@ -131,7 +145,8 @@ impl Archiver<'_> {
             let (cluster, archive, status, args) =
                 (&self.cluster, &self.archive, &status, self.args);
             scope.spawn(move || reports::run(cluster, status));
-            let upkeep = scope.spawn(move || upkeep::run(archive, id, args, status));
+            let upkeep = scope
+                .spawn(move || upkeep::run(archive, (id, previous), args.interval, keep, status));
             let follower = scope.spawn(move || follower.run());
             let result = uploader.run(&receiver);
             drop(receiver);
@@ -142,7 +157,7 @@ impl Archiver<'_> {
         self.has_rival = result? == Uploaded::LostRace;
         let why = match end {
             Ok(End::Closed(why)) => why,
-            _ if has_lost_objects => "objects of it have disappeared from the storage".into(),
+            _ if has_lost_objects => "objects of it have disappeared from the storage",
             _ if self.has_rival && !had_rival => {
                 warn!("another archiver writes series {id}: this one stands by, to take over");
                 return Ok(());
@@ -151,6 +166,7 @@ impl Archiver<'_> {
         };
         warn!("series {id} cannot be continued: {why}");
         (self.closed, self.has_rival) = (Some(id), false);
+        self.is_fork = why == OTHER_HISTORY;
         signals::sleep(self.args.interval.min(Duration::from_millis(500)));
         Ok(())
     }
@@ -182,7 +198,8 @@ impl Archiver<'_> {
         let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
         let id = SeriesId { timeline, number: highest.saturating_add(step) };
         let watched = all.iter().filter_map(|it| Some(it.tip?.1.watched_millis)).max();
-        let header = SegmentHeader { watched_millis: watched.unwrap_or(0), ..Default::default() };
+        let (watched_millis, is_fork) = (watched.unwrap_or(0), self.is_fork && closed.is_some());
+        let header = SegmentHeader { watched_millis, is_fork, ..Default::default() };
         Ok(Start { id, series: None, tip: (0, header) })
     }
 

@@ -17,6 +17,7 @@ struct Shared {
     archived: Option<(u64, Instant)>,
     /// The full backup from which that can be restored.
     base: Option<Manifest>,
+    is_storage_full: bool,
     is_finished: bool,
 }
 
@@ -39,6 +40,14 @@ impl Status {
 
     pub(super) fn base(&self) -> Option<Manifest> {
         self.lock().base
+    }
+
+    pub(super) fn set_storage_full(&self, is_full: bool) {
+        self.lock().is_storage_full = is_full;
+    }
+
+    pub(super) fn is_storage_full(&self) -> bool {
+        self.lock().is_storage_full
     }
 
     /// Ends the session.

@@ -6,9 +6,8 @@ use log::warn;
 
 use super::status::Status;
 use crate::archive::Archive;
-use crate::archive::format::SeriesId;
+use crate::archive::format::{Manifest, SeriesId};
 use crate::archive::series::{Scope, Series};
-use crate::args::RunArgs;
 use crate::failure::Failure;
 use crate::prune::Pruner;
 use crate::signals;
@@ -18,35 +17,51 @@ const INTERVALS_PER_LOOK: u32 = 5;
 const INTERVALS_PER_LISTING: u32 = 150;
 
 /// Runs until the session ends. Ends it, and returns true, if objects have disappeared.
-pub(super) fn run(archive: &Archive, id: SeriesId, args: &RunArgs, status: &Status) -> bool {
-    let often = args.keep.map_or(Duration::MAX, |keep| keep / 10);
-    let pause = often.min(args.interval * INTERVALS_PER_LISTING);
-    let mut pruner = args.keep_millis().map(|keep| Pruner::new(archive.clone(), keep));
+pub(super) fn run(
+    archive: &Archive,
+    (id, previous): (SeriesId, Option<SeriesId>),
+    interval: Duration,
+    keep_millis: Option<u64>,
+    status: &Status,
+) -> bool {
+    let often = Duration::from_millis(keep_millis.unwrap_or(u64::MAX) / 10);
+    let pause = often.min(interval * INTERVALS_PER_LISTING);
+    let mut pruner = keep_millis.map(|keep| Pruner::new(archive.clone(), keep));
     let mut listed_at = None::<Instant>;
-    while status.sleep(args.interval * INTERVALS_PER_LOOK) {
-        let Some(base) = status.base() else { continue };
+    while status.sleep(interval * INTERVALS_PER_LOOK) {
+        // An archiver that stands by does not prune. One whose storage is full has to.
+        let base = status.base();
+        if base.is_none() && !status.is_storage_full() {
+            continue;
+        }
         // A directory that was emptied or unmounted takes new segments without any error.
-        let is_gone = archive.storage.get(&id.manifest(base.number), Some(1)) == Ok(None);
+        let look = |base: Manifest| archive.storage.get(&id.manifest(base.number), Some(1));
+        let is_gone = base.is_some_and(|base| look(base) == Ok(None));
         if !is_gone && listed_at.is_some_and(|at| at.elapsed() < pause) {
             continue;
         }
         listed_at = Some(Instant::now());
-        let result = Series::load(archive, id, Scope::Newest).and_then(|series| {
+        let result = Series::load(archive, id, Scope::Newest).and_then(|mut series| {
+            // On a full storage, a new series can begin only when the previous one makes space.
+            if let (None, Some(previous)) = (base, previous) {
+                series = Series::load(archive, previous, Scope::Newest)?;
+            }
             let is_complete = is_complete(archive, &series)?;
-            if let Some(pruner) = pruner.as_mut().filter(|_| is_complete) {
+            // Rule 2 of the pruner makes this safe even if the newest backup is incomplete.
+            if let Some(pruner) = pruner.as_mut().filter(|_| is_complete || base.is_none()) {
                 pruner.prune(&series)?;
             }
             Ok(is_complete)
         });
         match result {
-            Ok(false) => {
+            Ok(false) if base.is_some() => {
                 status.finish();
                 return true;
             }
             Err(failure) if !signals::is_stopping() => {
                 warn!("cannot check or prune the archive: {failure}");
             }
-            Ok(true) | Err(_) => {}
+            Ok(_) | Err(_) => {}
         }
     }
     false

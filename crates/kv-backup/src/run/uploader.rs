@@ -11,8 +11,8 @@ use super::follower::Queue;
 use super::full::Fulls;
 use super::segment::{OpenSegment, Received};
 use super::status::Status;
-use crate::archive::Archive;
 use crate::archive::format::SeriesId;
+use crate::archive::{Archive, storage};
 use crate::failure::Failure;
 use crate::signals;
 
@@ -43,7 +43,12 @@ impl Uploader<'_> {
     /// arrives while the storage is failing.
     pub(super) fn run(mut self, queue: &Queue<Receiver<Received>>) -> Result<Uploaded, Failure> {
         if self.defers {
-            signals::sleep(self.interval * (IDLE_INTERVALS + 1));
+            // The other archiver may also have gone on to another series.
+            let before = self.archive.series();
+            signals::sleep(self.takeover_time());
+            if self.archive.series() != before {
+                return Ok(Uploaded::LostRace);
+            }
         }
         let (mut written_at, mut is_last) = (None::<Instant>, false);
         while !is_last {
@@ -70,11 +75,11 @@ impl Uploader<'_> {
                 if written_at.is_none() && self.defers && signals::is_stopping() {
                     break;
                 }
-                let is_first = written_at.replace(Instant::now()).is_none();
-                if !self.write()? {
+                let previous = written_at.replace(Instant::now());
+                if !self.write(previous)? {
                     return Ok(Uploaded::LostRace);
                 }
-                if is_first && self.defers {
+                if previous.is_none() && self.defers {
                     info!("no other archiver writes series {}: taking over", self.series);
                 }
             }
@@ -89,16 +94,31 @@ impl Uploader<'_> {
         Ok(Uploaded::All)
     }
 
-    /// Writes the open segment, however long that takes. Returns false if it exists.
-    fn write(&mut self) -> Result<bool, Failure> {
-        let name = self.series.segment(self.segment.number);
+    /// Returns the silence after which another archiver may take over.
+    fn takeover_time(&self) -> Duration {
+        self.interval * (IDLE_INTERVALS + 1)
+    }
+
+    /// Writes the open segment, however long that takes. Returns false if another archiver has.
+    fn write(&mut self, previous_at: Option<Instant>) -> Result<bool, Failure> {
+        let number = self.segment.number;
+        let (name, since) = (self.series.segment(number), previous_at.unwrap_or_else(Instant::now));
         self.segment.header.full = self.segment.header.full.max(self.fulls.last_number());
         let object = self.archive.seal(&name, self.segment.header, self.segment.close())?;
         let mut retries = Retries::new();
         loop {
             let is_last_attempt = signals::is_stopping();
-            match self.archive.storage.create(&name, &object) {
+            let (storage, previous) = (&self.archive.storage, self.series.segment(number - 1));
+            // After a long pause, the other archiver's segment may have been pruned already.
+            let may_be_pruned = number > 1 && since.elapsed() > self.takeover_time();
+            let result = match may_be_pruned.then(|| storage.get(&previous, Some(1))) {
+                Some(Ok(None)) => Ok(false),
+                Some(Err(failure)) if !failure.is_damage() => Err(failure),
+                _ => storage.create(&name, &object),
+            };
+            match result {
                 Ok(is_created) => {
+                    self.status.set_storage_full(false);
                     if retries.has_failed {
                         info!("writing to {} again", self.archive.storage.url());
                     }
@@ -109,7 +129,10 @@ impl Uploader<'_> {
                     let text = format!("the last writes are not archived: {failure}");
                     return Err(Failure::new(failure.code, text));
                 }
-                Err(failure) => retries.wait_after(&failure),
+                Err(failure) => {
+                    self.status.set_storage_full(storage::is_full(&failure));
+                    retries.wait_after(&failure);
+                }
             }
         }
     }

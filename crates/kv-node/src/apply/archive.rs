@@ -23,6 +23,8 @@ pub(super) struct ArchiveProgress {
     /// The last report, and the last one of a restorable archive, each with its arrival.
     last: Option<(Archived, Time)>,
     restorable: Option<(Archived, Time)>,
+    /// The free disk space since the archive has last advanced, at its highest.
+    most_free_bytes: u64,
     audited: VecDeque<u64>,
 }
 
@@ -34,6 +36,9 @@ impl ArchiveProgress {
     }
 
     pub(super) fn note(&mut self, now: Time, report: Archived) {
+        if self.last.is_none_or(|(last, _)| last.index != report.index) {
+            self.most_free_bytes = 0;
+        }
         self.last = Some((report, now));
         if report.is_restorable {
             self.restorable = self.last;
@@ -41,15 +46,20 @@ impl ArchiveProgress {
     }
 
     /// Returns the index after which the log must stay. A backup that is stale holds nothing back,
-    /// or a forgotten one would cost disk space for ever.
-    pub(super) fn retained_after(&self, now: Time) -> Option<u64> {
+    /// or a forgotten one would cost disk space for ever. Nor does one that has cost half of the
+    /// free space: a gap is better than a full disk.
+    pub(super) fn retained_after(&mut self, now: Time, free_bytes: u64) -> Option<u64> {
         let (max_age, since) = self.configured?;
+        // The free space is not known yet at the start.
+        if free_bytes < u64::MAX {
+            self.most_free_bytes = self.most_free_bytes.max(free_bytes);
+        }
         let (index, age) = match self.last {
             Some(last) => (last.0.index, age(last, now)),
             // After a restart, the archiver may need any entry.
             None => (0, now.since(since)),
         };
-        (age <= max_age).then_some(index)
+        (age <= max_age && free_bytes >= self.most_free_bytes / 2).then_some(index)
     }
 
     pub(super) fn health(&self, now: Time) -> Option<BackupHealth> {
@@ -140,25 +150,39 @@ mod tests {
     #[test]
     fn the_log_is_retained_only_until_the_backup_is_stale() {
         let mut progress = ArchiveProgress::default();
-        let state = |progress: &ArchiveProgress, now| {
-            (progress.retained_after(at(now)), progress.health(at(now)).map(|it| it.is_stale))
+        let state = |progress: &mut ArchiveProgress, now| {
+            (progress.retained_after(at(now), 100), progress.health(at(now)).map(|it| it.is_stale))
         };
-        assert_eq!(state(&progress, 1000), (None, None));
+        assert_eq!(state(&mut progress, 1000), (None, None));
         progress.configure(at(1000), 60_000);
-        assert_eq!(state(&progress, 1060), (Some(0), Some(false)));
+        assert_eq!(state(&mut progress, 1060), (Some(0), Some(false)));
         // A change of another setting does not restart the wait.
         progress.configure(at(1060), 60_000);
-        assert_eq!(state(&progress, 1061), (None, Some(true)));
+        assert_eq!(state(&mut progress, 1061), (None, Some(true)));
         // A first full backup that takes long needs the log, and nothing can be restored yet.
         progress.note(at(1100), report(7, 0, false));
-        assert_eq!(state(&progress, 1100), (Some(7), Some(true)));
+        assert_eq!(state(&mut progress, 1100), (Some(7), Some(true)));
         progress.note(at(1200), report(9, 10, true));
-        assert_eq!(state(&progress, 1250), (Some(9), Some(false)));
-        assert_eq!(state(&progress, 1251), (None, Some(true)));
+        assert_eq!(state(&mut progress, 1250), (Some(9), Some(false)));
+        assert_eq!(state(&mut progress, 1251), (None, Some(true)));
         // An archiver that runs, but cannot write, is as bad as none.
         progress.note(at(1300), report(9, 110, true));
-        assert_eq!(state(&progress, 1300), (None, Some(true)));
+        assert_eq!(state(&mut progress, 1300), (None, Some(true)));
         progress.configure(at(1300), 0);
-        assert_eq!(state(&progress, 1300), (None, None));
+        assert_eq!(state(&mut progress, 1300), (None, None));
+    }
+
+    #[test]
+    fn the_retained_log_takes_at_most_half_of_the_free_space() {
+        let mut progress = ArchiveProgress::default();
+        progress.configure(at(0), 60_000);
+        progress.note(at(0), report(7, 0, true));
+        let retained = [u64::MAX, 400, 200, 199].map(|free| progress.retained_after(at(1), free));
+        assert_eq!(retained, [Some(7), Some(7), Some(7), None]);
+        progress.note(at(2), report(7, 2, true));
+        assert_eq!(progress.retained_after(at(2), 199), None);
+        // The space has gone to something else if the archive keeps up.
+        progress.note(at(3), report(8, 0, true));
+        assert_eq!(progress.retained_after(at(3), 199), Some(8));
     }
 }

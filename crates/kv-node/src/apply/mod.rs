@@ -336,7 +336,7 @@ impl<H: Host> Applier<H> {
     }
 
     fn retain_for_archive(&mut self, now: Time) {
-        let after = self.archive.retained_after(now);
+        let after = self.archive.retained_after(now, self.state.store().free_bytes());
         if std::mem::replace(&mut self.retained_after, after) != after {
             self.notices.send(Notice::Archived(after));
         }
@@ -387,9 +387,9 @@ impl<H: Host> Applier<H> {
     fn check_state(&mut self, now: Time) -> Result<(), StoreError> {
         self.store().check()?;
         self.removals.expire(now);
+        self.retain_for_archive(now);
         if self.upkeep.starts_round(now) {
             self.report_quota(true);
-            self.retain_for_archive(now);
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {
                 self.notices.send(Notice::ExcessHistory(Some(oldest)));

@@ -46,7 +46,7 @@ fn a_saved_login_stays_valid_while_the_archiver_runs() {
     let (Some(archive), Some(cli)) = (Archive::new(), kv_cli()) else { return };
     let mut cluster = Cluster::start(1);
     let mut root = with_users(&cluster);
-    set(&mut root, Setting::AuthTokenTtl, 8000);
+    set(&mut root, Setting::AuthTokenTtl, 20_000);
     let mut login = command(&cli, &[cluster.client_address(1)]);
     login
         .env("XDG_STATE_HOME", archive.dir.path().join(".local/state"))
@@ -56,7 +56,7 @@ fn a_saved_login_stays_valid_while_the_archiver_runs() {
     let _archiver = archive.start(&cluster.client_address(1), &[]);
     let (mut token, start) = (saved(), std::time::Instant::now());
     // Until the first token has expired, and the last one is fresh.
-    while start.elapsed().as_secs() < 9 {
+    while start.elapsed().as_secs() < 21 {
         token = wait_for("a renewal", || Some(saved()).filter(|it| *it != token));
     }
     cluster.kill(1);

@@ -12,6 +12,7 @@ mod secrets;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_proto::{KeyValue, Range, Revision, Setting};
@@ -21,7 +22,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::http::get;
-use crate::node::{Cluster, run, server, terminate, wait_for};
+use crate::node::{Cluster, TIMEOUT, run, server, terminate};
 use crate::skip::skip;
 
 /// An archive, with a directory for its logs and restored files.
@@ -73,14 +74,15 @@ impl Archive {
     fn command(&self, action: &str, flags: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command.env_clear().envs(self.variables.iter().cloned()).env("HOME", self.dir.path());
-        command.env("TMPDIR", self.dir.path()).stdin(Stdio::null());
+        command.env("TMPDIR", self.dir.path()).env("KV_BACKUP_INTERVAL", "100ms");
+        command.stdin(Stdio::null());
         command.args([action, &self.url]).args(flags);
         command
     }
 
     fn start(&self, endpoints: &str, flags: &[&str]) -> Archiver {
         let log = tempfile::NamedTempFile::new_in(&self.dir).unwrap().keep().unwrap();
-        let mut command = self.command("run", &["--endpoints", endpoints, "--interval", "100ms"]);
+        let mut command = self.command("run", &["--endpoints", endpoints]);
         Archiver { child: command.args(flags).stderr(log.0).spawn().unwrap(), log: log.1 }
     }
 
@@ -189,12 +191,37 @@ impl Restored {
     }
 }
 
+/// Polls for longer and less often than other tests: an S3 server may be starting, and most looks
+/// run a process.
+fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(start.elapsed() < 4 * TIMEOUT, "waited in vain for {what}");
+        std::thread::sleep(
+            (start.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_secs(1)),
+        );
+    }
+}
+
 fn revision(client: &mut Client) -> u64 {
     client.get(b"none").unwrap().header.revision.get()
 }
 
 fn set(client: &mut Client, setting: Setting, value: u64) {
     client.change_settings([(setting, Some(value))].into_iter().collect()).unwrap();
+}
+
+/// Writes until node 1 has removed all log entries that it has now.
+fn remove_log(cluster: &Cluster, client: &mut Client) {
+    let files = fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
+    let newest = files.filter(|it| it.extension().is_some_and(|it| it == "log")).max().unwrap();
+    crate::node::wait_for("the compaction", || {
+        client.put(b"large", &vec![7; 200 << 10]).unwrap();
+        (!newest.exists()).then_some(())
+    });
 }
 
 fn wait_for_metric(cluster: &Cluster, line: &str) {

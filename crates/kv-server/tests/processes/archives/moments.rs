@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_client::Client;
 use kv_proto::{LeaseChange, LeaseCommand, LeaseId, Put, Setting};
 
-use super::{Archive, pairs_at, put, revision, set, wait_for_metric};
+use super::{Archive, pairs_at, put, remove_log, revision, set, wait_for_metric};
 use crate::cli::{command, kv_cli};
 use crate::node::{Cluster, run, send_signal, wait_for};
 use crate::restore::restore;
@@ -16,6 +16,19 @@ fn put_leased(client: &mut Client, id: u64, ttl_millis: u64) {
     client.change_leases(&LeaseCommand::Grant { id: Some(id), ttl_millis }).unwrap();
     let put = Put { lease: LeaseChange::Attach(id), ..Put::new(key.as_bytes(), b"") };
     client.put_with(put).unwrap();
+}
+
+/// Puts eight keys with a lease each, and waits for their eight deletions. The leases are renewed
+/// by one entry, so one tick expires them.
+pub(super) fn expire_together(client: &mut Client) {
+    let first = revision(client);
+    for id in 1..=8 {
+        put_leased(client, id, 8000);
+    }
+    client
+        .change_leases(&LeaseCommand::Renew { ids: (1..=8).map(LeaseId::new).collect() })
+        .unwrap();
+    wait_for("the expiries", || (revision(client) == first + 16).then_some(()));
 }
 
 #[test]
@@ -74,11 +87,7 @@ fn each_of_several_revisions_of_one_entry_is_restored() {
     let mut client = cluster.client();
     let _archiver = archive.follow(&cluster, &[]);
     let first = revision(&mut client);
-    // Granted within a few milliseconds, so that a tick expires several of them.
-    for id in 1..=8 {
-        put_leased(&mut client, id, 2000);
-    }
-    wait_for("the expiries", || (revision(&mut client) == first + 16).then_some(()));
+    expire_together(&mut client);
     archive.wait_for(first + 16);
     for revision in first + 8..=first + 16 {
         let restored = archive.restore_revision(revision).unwrap();
@@ -105,7 +114,7 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
         assert!(out.contains("the continuous backup is stale"), "{out}");
     }
     // A pause counts as a gap from ten seconds on.
-    std::thread::sleep(Duration::from_secs(8));
+    std::thread::sleep(Duration::from_secs(11));
     send_signal(archiver.child.id(), "-CONT");
     archive.wait_for(last);
     wait_for_metric(&cluster, "kv_backup_stale 0");
@@ -141,10 +150,6 @@ fn the_log_waits_for_an_archiver_only_while_the_cluster_expects_one() {
     let Some(archive) = Archive::new() else { return };
     let cluster = Cluster::start_with(1, &["--log-keep-entries", "1"]);
     let mut client = cluster.client();
-    let first_segment = || {
-        let files = std::fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
-        files.filter(|it| it.extension().is_some_and(|it| it == "log")).min()
-    };
     let write = |client: &mut Client| {
         let puts = (0..30).map(|_| client.put(b"key", &vec![7; 200 << 10]).unwrap());
         puts.last().unwrap().header.revision.get()
@@ -158,13 +163,7 @@ fn the_log_waits_for_an_archiver_only_while_the_cluster_expects_one() {
 
     set(&mut client, Setting::BackupMaxAge, 0);
     let lost = write(&mut client);
-    // The segment with that write goes after all those that exist now.
-    let segments = std::fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
-    let newest = segments.filter(|it| it.extension().is_some_and(|it| it == "log")).max();
-    wait_for("the compaction", || {
-        write(&mut client);
-        (first_segment() > newest).then_some(())
-    });
+    remove_log(&cluster, &mut client);
     archive.follow(&cluster, &[]).wait_until_it_says("removed the next entry");
     assert_eq!(archive.series().len(), 2);
     let (code, said) = archive.restore_revision(lost).err().unwrap();

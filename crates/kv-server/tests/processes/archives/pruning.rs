@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use super::{Archive, pairs_at, put};
+use kv_proto::{Compact, Setting};
+
+use super::{Archive, pairs_at, put, remove_log, set};
+use crate::full_disk::SmallDisk;
 use crate::node::{Cluster, run, wait_for};
 
 #[test]
@@ -19,7 +22,7 @@ fn old_backups_go_while_every_kept_moment_stays() {
     archiver.stop();
     let [range] = &archive.ranges()[..] else { panic!("{:?}", archive.series()) };
     let time = |name: &str| range[name].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
-    assert!(time("to").duration_since(time("from")).as_millis() >= 1900, "{range}");
+    assert!(time("to").duration_since(time("from")).as_millis() >= 2000, "{range}");
     let oldest = range["first_revision"].as_u64().unwrap();
     assert_eq!(archive.restore_revision(oldest).unwrap().pairs(), pairs_at(&mut client, oldest));
     assert_eq!(archive.restore_revision(first).err().unwrap().0, 1);
@@ -66,4 +69,27 @@ fn another_key_begins_a_series_and_the_old_one_goes_when_it_has_expired() {
     let (code, _, said) =
         run(&mut archive.command("run", &["--endpoints", &cluster.client_address(1)]));
     assert!(code == Some(2) && said.contains("--plaintext"), "{said}");
+}
+
+#[test]
+fn a_shorter_keep_frees_a_storage_that_is_full() {
+    for has_log_moved_on in [false, true] {
+        let Some(archive) = Archive::new() else { return };
+        let Some(_disk) = SmallDisk::mount_with(archive.url.as_ref(), 8) else { return };
+        let cluster = Cluster::start_with(1, &["--log-keep-entries", "1"]);
+        let mut client = cluster.client();
+        let archiver = archive.follow(&cluster, &["--full-interval", "100ms"]);
+        archiver.wait_until_it_says("full backup 20 is complete");
+        archiver.stop();
+        if has_log_moved_on {
+            set(&mut client, Setting::BackupMaxAge, 0);
+            remove_log(&cluster, &mut client);
+            client.delete(b"large").unwrap();
+            client.compact(Compact::Keep(0)).unwrap();
+        }
+        let _ = fs::write(archive.path("../filler"), vec![0; 8 << 20]);
+        let archiver = archive.start(&cluster.client_address(1), &["--keep", "1ms"]);
+        archiver.wait_until_it_says("restart with a shorter --keep");
+        archive.wait_for(put(&mut client, "key"));
+    }
 }

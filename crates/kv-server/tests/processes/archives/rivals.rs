@@ -4,7 +4,8 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Archive, pairs_at, put};
+use super::moments::expire_together;
+use super::{Archive, pairs_at, put, remove_log, revision};
 use crate::node::{Cluster, run, send_signal, wait_for};
 use crate::restore::restore;
 
@@ -103,8 +104,15 @@ fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
     let time = roll_back(&archive, &mut cluster);
     archive.follow(&cluster, &[]).wait_until_it_says("another history");
     assert_eq!(keys(&archive, &["--at", &time]), ["original", "shared"]);
-    assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
+    let (code, said) = archive.restore(&[]).err().unwrap();
+    assert!(code == 2 && said.contains("old copy of its disks"), "{said}");
+    let second = archive.series()[1]["series"].as_str().unwrap().to_owned();
+    assert_eq!(keys(&archive, &["--series", &second]), ["copy", "shared"]);
     archive.assert_intact();
+    for dir in ["log", "index"] {
+        fs::remove_dir_all(archive.path(&format!("{second}/{dir}"))).unwrap();
+    }
+    assert_eq!(archive.restore(&[]).err().unwrap().0, 3, "the parts show that it has existed");
 }
 
 #[test]
@@ -129,6 +137,47 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     archiver.wait_until_it_says("is complete");
     archiver.stop();
     assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
+}
+
+#[test]
+fn no_revision_mixes_two_histories_even_in_the_middle_of_an_entry() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    roll_back(&archive, &mut cluster);
+    let first = revision(&mut cluster.client());
+    expire_together(&mut cluster.client());
+    cluster.stop(1);
+    cluster.restart(1);
+    let archiver = archive.follow(&cluster, &[]);
+    archiver.wait_until_it_says("is complete");
+    archiver.stop();
+    for revision in first + 9..first + 16 {
+        let (code, said) = archive.restore_revision(revision).err().unwrap();
+        assert!(code == 3 && said.contains("does not reproduce"), "{said}");
+    }
+}
+
+#[test]
+fn a_standby_takes_over_with_the_longer_keep_and_a_paused_archiver_returns_as_a_standby() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start_with(1, &["--log-keep-entries", "1"]);
+    let mut client = cluster.client();
+    let first = archive.follow(&cluster, &[]);
+    let flags = ["--keep", "1ms", "--full-interval", "200ms", "--interval", "1s"];
+    let second = archive.start(&cluster.client_address(1), &flags);
+    second.wait_until_it_says("so this one does too");
+    send_signal(first.child.id(), "-STOP");
+    second.wait_until_it_says("taking over");
+    remove_log(&cluster, &mut client);
+    second.wait_until_it_says("full backup 6 is complete");
+    send_signal(first.child.id(), "-CONT");
+    wait_for("one to stand by", || {
+        let has_yielded =
+            first.said().contains("stands by") || second.said().matches("stands by").count() > 1;
+        has_yielded.then_some(())
+    });
+    assert_eq!(archive.series().len(), 1);
+    assert!(!second.said().contains("pruned series"));
 }
 
 #[test]
