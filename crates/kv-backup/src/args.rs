@@ -54,6 +54,8 @@ pub(crate) enum Action {
     List(ListArgs),
     /// Replay the archive, and compare the result with the cluster's digests
     Verify(VerifyArgs),
+    /// Delete old backups now, as when the storage is full; the last good one stays
+    Prune(PruneArgs),
     /// Create an age key for encrypted archives, and print its recipient
     Keygen {
         /// The new file for the secret key
@@ -174,6 +176,20 @@ pub(crate) struct VerifyArgs {
     /// Check only that every object is present and intact, which needs no key
     #[arg(long)]
     pub(crate) checksums_only: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PruneArgs {
+    #[command(flatten)]
+    pub(crate) location: Location,
+
+    /// Keep the moments of this long before the newest one, such as 7d
+    #[arg(long, value_name = "DURATION", value_parser = duration_with_unit)]
+    pub(crate) keep: Duration,
+
+    /// Prune all series of the cluster that this series belongs to: see 'kv-backup list'
+    #[arg(long, value_name = "NAME")]
+    pub(crate) series: Option<String>,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

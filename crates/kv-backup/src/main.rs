@@ -67,6 +67,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         Action::Restore(options) => restore::run(&options, out),
         Action::List(options) => list::run(&options, out),
         Action::Verify(options) => verify::run(&options, out),
+        Action::Prune(options) => prune::run(&options, out),
         Action::Keygen { file } => encryption::generate(&file, out),
     }
 }

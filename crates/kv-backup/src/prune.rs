@@ -10,26 +10,32 @@
 //! 6. Age is the time that archivers have watched since. A clock that jumps ahead prunes nothing.
 
 use std::collections::BTreeSet;
+use std::io::Write;
 
+use kv_doctor::size_text;
 use log::{info, warn};
 
+use crate::archive::encryption::Keys;
 use crate::archive::format::{Manifest, Name, SeriesId};
 use crate::archive::series::{ALL_PRUNED, Scope, Series};
-use crate::archive::{Archive, part_names};
-use crate::failure::Failure;
+use crate::archive::{Archive, part_names, storage};
+use crate::args::PruneArgs;
+use crate::failure::{Failure, written};
 use crate::time::Zone;
 
 #[derive(Debug)]
 pub(crate) struct Pruner {
     archive: Archive,
     keep_millis: u64,
+    /// Whether that also replaces the longer `--keep` of another series.
+    is_forced: bool,
     /// Full backups that need not be read again.
     damaged: BTreeSet<(SeriesId, u64)>,
 }
 
 impl Pruner {
     pub(crate) fn new(archive: Archive, keep_millis: u64) -> Self {
-        Self { archive, keep_millis, damaged: BTreeSet::new() }
+        Self { archive, keep_millis, is_forced: false, damaged: BTreeSet::new() }
     }
 
     /// Prunes the series that this archiver writes, and the others of its timeline.
@@ -44,15 +50,15 @@ impl Pruner {
             }
             // Without its last segment, it is unknown how far the series reaches.
             let Some((_, tip)) = series.tip else { continue };
-            let keep_millis = tip.keep.unwrap_or(u64::MAX).max(self.keep_millis);
+            let recorded = if self.is_forced { 0 } else { tip.keep.unwrap_or(u64::MAX) };
+            let keep_millis = recorded.max(self.keep_millis);
             // A series that still grows may have been watched for less than this one.
             let idle_millis = own.newest.millis.saturating_sub(tip.newest.millis);
             let now = own.watched_millis.min(tip.watched_millis.saturating_add(idle_millis));
             let cutoff = now.checked_sub(keep_millis);
             let base = current.base_of_tip().filter(|_| Some(tip.watched_millis) < cutoff);
             if base.map_or(Ok(false), |base| self.is_intact(current.id, base))? {
-                self.mark(id, ALL_PRUNED)?;
-                self.sweep(id, None)?;
+                self.discard(id, None)?;
                 info!("pruned series {id}");
             } else {
                 self.shorten(&series, cutoff)?;
@@ -81,8 +87,7 @@ impl Pruner {
         }
         for base in old.into_iter().rev() {
             if self.is_intact(series.id, base)? {
-                self.mark(series.id, base.number)?;
-                self.sweep(series.id, Some(base))?;
+                self.discard(series.id, Some(base))?;
                 info!("pruned series {} up to {}", series.id, Zone::utc().text(base.moment.millis));
                 break;
             }
@@ -106,20 +111,33 @@ impl Pruner {
         }
     }
 
-    fn mark(&self, series: SeriesId, first: u64) -> Result<(), Failure> {
-        let name = series.marker(first);
+    /// Discards what precedes `base`, or all of the series.
+    fn discard(&self, series: SeriesId, base: Option<Manifest>) -> Result<(), Failure> {
+        let name = series.marker(base.map_or(ALL_PRUNED, |it| it.number));
         let marker = self.archive.seal(&name, (), Vec::new())?;
         // Another archiver may have written it.
-        let create = || self.archive.storage.create(&name, &marker).map(drop);
-        create().or_else(|_| {
-            // A storage that is full must be pruned too.
-            let is_old = |name| matches!(name, Name::Part { full, .. } if full < first);
-            delete_if(&self.archive, &series.fulls(), is_old).and_then(|()| create())
-        })
+        let mark = || self.archive.storage.create(&name, &marker).map(drop);
+        match mark() {
+            // Freeing space must not need space.
+            Err(failure) if storage::is_full(&failure) => {
+                self.delete_before(base, &[series.log(), series.fulls()]).and_then(|()| mark())?;
+            }
+            result => result?,
+        }
+        self.sweep(series, base)
     }
 
-    /// Deletes what precedes `base`, or all of the series.
+    /// Deletes what a marker has discarded.
     fn sweep(&self, series: SeriesId, base: Option<Manifest>) -> Result<(), Failure> {
+        // The index goes last, because it shows that there is something left to do.
+        self.delete_before(base, &[series.log(), series.fulls(), series.index()])?;
+        if base.is_none() {
+            self.archive.storage.delete(&[series.marker(ALL_PRUNED)])?;
+        }
+        Ok(())
+    }
+
+    fn delete_before(&self, base: Option<Manifest>, dirs: &[String]) -> Result<(), Failure> {
         let (first, segment) = base.map_or((ALL_PRUNED, u64::MAX), |it| (it.number, it.segment));
         let is_old = |name| match name {
             Name::Segment(number) => number < segment,
@@ -127,15 +145,29 @@ impl Pruner {
                 number < first
             }
         };
-        // The index goes last, because it shows that there is something left to do.
-        for dir in [series.log(), series.fulls(), series.index()] {
-            delete_if(&self.archive, &dir, is_old)?;
-        }
-        if base.is_none() {
-            self.archive.storage.delete(&[series.marker(ALL_PRUNED)])?;
-        }
-        Ok(())
+        dirs.iter().try_for_each(|dir| delete_if(&self.archive, dir, is_old))
     }
+}
+
+/// `prune`: applies `--keep` to all series of one cluster, whatever their archivers had.
+pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure> {
+    let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
+    let all = Series::load_all(&archive)?;
+    let selected = Series::select(&all, args.series.as_deref())?;
+    let timeline = selected[0].id.timeline;
+    if selected.iter().any(|it| it.id.timeline != timeline) {
+        return Err(Failure::usage(
+            "the archive has several clusters: name a series of one of them with --series",
+        ));
+    }
+    let size = |all: &[Series]| size_text(all.iter().map(Series::size_bytes).sum());
+    let newest = all.iter().rfind(|it| it.id.timeline == timeline && it.base_of_tip().is_some());
+    let newest =
+        newest.ok_or_else(|| Failure::damage("no series is complete: see 'kv-backup verify'"))?;
+    let keep_millis = args.keep.as_millis().try_into().unwrap_or(u64::MAX);
+    Pruner { is_forced: true, ..Pruner::new(archive.clone(), keep_millis) }.prune(newest)?;
+    let (before, after) = (size(&all), size(&Series::load_all(&archive)?));
+    written(writeln!(out, "the archive had {before}, and has {after} now"))
 }
 
 /// Deletes the objects in one of the directories of a series whose names match.

@@ -35,7 +35,7 @@ const DIRECTORY: &str = "series";
 
 /// How file systems and S3 servers say that they are full.
 const FULL: [&str; 4] = ["No space left", "quota exceeded", "StorageFull", "QuotaExceeded"];
-const WHEN_FULL: &str = "; add space, or restart with a shorter --keep";
+const WHEN_FULL: &str = "; add space, or run 'kv-backup prune' with a shorter --keep";
 
 /// Where an archive is.
 #[derive(Clone, Debug, clap::Args)]
@@ -220,7 +220,7 @@ impl Storage {
         let is_rejected = || self.put(name, &content.into()).map(|is_created| !is_created);
         match is_rejected() {
             Ok(false) => is_rejected(),
-            // A directory always does, and one that is full must be continued and pruned.
+            // A directory always does, and one that is full must not hide its series.
             Err(failure) if is_full(&failure) && self.is_directory => Ok(true),
             result => result,
         }

@@ -28,9 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a series waits for a member that does not respond, if no other can continue it.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) const OTHER_HISTORY: &str =
-    "the cluster has another history: it was started from old or copied data directories";
-
 /// While the storage is down, this much waits in memory. The rest waits in the cluster's log.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
@@ -223,6 +220,14 @@ impl<'a> Follower<'a> {
     }
 }
 
+/// Returns true if the cluster's history does not include `end`, as far as a member can tell.
+pub(super) fn has_forked(cluster: &Cluster, end: LogEnd) -> Result<bool, Failure> {
+    let mut call = LogCall::default();
+    call.after = Some(end.index);
+    let (_, reply) = cluster.first(|it| cluster.read(it, &mut cluster.connect(it)?, call))?;
+    Ok(continues(end, &reply).is_err())
+}
+
 fn check_of(digest: u64) -> u32 {
     crc32c::crc32c(&digest.to_le_bytes())
 }
@@ -234,7 +239,9 @@ fn continues(end: LogEnd, reply: &LogReply) -> Result<bool, Break> {
     let checks = end.check.zip(reply.digest_before.map(check_of));
     let is_behind = reply.applied.index < end.index || reply.applied_term < end.term;
     if is_behind || checks.is_some_and(|(own, other)| own != other) {
-        return Err(Break::Discontinued(OTHER_HISTORY));
+        return Err(Break::Discontinued(
+            "the cluster has another history: it was started from old or copied data directories",
+        ));
     }
     // A copy cannot start without an election.
     Ok(checks.is_some() || reply.applied_term == end.term)

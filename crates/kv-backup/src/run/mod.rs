@@ -30,7 +30,7 @@ use log::{info, warn};
 use pacing::{Backoff, LogThrottle};
 
 use self::cluster::Cluster;
-use self::follower::{End, Follower, OTHER_HISTORY, queue};
+use self::follower::{End, Follower, has_forked, queue};
 use self::full::Fulls;
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
 use self::status::Status;
@@ -56,7 +56,6 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
         archive,
         cluster,
         closed: None,
-        is_fork: false,
         keep: args.keep_millis(),
         has_rival: false,
         has_started: false,
@@ -85,8 +84,6 @@ struct Archiver<'a> {
     fulls: Fulls,
     /// The latest series that cannot be continued.
     closed: Option<SeriesId>,
-    /// That is because the cluster has another history.
-    is_fork: bool,
     /// `--keep` in milliseconds, or the longer one of an archiver that this one has stood by for.
     keep: Option<u64>,
     /// Another archiver has won the last race for a segment.
@@ -115,7 +112,7 @@ impl Archiver<'_> {
             warn!("the other archiver keeps more than --keep, so this one does too");
             self.keep = tip.keep;
         }
-        let (keep, previous) = (self.keep, self.closed.filter(|it| it.timeline == timeline));
+        let keep = self.keep;
         if is_new || !self.has_rival {
             self.cluster.announce_backup()?;
             let verb = if is_new { "starting" } else { "continuing" };
@@ -145,8 +142,7 @@ impl Archiver<'_> {
             let (cluster, archive, status, args) =
                 (&self.cluster, &self.archive, &status, self.args);
             scope.spawn(move || reports::run(cluster, status));
-            let upkeep = scope
-                .spawn(move || upkeep::run(archive, (id, previous), args.interval, keep, status));
+            let upkeep = scope.spawn(move || upkeep::run(archive, id, args.interval, keep, status));
             let follower = scope.spawn(move || follower.run());
             let result = uploader.run(&receiver);
             drop(receiver);
@@ -166,7 +162,6 @@ impl Archiver<'_> {
         };
         warn!("series {id} cannot be continued: {why}");
         (self.closed, self.has_rival) = (Some(id), false);
-        self.is_fork = why == OTHER_HISTORY;
         signals::sleep(self.args.interval.min(Duration::from_millis(500)));
         Ok(())
     }
@@ -185,7 +180,7 @@ impl Archiver<'_> {
         all.retain(|it| it.id.timeline == timeline);
         let closed = self.closed.filter(|id| id.timeline == timeline);
         // One key must be enough to restore a series, and its times must not go back.
-        let last = all.iter().rfind(|it| it.key == key).filter(|it| Some(it.id) > closed);
+        let last = all.last().filter(|it| it.key == key && Some(it.id) > closed);
         let latest = now_millis() + CLOCK_TOLERANCE_MILLIS;
         if let Some(series) = last.filter(|_| is_exclusive)
             && let Some(tip) = series.tip.filter(|(_, header)| header.newest.millis <= latest)
@@ -198,7 +193,9 @@ impl Archiver<'_> {
         let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
         let id = SeriesId { timeline, number: highest.saturating_add(step) };
         let watched = all.iter().filter_map(|it| Some(it.tip?.1.watched_millis)).max();
-        let (watched_millis, is_fork) = (watched.unwrap_or(0), self.is_fork && closed.is_some());
+        let previous = all.iter().rev().find_map(|it| it.tip);
+        let is_fork = previous.map_or(Ok(false), |(_, it)| has_forked(&self.cluster, it.end))?;
+        let watched_millis = watched.unwrap_or(0);
         let header = SegmentHeader { watched_millis, is_fork, ..Default::default() };
         Ok(Start { id, series: None, tip: (0, header) })
     }

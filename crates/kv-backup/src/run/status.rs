@@ -17,7 +17,6 @@ struct Shared {
     archived: Option<(u64, Instant)>,
     /// The full backup from which that can be restored.
     base: Option<Manifest>,
-    is_storage_full: bool,
     is_finished: bool,
 }
 
@@ -40,14 +39,6 @@ impl Status {
 
     pub(super) fn base(&self) -> Option<Manifest> {
         self.lock().base
-    }
-
-    pub(super) fn set_storage_full(&self, is_full: bool) {
-        self.lock().is_storage_full = is_full;
-    }
-
-    pub(super) fn is_storage_full(&self) -> bool {
-        self.lock().is_storage_full
     }
 
     /// Ends the session.

@@ -11,8 +11,8 @@ use super::follower::Queue;
 use super::full::Fulls;
 use super::segment::{OpenSegment, Received};
 use super::status::Status;
+use crate::archive::Archive;
 use crate::archive::format::SeriesId;
-use crate::archive::{Archive, storage};
 use crate::failure::Failure;
 use crate::signals;
 
@@ -118,7 +118,6 @@ impl Uploader<'_> {
             };
             match result {
                 Ok(is_created) => {
-                    self.status.set_storage_full(false);
                     if retries.has_failed {
                         info!("writing to {} again", self.archive.storage.url());
                     }
@@ -129,10 +128,7 @@ impl Uploader<'_> {
                     let text = format!("the last writes are not archived: {failure}");
                     return Err(Failure::new(failure.code, text));
                 }
-                Err(failure) => {
-                    self.status.set_storage_full(storage::is_full(&failure));
-                    retries.wait_after(&failure);
-                }
+                Err(failure) => retries.wait_after(&failure),
             }
         }
     }

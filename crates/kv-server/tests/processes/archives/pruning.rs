@@ -1,6 +1,7 @@
 //! `--keep`.
 
 use std::fs;
+use std::time::Duration;
 
 use kv_proto::{Compact, Setting};
 
@@ -72,7 +73,7 @@ fn another_key_begins_a_series_and_the_old_one_goes_when_it_has_expired() {
 }
 
 #[test]
-fn a_shorter_keep_frees_a_storage_that_is_full() {
+fn only_the_operator_prunes_a_storage_that_is_full() {
     for has_log_moved_on in [false, true] {
         let Some(archive) = Archive::new() else { return };
         let Some(_disk) = SmallDisk::mount_with(archive.url.as_ref(), 8) else { return };
@@ -89,7 +90,14 @@ fn a_shorter_keep_frees_a_storage_that_is_full() {
         }
         let _ = fs::write(archive.path("../filler"), vec![0; 8 << 20]);
         let archiver = archive.start(&cluster.client_address(1), &["--keep", "1ms"]);
-        archiver.wait_until_it_says("restart with a shorter --keep");
+        archiver.wait_until_it_says("run 'kv-backup prune'");
+        // It cannot know whether another archiver is running that keeps more.
+        std::thread::sleep(Duration::from_secs(2));
+        assert!(!archiver.said().contains("pruned series"));
+        let (code, out, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
+        assert!(code == Some(0) && out.starts_with("the archive had "), "{out}{said}");
         archive.wait_for(put(&mut client, "key"));
+        archiver.stop();
+        archive.assert_intact();
     }
 }

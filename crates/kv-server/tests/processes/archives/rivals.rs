@@ -116,6 +116,25 @@ fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
 }
 
 #[test]
+fn a_change_of_the_key_neither_hides_an_old_copy_nor_looks_like_one() {
+    let Some(mut archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    roll_back(&archive, &mut cluster);
+    archive.encrypt();
+    archive.follow(&cluster, &[]).stop();
+    assert_eq!(archive.restore(&[]).err().unwrap().0, 2);
+
+    fs::remove_dir_all(archive.path(archive.series()[0]["series"].as_str().unwrap())).unwrap();
+    let recipient = archive.variables.remove(0);
+    put(&mut cluster.client(), "key");
+    archive.follow(&cluster, &["--plaintext"]).stop();
+    archive.variables.push(recipient);
+    let last = put(&mut cluster.client(), "key");
+    archive.follow(&cluster, &[]).stop();
+    assert_eq!(archive.newest_revision(), Ok(last));
+}
+
+#[test]
 fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     let Some(archive) = Archive::new() else { return };
     let mut cluster = Cluster::start(1);
