@@ -123,7 +123,7 @@ impl Fulls {
             let (archive, cluster) = (self.archive.clone(), cluster.skipping(self.failures));
             let watched_millis = header.watched_millis;
             let moment = header.newest;
-            let full = Manifest { segment, watched_millis, moment, ..Manifest::default() };
+            let full = Manifest { moment, segment, watched_millis, ..Manifest::default() };
             let thread = thread::spawn(move || take(&archive, &cluster, series, full));
             self.running = Some(Running { series, log_bytes: self.log_bytes, thread });
         }
