@@ -4,7 +4,7 @@
 //! engine, so this task does the kubelet's part: it runs the command of each manifest that kubeadm
 //! writes, unchanged, and registers the pod. Nothing outside the namespaces is changed.
 //!
-//! [`node`] has the machines, and [`restore`] recovers a deleted namespace with `kv-backup`.
+//! `node` has the machines, and `restore` recovers a deleted namespace with `kv-backup`.
 
 mod node;
 mod restore;

@@ -67,7 +67,7 @@ fn a_container_needs_only_what_its_recipe_copies() {
     let root = folder.path().join("image");
     let programs = folder.path().join("programs");
     fs::create_dir(&programs).unwrap();
-    for name in ["kv-server", "kv-cli"] {
+    for name in ["kv-server", "kv-cli", "kv-backup"] {
         fs::copy(server().get_program(), programs.join(name)).unwrap();
     }
     let (code, _, said) = run(Command::new("sh").arg(script).args([&programs, &root]));

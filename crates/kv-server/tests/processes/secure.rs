@@ -140,7 +140,9 @@ fn a_founder_admits_certificates_and_passwords_and_nothing_else() {
     cluster.kill(1);
     cluster.restart_as(1, node(&cluster, 1, &[]));
     wait_for("the other certificate", || read(&cluster, &with(&second)).ok());
-    assert!(read(&cluster, &with(&first)).unwrap_err().contains("revoked"));
+    // Every attempt is denied. The TLS alert names the cause once the node has replayed its log.
+    let is_told = || read(&cluster, &with(&first)).unwrap_err().contains("revoked");
+    wait_for("the cause of the denial", || is_told().then_some(()));
 
     let demote = AuthCommand::RevokeRole { user: "alice".into(), role: ROOT.into() };
     root.change_auth(demote).unwrap();
