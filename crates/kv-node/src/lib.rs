@@ -21,6 +21,7 @@
 //! * [`auth`] checks passwords and tokens, and [`audit`] records who changed what.
 //! * [`admission`] is the single entry point: it checks every request's permissions and limits.
 //! * [`watches`] streams changes to the clients that watch them.
+//! * [`activity`] samples requests, responses, changes and watch events, for `top`.
 //! * [`repair`] runs a node whose state is damaged, until it has another.
 //! * [`snapshots`] offers and verifies snapshots, and [`peers`] tracks whom to connect to.
 //! * [`reply`] has the responses and their sizes.
@@ -31,6 +32,7 @@
 //! This crate is internal: its API may change in any release. It does not implement the rules of
 //! Raft (`raft-core`), the meaning of commands (`kv-store`), or any protocol.
 
+pub mod activity;
 pub mod admission;
 pub mod apply;
 pub mod audit;

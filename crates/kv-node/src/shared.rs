@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kv_proto::{Principal, Setting};
 use kv_store::SharedAuth;
 
+use crate::activity::Activity;
 use crate::audit::AuditLog;
 use crate::auth::Tokens;
 use crate::clock::SharedClock;
@@ -23,17 +24,20 @@ pub struct Shared {
     pub auth: SharedAuth,
     pub tokens: Tokens,
     pub audit: AuditLog,
+    pub activity: Activity,
 }
 
 impl Shared {
     pub fn new(clock: SharedClock, settings: SettingsInForce, memory: ResponseMemory) -> Self {
+        let auth = SharedAuth::default();
         Self {
+            activity: Activity::new(clock.now(), auth.clone()),
             audit: AuditLog::new(Arc::clone(&clock)),
             clock,
             settings,
             memory,
             timeline: KnownTimeline::default(),
-            auth: SharedAuth::default(),
+            auth,
             tokens: Tokens::default(),
         }
     }

@@ -152,7 +152,9 @@ impl StateMachine {
                 | AdminCall::Health
                 | AdminCall::RevisionAgo { .. }
                 | AdminCall::RevisionAge { .. }
-                | AdminCall::Report(ReportTopic::Metrics)
+                | AdminCall::Report(
+                    ReportTopic::Metrics | ReportTopic::Activity { .. } | ReportTopic::Trends,
+                )
                 | AdminCall::Timeline,
             ) => Need::AnyUser,
             Q::Backup(_)
@@ -186,7 +188,7 @@ impl StateMachine {
     }
 }
 
-fn command(entry: &Entry) -> Option<&[u8]> {
+pub(crate) fn command(entry: &Entry) -> Option<&[u8]> {
     match &entry.payload {
         Payload::Command(command) => Some(command),
         Payload::Noop | Payload::Config(_) => None,

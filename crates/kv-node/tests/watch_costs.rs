@@ -35,6 +35,7 @@ impl Node {
         let store = Store::open(&folder.path().join("state"), &options).unwrap();
         let (sender, searches) = channel();
         let options = WatchOptions {
+            activity: kv_node::activity::Activity::new(Time::ZERO, kv_store::SharedAuth::default()),
             identity: Header::default(),
             is_complete: true,
             settings: [(Setting::CacheSize, 32 << 20)].into_iter().collect(),
@@ -104,8 +105,10 @@ impl Node {
     fn watch(&mut self, watch: Watch) -> Receiver<Answer> {
         let (outlet, answers) = channel();
         self.clients += 1;
-        let (call, outlet) =
-            (WatchCall::Create(watch, Principal::Anonymous), move |it| _ = outlet.send(it));
+        let (call, outlet) = (
+            WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default()),
+            move |it| _ = outlet.send(it),
+        );
         self.hub.watches().call(ClientId::Connection(self.clients), 0, call, Box::new(outlet));
         answers
     }

@@ -59,6 +59,14 @@ pub enum ReportTopic {
         /// The time of the last step that the caller has, in microseconds since 1970.
         after_micros: u64,
     },
+    /// A sample of its recent requests, changes and watches, as JSON for `top`. A user gets only
+    /// what it may see. Since protocol version 7.
+    Activity {
+        /// How far it reaches back. A node keeps an hour.
+        seconds: u32,
+    },
+    /// Its recent events, and an hour of figures for graphs, as JSON. Since protocol version 7.
+    Trends,
 }
 
 /// The reply to an [`AdminCall`]. The order of the variants and fields is the wire format.
@@ -89,12 +97,12 @@ pub enum AdminReply {
     Timeline(u64),
     /// The reply to an [`AuthCall`](crate::auth::AuthCall).
     Auth(AuthReply),
-    /// The revision of an earlier time, or a slightly earlier one. `None` if the node has not been
-    /// running for that long.
+    /// The revision of an earlier time, or a slightly earlier one. `None` if the node has no record
+    /// of that time.
     RevisionAgo(Option<Revision>),
     /// The age of a revision.
     RevisionAge {
-        /// Approximate. `None` if the revision is from before the node's start.
+        /// Approximate. `None` if the node has no record of it.
         millis: Option<u64>,
     },
     /// A report.

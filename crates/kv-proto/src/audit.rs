@@ -48,6 +48,9 @@ pub enum AuditFilter {
         /// The earliest revision.
         since: Revision,
     },
+    /// One record of each of these revisions, which are in ascending order. As for `Records`, it
+    /// requires the role `root` and no leader. Since protocol version 7.
+    Revisions(Vec<Revision>),
 }
 
 /// A position in one node's audit log: the number of a file, and an offset in it.

@@ -21,7 +21,7 @@ use crate::limits::Limits;
 /// | 4 | transactions |
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
-/// | 7 | the list of issued certificates, revoking those of a user, and reads of the log |
+/// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
 ///
 /// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 7;
@@ -34,6 +34,10 @@ pub const TIMELINE_SINCE_VERSION: u16 = 6;
 
 /// The first protocol version with typed errors and [`RpcReply::Applied`](crate::RpcReply).
 pub const TYPED_ERRORS_SINCE_VERSION: u16 = 6;
+
+/// The first protocol version with reports of [activity](crate::admin::ReportTopic::Activity) and
+/// [trends](crate::admin::ReportTopic::Trends).
+pub const ACTIVITY_SINCE_VERSION: u16 = 7;
 
 /// The maximum body size of a handshake frame, in bytes. Both peers' frame readers enforce it.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;

@@ -67,8 +67,8 @@ pub use compat::*;
 pub use error::{Error, Feature, LimitKind, Outcome, Part, RpcError};
 pub use exit::ExitCode;
 pub use hello::{
-    ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, ServerHello,
-    TIMELINE_SINCE_VERSION, Welcome,
+    ACTIVITY_SINCE_VERSION, ClientHello, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION,
+    PROTOCOL_VERSION, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 pub use ids::{LeaseId, Revision};
 pub use import::{Import, ImportedChange, ImportedPut};

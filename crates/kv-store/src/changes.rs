@@ -7,6 +7,7 @@ use kv_proto::{LeaseId, Revision};
 use crate::changed_keys::ChangedKey;
 use crate::digest::Digest;
 use crate::mvcc::version::{KeyId, Version};
+use crate::observer::SizeChange;
 use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
@@ -38,6 +39,12 @@ impl Store {
             self.leased_keys.reattach(record.key, old, lease);
         }
         let version = Version::of(record, self.next_seq);
+        self.observer.notify(|| SizeChange {
+            number: self.next_seq,
+            key: record.key,
+            old_bytes: self.index.history(id).live().map(|(_, live)| live.value_bytes),
+            new_bytes: version.live().map(|(_, live)| live.value_bytes),
+        });
         self.index.set_latest(id, record.key, version, &mut self.links);
         self.values.add(self.next_seq, record);
         self.next_seq += 1;

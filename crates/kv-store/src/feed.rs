@@ -304,6 +304,11 @@ impl<'a> Change<'a> {
         if self.record.put.is_some() { EventKind::Put } else { EventKind::Delete }
     }
 
+    /// Returns the value that was put.
+    pub fn value(&self) -> Option<&'a [u8]> {
+        self.record.put.map(|put| put.value)
+    }
+
     /// Returns the change as clients get it.
     pub fn event(&self, previous: Option<KeyValue>) -> Event {
         let deletion = || KeyValue {

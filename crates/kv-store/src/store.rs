@@ -28,6 +28,7 @@ use crate::mvcc::leased_keys::LeasedKeys;
 use crate::mvcc::links::Links;
 use crate::mvcc::pins::Pins;
 use crate::mvcc::retention::Retention;
+use crate::observer::Observer;
 use crate::read::counts::Counts;
 use crate::released;
 use crate::snapshot::{Snapshot, Snapshots};
@@ -77,6 +78,7 @@ pub struct Store {
     pub(crate) leased_keys: LeasedKeys,
     pub(crate) lease_counts: LeaseCounts,
     pub(crate) changed_keys: ChangedKeys,
+    pub(crate) observer: Observer,
     pub(crate) values: Values,
     pub(crate) next_seq: u64,
     /// That number when the store was opened, and how many of the records since are deletions.
@@ -212,6 +214,7 @@ impl Store {
             leased_keys: LeasedKeys::default(),
             lease_counts: LeaseCounts::default(),
             changed_keys: ChangedKeys::default(),
+            observer: Observer::default(),
             values: Values::Memory(BTreeMap::new()),
             next_seq: 0,
             first_seq: 0,

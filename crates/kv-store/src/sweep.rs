@@ -15,6 +15,7 @@ use crate::changed_keys::LISTED_PER_REVISION;
 use crate::changes::{DIGESTED_CHANGES, digest_record};
 use crate::error::StoreError;
 use crate::mvcc::sweeps::{Doomed, Swept};
+use crate::observer::SizeChange;
 use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
@@ -112,7 +113,7 @@ impl Store {
 
     /// Makes up to `keys` records of the oldest deletion.
     fn sweep_keys(&mut self, keys: usize) {
-        let Self { index, links, values, leased_keys, next_seq, .. } = self;
+        let Self { index, links, values, leased_keys, next_seq, observer, .. } = self;
         let Some(mut seq) = index.next_to_sweep() else { return };
         // A store in memory has no records of deletions.
         let mut disk = if let Values::Disk(disk) = values { Some(disk) } else { None };
@@ -121,13 +122,16 @@ impl Store {
         }
         for _ in 0..keys {
             seq += 1;
-            let has_more = index.sweep(links, |Swept { record, superseded, left_lease }| {
-                leased_keys.reattach(record.key, left_lease, None);
-                if let Some(disk) = &mut disk {
-                    disk.note_superseded(record.modified, Some(superseded));
-                    disk.add(&record);
-                }
-            });
+            let has_more =
+                index.sweep(links, |Swept { record, superseded, old_bytes, left_lease }| {
+                    let (number, key) = (seq - 1, record.key);
+                    observer.notify(|| SizeChange { number, key, old_bytes, new_bytes: None });
+                    leased_keys.reattach(record.key, left_lease, None);
+                    if let Some(disk) = &mut disk {
+                        disk.note_superseded(record.modified, Some(superseded));
+                        disk.add(&record);
+                    }
+                });
             if !has_more {
                 break;
             }

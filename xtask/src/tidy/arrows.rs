@@ -6,7 +6,7 @@ use super::Finding;
 
 /// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
 /// not restricted.
-const ARROWS: [(&str, &[&str]); 31] = [
+const ARROWS: [(&str, &[&str]); 32] = [
     ("wire", &[]),
     ("wire-tls", &["wire"]),
     ("handoff", &[]),
@@ -40,9 +40,11 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("kv-proto", &["wire"]),
     // The store shares the abstraction of a disk with the log.
     ("kv-store", &["kv-proto", "raft-storage"]),
+    ("kv-activity", &["kv-proto"]),
     (
         "kv-node",
         &[
+            "kv-activity",
             "wire",
             "handoff",
             "addresses",
@@ -57,7 +59,18 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-connect", &["kv-client", "addresses", "flags"]),
     ("kv-doctor", &["kv-client", "flags"]),
-    ("kv-console", &["kv-proto", "kv-store", "kv-client", "kv-doctor", "raft-core", "raft-node"]),
+    (
+        "kv-console",
+        &[
+            "kv-proto",
+            "kv-store",
+            "kv-client",
+            "kv-activity",
+            "kv-doctor",
+            "raft-core",
+            "raft-node",
+        ],
+    ),
     ("kv-gateway", &["kv-proto", "kv-node", "wire", "pacing", "etcd-file", "etcd-messages"]),
     (
         "kv-server",
@@ -87,6 +100,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
     (
         "kv-cli",
         &[
+            "kv-activity",
             "kv-client",
             "kv-connect",
             "kv-doctor",

@@ -316,7 +316,7 @@ fn route(
         Rpc::Watch(watch) => {
             watch.validate(limits)?;
             if auth.authorize(principal, Need::Read(&watch.key, &watch.range_end)).is_ok() {
-                return Ok(Admitted::Watch(WatchCall::Create(watch, principal)));
+                return Ok(Admitted::Watch(WatchCall::Create(watch, principal, source)));
             }
             Query::Denied(Denied::Read(watch.key, watch.range_end)).into_call()
         }

@@ -14,6 +14,7 @@ use kv_store::snapshot::Snapshots;
 use raft_core::Index;
 
 use super::archive::LogTask;
+use super::revision_times::SavedTimes;
 use crate::auth::PasswordJob;
 use crate::replica::{Deadline, RequestId};
 
@@ -49,6 +50,16 @@ pub trait Host {
     /// Returns the progress of the snapshots that this node is sending.
     fn sending(&mut self) -> Vec<Sending> {
         Vec::new()
+    }
+
+    /// Returns what [`save_times`](Self::save_times) has saved in earlier runs, or its beginning.
+    fn saved_times(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// Starts to save the times of revisions. Returns false if it has dropped them.
+    fn save_times(&mut self, _times: SavedTimes) -> bool {
+        true
     }
 
     /// Is called at the start, and whenever the settings in force may have changed.

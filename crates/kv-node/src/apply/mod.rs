@@ -34,7 +34,8 @@ pub use self::completeness::Completeness;
 pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
 use self::notices::Notices;
 use self::removals::Removals;
-use self::revision_times::RevisionTimes;
+pub use self::revision_times::SavedTimes;
+use self::revision_times::{Moment, RevisionTimes};
 use crate::maintenance::{MemoryLimit, Policy, Upkeep};
 use crate::peers::Peers;
 use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
@@ -43,7 +44,7 @@ use crate::reply::{Replies, Reply};
 use crate::settings::CacheSizes;
 use crate::shared::Shared;
 use crate::snapshots::{Received, offer, read_members};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{StateMachine, command};
 use crate::watches::Watches;
 
 /// The maximum number of responses that are collected before they are sent, and their size.
@@ -117,13 +118,16 @@ pub struct Applier<H> {
     /// The index after which the event loop retains the log for a backup.
     retained_after: Option<u64>,
     revision_times: RevisionTimes,
+    /// Counts the requests for the sample of the activity, whose period ends at `period_ends_at`.
+    requests: u64,
+    period_ends_at: Time,
     /// How long it took to make batches durable in the store's file.
     commits: Arc<Histogram>,
     host: H,
 }
 
 impl<H: Host> Applier<H> {
-    pub fn new(parts: Parts<H>) -> Self {
+    pub fn new(mut parts: Parts<H>) -> Self {
         let Parts { shared, replies, thresholds, .. } = parts;
         let mut applier = Self {
             state: StateMachine::new(parts.store, parts.identity, shared.audit.clone()),
@@ -142,7 +146,9 @@ impl<H: Host> Applier<H> {
             change_log: ChangeLog::default(),
             archive: ArchiveProgress::default(),
             retained_after: None,
-            revision_times: RevisionTimes::default(),
+            revision_times: RevisionTimes::new(parts.host.saved_times()),
+            requests: 0,
+            period_ends_at: Time::ZERO,
             commits: Arc::default(),
             shared,
             host: parts.host,
@@ -171,12 +177,25 @@ impl<H: Host> Applier<H> {
         waiters: &[(Index, RequestId)],
     ) -> Result<(), StoreError> {
         let member_changes = self.store().member_changes();
+        self.sample_writes(entries, waiters);
         self.state.apply(entries, waiters, &mut self.batch)?;
         if self.store().member_changes() != member_changes {
             self.removals.hold(entries, waiters, &mut self.batch);
         }
         self.publish();
         Ok(())
+    }
+
+    /// Only the node that has proposed an entry has a waiter for it.
+    fn sample_writes(&mut self, entries: &Entries, waiters: &[(Index, RequestId)]) {
+        let Some(first) = entries.first().map(|entry| entry.at.index.get()) else { return };
+        for (index, request_id) in waiters {
+            let place = usize::try_from(index.get().wrapping_sub(first)).ok();
+            if let Some(command) = place.and_then(|place| command(entries.get(place)?)) {
+                self.requests += 1;
+                self.shared.activity.write(self.requests, request_id, command);
+            }
+        }
     }
 
     pub fn must_flush(&self) -> bool {
@@ -201,12 +220,13 @@ impl<H: Host> Applier<H> {
     }
 
     pub fn next_check_in(&self) -> Duration {
-        self.work_due_in().unwrap_or(IDLE_INTERVAL)
+        self.work_due_in().or_else(|| self.revision_times.due_in()).unwrap_or(IDLE_INTERVAL)
     }
 
     pub fn check(&mut self) -> Result<(), StoreError> {
         let now = self.shared.clock.now();
         self.check_state(now)?;
+        self.note_revision(now);
         self.work(now)
     }
 
@@ -239,6 +259,7 @@ impl<H: Host> Applier<H> {
     ) -> Result<(), E> {
         self.state.replace(|| open(received.put_in_place()?.as_deref()))?;
         self.adopt_store();
+        self.revision_times.interrupt();
         self.watches.replaced(self.store());
         Ok(())
     }
@@ -254,6 +275,7 @@ impl<H: Host> Applier<H> {
     pub fn reject_pending(&mut self) {
         self.reads.stop();
         self.removals.give_up();
+        self.save_times();
     }
 
     /// Takes a store into use, at the start and after a snapshot.
@@ -264,10 +286,19 @@ impl<H: Host> Applier<H> {
         let commits = Arc::clone(&self.commits);
         store.on_commit(move |took| commits.add(took));
         self.notices.follow(store);
+        self.sample_changes();
         self.publish();
         self.follow_settings();
         // After the settings, which may turn the audit log off.
         self.state.resume_audit();
+    }
+
+    /// Lets the store report its changes, unless the node is replaying the past.
+    fn sample_changes(&mut self) {
+        if self.completeness.is_complete() {
+            let activity = self.shared.activity.clone();
+            self.state.store_mut().on_change(move |change| activity.change(change));
+        }
     }
 
     /// Must be called whenever the state has changed, before any response from it is sent.
@@ -362,16 +393,25 @@ impl<H: Host> Applier<H> {
         }
         self.notices.send(Notice::CompleteState(true));
         self.watches.open();
+        self.sample_changes();
         self.note_revision(self.shared.clock.now());
         self.log_changes();
     }
 
     /// Records when the revision was reached, unless the node is replaying the past.
     fn note_revision(&mut self, now: Time) {
-        let revision = self.store().revision();
-        if self.completeness.is_complete() && self.revision_times.is_new(revision) {
-            self.revision_times.note(now, revision);
+        let (revision, timeline) = (self.store().revision(), self.store().cluster().timeline.id());
+        if self.completeness.is_complete() && self.revision_times.is_new(timeline, revision) {
+            let now = Moment { time: now, unix_millis: self.shared.clock.unix_millis() };
+            self.revision_times.note(now, timeline, revision);
         }
+        if self.revision_times.is_due(now) {
+            self.save_times();
+        }
+    }
+
+    fn save_times(&mut self) {
+        self.revision_times.save(self.shared.clock.now(), |times| self.host.save_times(times));
     }
 
     fn report_quota(&mut self, repeats: bool) {
@@ -387,6 +427,9 @@ impl<H: Host> Applier<H> {
     fn check_state(&mut self, now: Time) -> Result<(), StoreError> {
         self.store().check()?;
         self.removals.expire(now);
+        if now >= self.period_ends_at {
+            self.period_ends_at = self.shared.activity.begin_period(now);
+        }
         self.retain_for_archive(now);
         if self.upkeep.starts_round(now) {
             self.report_quota(true);

@@ -18,6 +18,7 @@ use raft_node::replica::{Stage, StageEvent};
 
 use super::archive::{LogTask, plan_read};
 use super::removals::has_left;
+use super::revision_times::Moment;
 use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
 use crate::audit::Client;
 use crate::auth::{PasswordJob, PasswordWork};
@@ -31,6 +32,8 @@ type Response = Result<Option<RpcReply>, RpcError>;
 impl<H: Host> Applier<H> {
     pub fn query(&mut self, query: PendingQuery) -> Result<(), StoreError> {
         let PendingQuery { waiter: request_id, query, term, deadline } = query;
+        self.requests += 1;
+        self.shared.activity.query(self.requests, &request_id, &query);
         if let Err(error) = self.state.authorize(request_id.principal, &query) {
             self.shared.audit.denied_query(self.client(request_id), &query, &error);
             self.batch.push(Reply::failed(request_id, error));
@@ -180,7 +183,7 @@ impl<H: Host> Applier<H> {
     }
 
     fn admin(&self, request_id: RequestId, call: AdminCall) -> Result<AdminReply, RpcError> {
-        let now = self.shared.clock.now();
+        let now = Moment::of(&*self.shared.clock);
         Ok(match call {
             // The event loop has done it.
             AdminCall::TransferLeadership { .. } => {

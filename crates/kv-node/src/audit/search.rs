@@ -2,8 +2,8 @@
 
 use std::ops::Bound;
 
-use kv_proto::Span;
 use kv_proto::audit::{AuditCursor, AuditFilter, AuditPage, AuditQuery, AuditRecord};
+use kv_proto::{Revision, Span};
 
 use super::line;
 use super::writer::Slice;
@@ -15,8 +15,14 @@ const PAGE_BYTES: usize = 256 << 10;
 pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> AuditPage {
     let since = match query.filter {
         AuditFilter::Records { since_unix_millis, .. } => line::time(since_unix_millis),
-        AuditFilter::Writers { .. } => String::new(),
+        AuditFilter::Writers { .. } | AuditFilter::Revisions(_) => String::new(),
     };
+    if is_too_recent(&query.filter, lines) {
+        let mut page = AuditPage::default();
+        page.next = Some(AuditCursor(start.0, start.1));
+        return page;
+    }
+    let mut last_revision = None;
     let (mut page, mut page_bytes, mut left_bytes) = (AuditPage::default(), 0, lines.len());
     for text in lines.split_inclusive(|byte| *byte == b'\n').rev() {
         left_bytes -= text.len();
@@ -39,6 +45,13 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
                 Some(_) => concerns(&record, key, b"").then(|| for_any_reader(record)),
                 None => None,
             },
+            AuditFilter::Revisions(wanted) => match record.revision.map(Revision::new) {
+                Some(revision) if wanted.first().is_none_or(|it| revision < *it) => return page,
+                Some(revision) if last_revision.replace(revision) != Some(revision) => {
+                    wanted.binary_search(&revision).is_ok().then_some(record)
+                }
+                _ => None,
+            },
         };
         if let Some(text) = found.and_then(|record| serde_json::to_string(&record).ok()) {
             page_bytes += text.len();
@@ -50,6 +63,15 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
     }
     page.next = Some(AuditCursor(start.0, start.1 + left_bytes as u64));
     page
+}
+
+/// Returns true if the first change in `lines` shows that none of them is wanted. That spares a
+/// search for old revisions from parsing all that has happened since.
+fn is_too_recent(filter: &AuditFilter, lines: &[u8]) -> bool {
+    let AuditFilter::Revisions(wanted) = filter else { return false };
+    let mut records = lines.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
+    let first = records.find_map(|record: AuditRecord<'_>| record.revision);
+    first.zip(wanted.last()).is_some_and(|(first, last)| first > last.get())
 }
 
 /// Returns whether a record may be about one of these keys.

@@ -120,7 +120,10 @@ impl Query {
             ),
             Self::Auth(call) => matches!(
                 **call,
-                AuthCall::Audit(AuditQuery { filter: AuditFilter::Records { .. }, .. })
+                AuthCall::Audit(AuditQuery {
+                    filter: AuditFilter::Records { .. } | AuditFilter::Revisions(_),
+                    ..
+                })
             ),
             Self::Lease(..)
             | Self::Renewal(_)

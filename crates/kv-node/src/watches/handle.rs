@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crossbeam_channel::{SendError, Sender, unbounded};
-use kv_proto::{ClusterSettings, Header, Principal, RpcError, Watch, WatchEnd};
+use crossbeam_channel::{Receiver, SendError, Sender, bounded, unbounded};
+use kv_activity::Report;
+use kv_proto::{ClusterSettings, Header, Principal, RpcError, Source, Watch, WatchEnd};
 use kv_store::{ChangeSearch, Changes, Feed, FeedError, Store};
 
 use super::excerpt::Excerpt;
@@ -23,7 +24,7 @@ pub enum ClientId {
 pub enum WatchCall {
     /// Begins a watch. The first reply is [`SharedReply::Created`], unless the watch is rejected;
     /// the last one is [`SharedReply::Ended`]. It ends if the principal loses the right to it.
-    Create(Watch, Principal),
+    Create(Watch, Principal, Source),
     Progress,
     /// Ends the watch. Has no effect if there is none.
     Cancel,
@@ -105,6 +106,8 @@ pub(super) enum Message {
     /// The node may not answer from its state, or may do so again.
     RefuseAll(Option<RpcError>),
     Settings(ClusterSettings),
+    /// Asks who watches what.
+    Census(Sender<Report>),
     Stop,
 }
 
@@ -134,6 +137,13 @@ impl Watches {
             previous_pairs: self.signal.previous_pairs.load(Ordering::Relaxed),
             ..*self.signal.report.lock().unwrap_or_else(PoisonError::into_inner)
         }
+    }
+
+    /// Asks the hub for its watches, or for a sample of them if they are many.
+    pub fn census(&self) -> Receiver<Report> {
+        let (sender, census) = bounded(1);
+        self.send(Message::Census(sender));
+        census
     }
 
     /// Must be called when the store has become complete.
@@ -237,6 +247,7 @@ impl fmt::Debug for Message {
             Self::Completed(..) => "Completed",
             Self::RefuseAll(_) => "RefuseAll",
             Self::Settings(_) => "Settings",
+            Self::Census(_) => "Census",
             Self::Stop => "Stop",
         })
     }

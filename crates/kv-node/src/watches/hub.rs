@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
+use kv_activity::Report;
 use kv_proto::{
-    ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Watch,
-    WatchEnd,
+    ClusterSettings, EventKind, Header, LimitKind, Principal, Revision, RpcError, Setting, Source,
+    Watch, WatchEnd,
 };
 use kv_store::{
     Auth, ChangeSearch, Changes, Feed, FeedError, FeedPosition, ImportState, Need, Pins, StoreError,
@@ -24,6 +25,7 @@ use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
 use super::scan::{Batch, Scan, ScanId, before};
 use super::shared_event::{SharedEvent, SharedReply};
 use super::window::{Unfetched, Window};
+use crate::activity::Activity;
 use crate::settings::CacheSizes;
 
 /// The changes that a scan reads at a time. Then the others have their turn.
@@ -38,6 +40,9 @@ const ANSWER_BYTES: usize = 64 << 10;
 /// A reply has no further event beyond this size. For a stream, whose gateway joins the parts of a
 /// revision, the size of the window counts instead.
 const MAX_REVISION_BYTES: usize = 1 << 20;
+
+/// A census of more watches is a sample.
+const CENSUS_WATCHES: usize = 4096;
 
 /// The state of all watches. A thread passes messages to it, and calls
 /// [`advance`](Self::advance).
@@ -79,6 +84,7 @@ pub(super) struct Hub {
     stalled: usize,
     /// Every stalled watch has reported at least this revision.
     stalled_at: Option<Revision>,
+    activity: Activity,
     sent_events: u64,
     scanned_changes: u64,
     pub(super) failure: Option<StoreError>,
@@ -113,6 +119,7 @@ struct ActiveWatch {
     /// The client waits for progress up to this revision.
     asked: Option<Revision>,
     principal: Principal,
+    source: Source,
     /// The key and the range end, to decide on the watch again.
     span: (Vec<u8>, Vec<u8>),
 }
@@ -135,6 +142,7 @@ impl Hub {
         Watches { messages, signal }: Watches,
         history: HistoryJobs,
         searcher: Searcher,
+        activity: Activity,
     ) -> Self {
         Self {
             auth: feed.auth(),
@@ -162,6 +170,7 @@ impl Hub {
             settings,
             stalled: 0,
             stalled_at: None,
+            activity,
             sent_events: 0,
             scanned_changes: 0,
             failure: None,
@@ -170,8 +179,13 @@ impl Hub {
 
     pub(super) fn handle(&mut self, message: Message) {
         match message {
-            Message::Call { client, id, call: WatchCall::Create(watch, principal), outlet } => {
-                self.create(client, id, watch, principal, outlet);
+            Message::Call {
+                client,
+                id,
+                call: WatchCall::Create(watch, principal, source),
+                outlet,
+            } => {
+                self.create(client, id, watch, (principal, source), outlet);
             }
             Message::Call { client, id, call: WatchCall::Progress, .. } => self.ask(client, id),
             Message::Call { client, id, call: WatchCall::Cancel, .. } => {
@@ -208,6 +222,7 @@ impl Hub {
                 self.cache.resize(CacheSizes::of(&settings).events);
                 self.settings = settings;
             }
+            Message::Census(asker) => _ = asker.try_send(self.census()),
             // The caller advances after every message, and ends after a stop.
             Message::Applied | Message::Open | Message::Stop => {}
         }
@@ -234,6 +249,14 @@ impl Hub {
             ..WatchReport::default()
         });
         has_more || !self.unplaced.is_empty()
+    }
+
+    fn census(&self) -> Report {
+        let step = self.watches.len().div_ceil(CENSUS_WATCHES).max(1);
+        let rows = self.watches.values().step_by(step).filter_map(|it| {
+            self.activity.watches((it.principal, it.source), (&it.span.0, &it.span.1), step)
+        });
+        Report { millis: 0, is_estimate: step > 1, rows: rows.collect() }
     }
 
     /// Keeps the changes that some watch has not reported.
@@ -290,7 +313,7 @@ impl Hub {
         client_id: ClientId,
         id: u64,
         watch: Watch,
-        principal: Principal,
+        (principal, source): (Principal, Source),
         outlet: Outlet,
     ) {
         self.follow_import();
@@ -358,6 +381,7 @@ impl Hub {
             is_quiet: false,
             asked: None,
             principal,
+            source,
             span: (watch.key, watch.range_end),
         };
         client.watches.insert(id, self.next_watch);
@@ -754,6 +778,8 @@ impl Hub {
             watch.incomplete = continues.then_some(last);
             watch.is_quiet = false;
             self.sent_events += events.len() as u64;
+            let (owner, (key, end)) = ((watch.principal, watch.source), &watch.span);
+            self.activity.events(self.sent_events, owner, (key, end), bytes);
             let reply = SharedReply::Events { events, continues };
             let (header, unfetched) = (Header { revision, ..header }, client.window.add(bytes));
             (client.outlet)(Answer { id: watch.id, header, reply, excerpt, unfetched });

@@ -14,6 +14,7 @@ use super::handle::{Message, Signal, Watches, refuse};
 use super::history::{HistoryJobs, HistoryReader};
 use super::hub::Hub;
 use super::route::Searcher;
+use crate::activity::Activity;
 
 /// The maximum number of messages that are handled before the next changes are reported.
 const MESSAGES_TOGETHER: usize = 1024;
@@ -31,6 +32,7 @@ pub struct WatchOptions {
     pub searcher: Searcher,
     /// The number of [`HistoryReader`]s that run concurrently.
     pub history_readers: usize,
+    pub activity: Activity,
 }
 
 /// The watches of a node. They advance only in [`step`](Self::step).
@@ -48,7 +50,8 @@ pub struct WatchRunner {
 impl WatchRunner {
     /// Returns `None` for a store without a file. The reader is to be cloned for each thread.
     pub fn new(store: &Store, options: WatchOptions, now: Time) -> Option<(Self, HistoryReader)> {
-        let WatchOptions { identity, is_complete, settings, searcher, history_readers } = options;
+        let WatchOptions { identity, is_complete, settings, searcher, history_readers, activity } =
+            options;
         let (messages, inbox) = unbounded();
         let signal = Arc::new(Signal::default());
         signal.applied(store.position().term);
@@ -62,6 +65,7 @@ impl WatchRunner {
                 watches.clone(),
                 history,
                 searcher,
+                activity,
             ),
             gate: Gate::new(is_complete),
             watches,

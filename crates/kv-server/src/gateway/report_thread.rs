@@ -13,9 +13,9 @@ use kv_node::admission::inspect;
 use kv_node::apply::ReportTask;
 use kv_node::replica::Event;
 use kv_node::reply::{Replies, Reply};
+use kv_node::shared::Shared;
 use kv_proto::admin::ReportTopic;
-use kv_proto::{AdminReply, Caller, RpcError};
-use kv_store::SharedAuth;
+use kv_proto::{AdminReply, Caller, Principal, RpcError};
 
 use super::report::{self, Reporter};
 use crate::cluster::node_calls::NodeCalls;
@@ -30,7 +30,7 @@ pub(crate) struct ReportThread {
     round_trips: RoundTrips,
     steps: Steps,
     events: Sender<Event>,
-    auth: SharedAuth,
+    shared: Shared,
 }
 
 impl ReportThread {
@@ -40,16 +40,16 @@ impl ReportThread {
         calls: &NodeCalls,
         steps: Steps,
         events: &Sender<Event>,
-        auth: SharedAuth,
+        shared: Shared,
         replies: Replies,
         requests: Receiver<ReportTask>,
     ) -> io::Result<()> {
         let (reporter, round_trips) = (Arc::clone(reporter), calls.round_trips.clone());
-        let sources = Self { reporter, round_trips, steps, events: events.clone(), auth };
+        let sources = Self { reporter, round_trips, steps, events: events.clone(), shared };
         let started_at = SystemTime::now();
         let serve = move || {
             for ReportTask { request_id, header, topic } in requests {
-                let text = sources.text(topic, started_at);
+                let text = sources.text(topic, request_id.principal, started_at);
                 let report =
                     text.map(|text| AdminReply::Report { unix_millis: unix_millis(), text });
                 replies.send(vec![Reply::admin(request_id, header, report)]);
@@ -58,7 +58,12 @@ impl ReportThread {
         thread::Builder::new().name("reports".into()).spawn(serve).map(drop)
     }
 
-    fn text(&self, topic: ReportTopic, started_at: SystemTime) -> Result<String, RpcError> {
+    fn text(
+        &self,
+        topic: ReportTopic,
+        asker: Principal,
+        started_at: SystemTime,
+    ) -> Result<String, RpcError> {
         Ok(match topic {
             ReportTopic::Metrics => {
                 let (partial, (sender, whole)) =
@@ -68,8 +73,20 @@ impl ReportThread {
                 });
                 kv_gateway::own_metrics(whole.recv().map_err(|_| RpcError::Busy)?, started_at)
             }
-            ReportTopic::SlowRequests => self.reporter.clients.slow.to_json(&self.auth.get()),
+            ReportTopic::SlowRequests => {
+                self.reporter.clients.slow.to_json(&self.shared.auth.get())
+            }
             ReportTopic::RaftSteps { after_micros } => self.steps.after(after_micros),
+            ReportTopic::Activity { seconds } => {
+                let watches = self.reporter.watches.census().recv_timeout(TIMEOUT);
+                let (watches, now) =
+                    (watches.map_err(|_| RpcError::Busy)?, self.shared.clock.now());
+                let reach = Duration::from_secs(seconds.into());
+                let report = self.shared.activity.report(now, reach, watches, asker);
+                serde_json::to_string(&report)
+                    .map_err(|why| RpcError::Internal { reason: why.to_string() })?
+            }
+            ReportTopic::Trends => "null".to_owned(),
         })
     }
 }

@@ -17,7 +17,7 @@ const SET_ASIDE: &str = "before-restore";
 const PARTIAL: &str = "before-restore.partial";
 
 /// The files and directories of a node that have a fixed name, without an extension.
-const NAMES: [&str; 19] = [
+const NAMES: [&str; 20] = [
     "addresses",
     "audit",
     "converting",
@@ -36,6 +36,7 @@ const NAMES: [&str; 19] = [
     "restoring",
     "revision-bump",
     "revision-time",
+    "revision-times",
     "superseded",
 ];
 

@@ -363,7 +363,7 @@ impl GatewayParts {
             calls,
             steps,
             &events,
-            shared.auth.clone(),
+            shared.clone(),
             clients.replies(),
             report_requests,
         )?;

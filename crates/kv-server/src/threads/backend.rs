@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_node::apply::{
-    Applier, Completeness, Host, Parts, ReportTask, Task, Thresholds, member_names, version,
+    Applier, Completeness, Host, Parts, ReportTask, SavedTimes, Task, Thresholds, member_names,
+    version,
 };
 use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
@@ -33,6 +34,7 @@ use super::backups::Backups;
 use super::log_reads::LogReads;
 use super::passwords::PasswordThread;
 use super::readers::ReaderThreads;
+use super::revision_times::{self, TimesThread};
 use super::watches::WatchThread;
 use crate::output::halt::Halt;
 use crate::secure::calls;
@@ -76,6 +78,7 @@ struct ServerHost {
     data_dir: PathBuf,
     passwords: PasswordThread,
     audit: AuditThread,
+    times: TimesThread,
     backups: Backups,
     log_reads: LogReads,
     reports: crossbeam_channel::Sender<ReportTask>,
@@ -91,10 +94,12 @@ impl BackendParts {
         sync_times: Arc<SyncTimes>,
     ) -> io::Result<KvBackend> {
         let Self { file, identity, shared, replies, watch_thread, .. } = self;
+        let replies = shared.activity.sample_replies(replies);
         let host = ServerHost {
             data_dir: file.dir.clone(),
             passwords: PasswordThread::start(&shared, Arc::clone(&replies))?,
             audit: AuditThread::start(&shared, Arc::clone(&replies), &file.dir, identity.node_id)?,
+            times: TimesThread::start(&file.dir)?,
             backups: Backups::start(&shared, Arc::clone(&replies), file.dir.clone())?,
             log_reads: LogReads::new(Arc::clone(&shared.clock), Arc::clone(&replies)),
             reports: self.reports,
@@ -176,6 +181,14 @@ impl Host for ServerHost {
 
     fn sending(&mut self) -> Vec<Sending> {
         self.outbound.sending()
+    }
+
+    fn saved_times(&mut self) -> Vec<u8> {
+        revision_times::read(&self.data_dir)
+    }
+
+    fn save_times(&mut self, times: SavedTimes) -> bool {
+        self.times.submit(times)
     }
 
     fn follow_settings(&mut self, values: &ClusterSettings) {

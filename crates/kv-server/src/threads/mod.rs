@@ -1,8 +1,8 @@
 //! The threads that run the parts of `kv-node`, and the slow work that it leaves to its host.
 //!
 //! `backend` is the apply thread's part, and owns all others: `watches` runs the hub, `readers`
-//! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`, and `backups`
-//! streams the state to clients.
+//! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`,
+//! `revision_times` saves those, and `backups` streams the state to clients.
 
 mod audit;
 mod audit_files;
@@ -11,6 +11,7 @@ mod backups;
 mod log_reads;
 mod passwords;
 mod readers;
+mod revision_times;
 mod watches;
 
 pub(crate) use backend::{BackendParts, KvBackend, completeness};

@@ -38,7 +38,9 @@ impl WatchThread {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let history_readers = cores.clamp(MIN_READERS, MAX_READERS);
         let settings = shared.settings.values(&store.settings());
-        let options = WatchOptions { identity, is_complete, settings, searcher, history_readers };
+        let activity = shared.activity.clone();
+        let options =
+            WatchOptions { identity, is_complete, settings, searcher, history_readers, activity };
         let clock = Arc::clone(&shared.clock);
         let (mut runner, reader) = WatchRunner::new(store, options, clock.now())
             .ok_or_else(|| io::Error::other("the store has no file"))?;

@@ -150,7 +150,11 @@ impl Listeners {
             has_progress: false,
         };
         self.all.insert(id, listener);
-        self.call(client, id, WatchCall::Create(watch, Principal::Anonymous));
+        self.call(
+            client,
+            id,
+            WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default()),
+        );
     }
 
     fn call(&self, client: ClientId, id: u64, call: WatchCall) {
@@ -214,7 +218,11 @@ impl Listeners {
                 self.call(
                     client,
                     id,
-                    WatchCall::Create(watch.from_revision(compacted), Principal::Anonymous),
+                    WatchCall::Create(
+                        watch.from_revision(compacted),
+                        Principal::Anonymous,
+                        kv_proto::Source::default(),
+                    ),
                 );
             }
             other => panic!("{id}: {other:?}"),

@@ -189,7 +189,7 @@ impl Judge<'_> {
             }
             Need::Auth(AuthCall::Audit(query)) => match &query.filter {
                 AuditFilter::Writers { key, .. } => covers(read, key, b""),
-                AuditFilter::Records { .. } => false,
+                AuditFilter::Records { .. } | AuditFilter::Revisions(_) => false,
             },
             Need::Root
             | Need::Command(_)

@@ -54,6 +54,8 @@ pub(crate) struct Swept<'a> {
     pub(crate) record: Record<'a>,
     /// The number of the record that it superseded.
     pub(crate) superseded: u64,
+    /// The size of the value in that record.
+    pub(crate) old_bytes: Option<u32>,
     /// The lease that the key had, unless it was put again with the same one.
     pub(crate) left_lease: Option<LeaseId>,
 }
@@ -235,6 +237,7 @@ impl Index {
         record(Swept {
             record: Record { modified, sub, key: bytes, put: None },
             superseded: old.seq,
+            old_bytes: old.live().map(|(_, live)| live.value_bytes),
             left_lease: lease.filter(|_| successor.is_none() || self.lease_of(bytes) != lease),
         });
         if successor.is_none() {

@@ -348,6 +348,7 @@ impl Node {
         let (replies, reads) = (Mutex::default(), Mutex::default());
         let queues = Arc::new(Queues { clock: Arc::clone(clock), memory, replies, reads });
         let options = WatchOptions {
+            activity: shared.activity.clone(),
             identity,
             is_complete: completeness.is_complete(),
             settings: shared.settings.values(&store.settings()),
