@@ -1,15 +1,14 @@
-//! The retained changes of a key, each with its author, its time and the lines that it changed.
+//! The retained changes of a key, each with its author, its time and its diff.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use kv_proto::audit::{AuditFilter, AuditQuery, AuditRecord};
 use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::{AdminCall, AdminReply, KeyValue, Revision, Rpc, RpcError, RpcReply};
 use serde::Deserialize;
-use serde_json::{Value, json};
-use similar::{ChangeTag, TextDiff};
+use serde_json::json;
 
+use crate::diff::compare;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number};
 use crate::key::read;
@@ -20,14 +19,6 @@ const PAGE_CHANGES: usize = 10;
 /// Pages reach this many changes back. The apply thread walks through all that lie before one.
 const MAX_CHANGES: usize = 20_000;
 
-/// The limits of a diff: the size of each value, the lines shown, and the characters of a line.
-const MAX_DIFF_BYTES: usize = 256 << 10;
-const MAX_DIFF_LINES: usize = 200;
-const MAX_LINE_CHARS: usize = 2_000;
-
-/// After this time, lines are compared coarsely.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
-
 /// The parts of the audit log that are searched for authors.
 const MAX_AUDIT_PAGES: usize = 4;
 
@@ -36,9 +27,13 @@ pub(crate) struct History {
     key: Bytes,
     /// The oldest revision of the previous page.
     before: Option<Number>,
+    /// The user has asked to see secrets.
+    #[serde(default)]
+    reveal: bool,
 }
 
-pub(crate) fn page(node: &impl Node, History { key: Bytes(key), before }: &History) -> Result {
+pub(crate) fn page(node: &impl Node, history: &History) -> Result {
+    let History { key: Bytes(key), before, reveal } = history;
     let (principal, wanted) = (node.principal(), key.clone());
     let before = Revision::new(before.map_or(u64::MAX, |it| it.0));
     let (revisions, compacted, is_audited) = node.inspect(move |store| -> Result<_> {
@@ -65,7 +60,7 @@ pub(crate) fn page(node: &impl Node, History { key: Bytes(key), before }: &Histo
                     "user": user.flatten(),
                     "ageMillis": time.is_none().then(|| age_millis(node, revision)).flatten(),
                     "time": time,
-                    "diff": diff(value(old.as_ref()), value(new.as_ref())),
+                    "diff": compare(key, value(old.as_ref()), value(new.as_ref()), *reveal),
                 }));
                 replaced = Some(old);
             }
@@ -86,8 +81,8 @@ fn kind(old: Option<&KeyValue>, new: Option<&KeyValue>) -> &'static str {
     }
 }
 
-fn value(pair: Option<&KeyValue>) -> &[u8] {
-    pair.map_or(&[], |pair| &pair.value)
+fn value(pair: Option<&KeyValue>) -> Option<&[u8]> {
+    pair.map(|pair| &*pair.value)
 }
 
 /// Returns the user and the time of changes by their revisions. The history is of use without
@@ -118,62 +113,5 @@ fn age_millis(node: &impl Node, revision: Revision) -> Option<u64> {
     match node.admin(AdminCall::RevisionAge { revision }) {
         Ok(AdminReply::RevisionAge { millis }) => millis,
         _ => None,
-    }
-}
-
-/// Returns the changed lines with their neighbours, each after its sign. `@` stands for lines that
-/// are left out. Returns `None` unless both values are text of a moderate size.
-fn diff(old: &[u8], new: &[u8]) -> Option<Vec<Value>> {
-    let text = |bytes| str::from_utf8(bytes).ok().filter(|it: &&str| it.len() <= MAX_DIFF_BYTES);
-    let (old, new) = (text(old)?, text(new)?);
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
-    // Of long lines, as in minified JSON, the part around the first difference is shown.
-    let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new);
-    let column =
-        common.fold(0_usize, |column, (char, _)| if char == '\n' { 0 } else { column + 1 });
-    let mut lines = Vec::new();
-    for hunk in diff.grouped_ops(3) {
-        if !lines.is_empty() {
-            lines.push(json!(["@", "…"]));
-        }
-        for change in hunk.iter().flat_map(|operation| diff.iter_changes(operation)) {
-            if lines.len() >= MAX_DIFF_LINES {
-                lines.push(json!(["@", "… more lines have changed"]));
-                return Some(lines);
-            }
-            let sign = match change.tag() {
-                ChangeTag::Equal => " ",
-                ChangeTag::Delete => "-",
-                ChangeTag::Insert => "+",
-            };
-            let line = change.value().strip_suffix('\n').unwrap_or(change.value());
-            lines.push(json!([sign, abridge(line, column)]));
-        }
-    }
-    Some(lines)
-}
-
-/// Shortens a long line to its part around a column.
-fn abridge(line: &str, column: usize) -> String {
-    let length = line.chars().count();
-    let skipped =
-        column.saturating_sub(MAX_LINE_CHARS / 2).min(length.saturating_sub(MAX_LINE_CHARS));
-    let part: String = line.chars().skip(skipped).take(MAX_LINE_CHARS).collect();
-    let mark = |is_cut| if is_cut { "…" } else { "" };
-    format!("{}{part}{}", mark(skipped > 0), mark(skipped + MAX_LINE_CHARS < length))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_deep_in_a_long_line_is_shown() {
-        let line = |middle| format!("first\n{0}{middle}{0}", "é".repeat(5_000));
-        let lines = diff(line("old").as_bytes(), line("new").as_bytes()).expect("it is text");
-        let text = |at: usize| lines[at][1].as_str().expect("it is a string");
-        assert_eq!(text(0), "first");
-        assert!(text(1).contains("éoldé") && text(2).contains("énewé"));
-        assert_eq!(text(2).chars().count(), MAX_LINE_CHARS + 2);
     }
 }

@@ -9,12 +9,15 @@
 //! stale, which is why every write names the revision that it replaces.
 //!
 //! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
+//! * `document` reads the fields of a value, and `diff` compares two values.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
 
 mod cluster;
 mod demo;
+mod diff;
+mod document;
 mod failure;
 mod files;
 mod history;

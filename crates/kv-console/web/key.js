@@ -2,6 +2,7 @@
 
 import { Resource, Status, call, hasStatus } from "./api.js";
 import { fromHex, fromText, hexDump, indentJson, isJson, toHex, toText } from "./bytes.js";
+import { renderDiff } from "./diff.js";
 import { focus, h, redraw } from "./dom.js";
 import { duration, size, time } from "./format.js";
 import {
@@ -24,7 +25,7 @@ import {
  * @typedef {{ value: string, created: string, revision: string, version: number,
  *   lease: string | null }} Pair
  * @typedef {{ revision: string, kind: string, bytes: number | null, user: string | null,
- *   time: string | null, ageMillis: number | null, diff: [string, string][] | null }} Change
+ *   time: string | null, ageMillis: number | null, diff: import("./diff.js").Diff }} Change
  * @typedef {"Text" | "JSON" | "Hex"} Format
  * @typedef {object} Draft
  * @property {string} text
@@ -376,17 +377,11 @@ function viewer(open, pair) {
 }
 
 /** @param {OpenKey} open @param {Change} change @param {boolean} isLatest */
-function renderChange(open, { revision, kind, bytes, user, time: at, ageMillis, diff }, isLatest) {
+function renderChange(open, { revision, kind, user, time: at, ageMillis, diff }, isLatest) {
   const when = at
     ? time(Date.parse(at))
     : ageMillis !== null &&
       `about ${duration(Math.max(1000, ageMillis + Date.now() - open.historyAt))} ago`;
-  const line = (/** @type {[string, string]} */ [sign, text]) =>
-    h(
-      sign === "+" ? "ins" : sign === "-" ? "del" : "span",
-      { "data-sign": sign.replace("@", "") },
-      visibleLines(text),
-    );
   const what = `revision ${revision}${user === null ? "" : ` by ${user}`}`;
   const undo = () => restore(open, `Undo ${what}?`, BigInt(revision) - 1n);
   return h(
@@ -414,13 +409,7 @@ function renderChange(open, { revision, kind, bytes, user, time: at, ageMillis, 
               },
             ),
     ),
-    diff
-      ? diff.length > 0 && h("pre.diff", {}, diff.map(line))
-      : h(
-          "p.muted",
-          {},
-          `No line diff for binary or large values${bytes === null ? "" : `: ${size(bytes)}`}.`,
-        ),
+    renderDiff(diff, open.loadHistory),
   );
 }
 

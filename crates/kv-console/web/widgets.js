@@ -10,14 +10,23 @@ import { sentence } from "./format.js";
  * @typedef {import("./bytes.js").Bytes} Bytes
  */
 
-// Controls, and characters that are invisible or reorder their neighbours.
-const HIDDEN = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}]+)/u;
-const HIDDEN_IN_LINES = /((?:(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])+)/u;
+// Controls, and characters that are invisible, look like a space, or reorder their neighbours.
+const INVISIBLE = String.raw`(?! )[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]`;
+
+/** Matches runs of any of the patterns. @param {string[]} patterns */
+const runsOf = (...patterns) => new RegExp(`((?:${patterns.join("|")})+)`, "u");
+
+// A space is marked where the eye cannot count it. The lookbehind keeps the search linear.
+const LAST_SPACES = String.raw`(?<! ) +(?=\r?\n|$)`;
+const HIDDEN = runsOf(INVISIBLE, "(?<=^|[ /]) ", " (?=[ /]|$)");
+const HIDDEN_IN_LINES = runsOf(String.raw`(?![\n\t])${INVISIBLE}`, LAST_SPACES, "[\n\t]$");
+const HIDDEN_IN_PART = runsOf(String.raw`(?!\t)${INVISIBLE}`);
+const HIDDEN_IN_LAST_PART = runsOf(String.raw`(?!\t)${INVISIBLE}`, LAST_SPACES, "\t$");
 
 /** @param {string} character */
 function escape(character) {
   const code = character.codePointAt(0) ?? 0;
-  const named = { "\n": "\\n", "\r": "\\r", "\t": "\\t" }[character];
+  const named = { "\n": "\\n", "\r": "\\r", "\t": "\\t", " ": "␣" }[character];
   return named ?? (code < 0x100 ? `\\x${hex(character)}` : `\\u{${code.toString(16)}}`);
 }
 
@@ -35,15 +44,23 @@ export function visible(text) {
   return h("bdi", {}, marked(text, HIDDEN));
 }
 
-/** As `visible`, but keeps line feeds and tabs. @param {string} text */
+/** As `visible`, but keeps indentation, and all line feeds but a final one. @param {string} text */
 export function visibleLines(text) {
   return marked(text, HIDDEN_IN_LINES);
+}
+
+/**
+ * As `visible`, for a part of a line. Its last spaces are marked only if it `isLast`.
+ * @param {string} text @param {boolean} isLast
+ */
+export function visiblePart(text, isLast) {
+  return marked(text, isLast ? HIDDEN_IN_LAST_PART : HIDDEN_IN_PART);
 }
 
 /** As `visible`, for bytes that may not be text. @param {Bytes} bytes */
 export function visibleBytes(bytes) {
   const text = toText(bytes);
-  return text === null ? h("bdi", {}, marked(bytes, /([^ -~]+)/)) : visible(text);
+  return text === null ? h("bdi", {}, marked(bytes, /([^!-~]+)/)) : visible(text);
 }
 
 /** @param {Bytes} key */
