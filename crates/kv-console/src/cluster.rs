@@ -167,7 +167,7 @@ pub(crate) fn transfer_leadership(node: &impl Node, transfer: &Transfer) -> Resu
 }
 
 /// Asks all members concurrently, so that the timeouts of those that are down do not add up.
-fn ask_all<T: Send>(
+pub(crate) fn ask_all<T: Send>(
     node: &impl Node,
     members: &[Member],
     ask: impl Fn(&Member, &mut dyn Peer) -> Asked<T> + Sync,
@@ -198,7 +198,10 @@ fn metrics(peer: &mut dyn Peer) -> Asked<Option<Metrics>> {
     Ok(report(peer, ReportTopic::Metrics)?.map(|(time, text)| Metrics::new(&text, Some(time))))
 }
 
-fn report(peer: &mut dyn Peer, topic: ReportTopic) -> Asked<Option<(SystemTime, String)>> {
+pub(crate) fn report(
+    peer: &mut dyn Peer,
+    topic: ReportTopic,
+) -> Asked<Option<(SystemTime, String)>> {
     Ok(match current(peer, AdminCall::Report(topic))? {
         Some(AdminReply::Report { unix_millis, text }) => {
             Some((SystemTime::UNIX_EPOCH + Duration::from_millis(unix_millis), text))
@@ -208,7 +211,7 @@ fn report(peer: &mut dyn Peer, topic: ReportTopic) -> Asked<Option<(SystemTime, 
 }
 
 /// Sends a request, unless the member runs an earlier release: that could not decode it.
-fn current(peer: &mut dyn Peer, call: AdminCall) -> Asked<Option<AdminReply>> {
+pub(crate) fn current(peer: &mut dyn Peer, call: AdminCall) -> Asked<Option<AdminReply>> {
     if peer.welcome().version < TIMELINE_SINCE_VERSION {
         return Ok(None);
     }

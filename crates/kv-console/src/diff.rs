@@ -56,7 +56,6 @@ pub(crate) fn compare(_key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, _reve
 
 /// Returns the paths of the changed fields, and never their values. If there are many, the last
 /// entry counts the rest. It is empty unless both values exist and are structured.
-#[cfg_attr(not(test), allow(dead_code))]
 pub(crate) fn changed_fields(_key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<String> {
     let Some([old, new]) = old.and(new).and_then(|_| documents(old, new)) else {
         return Vec::new();

@@ -1,7 +1,7 @@
 //! [`Failure`]: why a call has failed, as an HTTP status and a message.
 
 use kv_proto::auth::AuthError;
-use kv_proto::{Outcome, RpcError};
+use kv_proto::{Outcome, Revision, RpcError};
 use serde_json::{Value, json};
 
 pub(crate) type Result<T = Value> = std::result::Result<T, Failure>;
@@ -13,6 +13,8 @@ pub(crate) enum Failure {
     Invalid(String),
     /// The key has changed since the page has read it.
     Conflict,
+    /// The store has no state before this revision any more.
+    Compacted(Revision),
     Rpc(RpcError),
     /// As [`Rpc`](Self::Rpc), but it may have taken effect.
     Write(RpcError),
@@ -24,7 +26,15 @@ impl Failure {
     }
 
     pub(crate) fn into_response(self) -> (u16, String) {
-        let (status, message) = match self {
+        let (status, message) = self.describe();
+        (status, json!({ "error": message }).to_string())
+    }
+
+    pub(crate) fn describe(self) -> (u16, String) {
+        match self {
+            Self::Compacted(oldest) => {
+                (400, format!("the history before revision {oldest} has been compacted"))
+            }
             Self::Unknown => (404, "this node has no such call".to_owned()),
             Self::Invalid(why) => (400, why),
             Self::Conflict => (409, "somebody else has changed the key".to_owned()),
@@ -41,8 +51,7 @@ impl Failure {
                 };
                 (status, error.to_string())
             }
-        };
-        (status, json!({ "error": message }).to_string())
+        }
     }
 }
 

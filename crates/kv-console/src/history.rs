@@ -1,26 +1,20 @@
 //! The retained changes of a key, each with its author, its time and its diff.
 
-use std::collections::HashMap;
-
-use kv_proto::audit::{AuditFilter, AuditQuery, AuditRecord};
-use kv_proto::auth::{AuthCall, AuthReply};
-use kv_proto::{AdminCall, AdminReply, KeyValue, Revision, Rpc, RpcError, RpcReply};
+use kv_proto::{KeyValue, Revision, RpcError};
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::authors::{self, Author};
 use crate::diff::compare;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number};
 use crate::key::read;
-use crate::node::{Node, Requests};
+use crate::node::Node;
 
 const PAGE_CHANGES: usize = 10;
 
 /// Pages reach this many changes back. The apply thread walks through all that lie before one.
 const MAX_CHANGES: usize = 20_000;
-
-/// The parts of the audit log that are searched for authors.
-const MAX_AUDIT_PAGES: usize = 4;
 
 #[derive(Deserialize)]
 pub(crate) struct History {
@@ -36,15 +30,14 @@ pub(crate) fn page(node: &impl Node, history: &History) -> Result {
     let History { key: Bytes(key), before, reveal } = history;
     let (principal, wanted) = (node.principal(), key.clone());
     let before = Revision::new(before.map_or(u64::MAX, |it| it.0));
-    let (revisions, compacted, is_audited) = node.inspect(move |store| -> Result<_> {
+    let (revisions, compacted) = node.inspect(move |store| -> Result<_> {
         let all = store.browse(principal)?.changes(&wanted)?.take(MAX_CHANGES);
         let page: Vec<_> = all.filter(|it| *it < before).take(PAGE_CHANGES + 1).collect();
-        Ok((page, store.compacted_revision(), store.auth().changes() > 0))
+        Ok((page, store.compacted_revision()))
     })??;
     let mut has_more = revisions.len() > PAGE_CHANGES;
     let revisions = &revisions[..revisions.len().min(PAGE_CHANGES)];
-    let since = revisions.last().filter(|_| is_audited);
-    let authors = since.map(|since| authors(node, key, *since)).unwrap_or_default();
+    let mut authors = authors::of(node, revisions);
     let at = |revision| read(node, key, Some(revision), false);
     let (mut changes, mut replaced) = (Vec::new(), None);
     for &revision in revisions {
@@ -52,13 +45,14 @@ pub(crate) fn page(node: &impl Node, history: &History) -> Result {
         let new = replaced.take().map_or_else(|| at(revision), Ok);
         match new.and_then(|new| Ok((at(Revision::new(revision.get() - 1))?, new))) {
             Ok((old, new)) => {
-                let (user, time) = authors.get(&revision.get()).cloned().unzip();
+                let Author { user, time, age_millis, .. } =
+                    authors.remove(&revision).unwrap_or_default();
                 changes.push(json!({
                     "revision": revision.to_string(),
                     "kind": kind(old.as_ref(), new.as_ref()),
                     "bytes": new.as_ref().map(|pair| pair.value.len()),
-                    "user": user.flatten(),
-                    "ageMillis": time.is_none().then(|| age_millis(node, revision)).flatten(),
+                    "user": user,
+                    "ageMillis": age_millis,
                     "time": time,
                     "diff": compare(key, value(old.as_ref()), value(new.as_ref()), *reveal),
                 }));
@@ -83,35 +77,4 @@ fn kind(old: Option<&KeyValue>, new: Option<&KeyValue>) -> &'static str {
 
 fn value(pair: Option<&KeyValue>) -> Option<&[u8]> {
     pair.map(|pair| &*pair.value)
-}
-
-/// Returns the user and the time of changes by their revisions. The history is of use without
-/// them, so a failure, such as a missing quorum, only ends the search.
-fn authors(
-    node: &impl Node,
-    key: &[u8],
-    since: Revision,
-) -> HashMap<u64, (Option<String>, String)> {
-    let mut query = AuditQuery::new(AuditFilter::Writers { key: key.into(), since }, 1_000);
-    let mut authors = HashMap::new();
-    for _ in 0..MAX_AUDIT_PAGES {
-        let call = Rpc::Auth(Box::new(AuthCall::Audit(query.clone())));
-        let Ok((_, RpcReply::Admin(reply))) = node.send(&call) else { break };
-        let AdminReply::Auth(AuthReply::Audit(page)) = *reply else { break };
-        let records = page.lines.iter().flat_map(|it| serde_json::from_str::<AuditRecord<'_>>(it));
-        authors.extend(
-            records
-                .filter_map(|it| Some((it.revision?, (it.user.map(Into::into), it.time.into())))),
-        );
-        let Some(next) = page.next else { break };
-        query.after = Some(next);
-    }
-    authors
-}
-
-fn age_millis(node: &impl Node, revision: Revision) -> Option<u64> {
-    match node.admin(AdminCall::RevisionAge { revision }) {
-        Ok(AdminReply::RevisionAge { millis }) => millis,
-        _ => None,
-    }
 }

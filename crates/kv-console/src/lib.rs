@@ -10,10 +10,14 @@
 //!
 //! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
 //! * `document` reads the fields of a value, and `diff` compares two values.
+//! * `changes` is the timeline of the whole store, from `past` and `authors`, and `put_back` returns
+//!   a prefix to a moment of it. `top` ranks clients and keys.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
 
+mod authors;
+mod changes;
 mod cluster;
 mod demo;
 mod diff;
@@ -25,8 +29,11 @@ mod json;
 mod key;
 mod leases;
 mod node;
+mod past;
+mod put_back;
 mod session;
 mod steps;
+mod top;
 mod tree;
 mod users;
 
@@ -62,6 +69,12 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "save" => key::save(node, request!()),
         "restore" => key::restore(node, request!()),
         "history" => history::page(node, request!()),
+        "changes" => changes::page(node, request!()),
+        "compare" => changes::compare(node, request!()),
+        "moment" => changes::moment(node, request!()),
+        "preview" => put_back::preview(node, request!()),
+        "put-back" => put_back::execute(node, request!()),
+        "top" => top::rank(node, request!()),
         "cluster" => cluster::overview(node),
         "steps" => cluster::steps(node, request!()),
         "slow" => cluster::slow_requests(node),

@@ -1,11 +1,13 @@
 // The frame of the console: navigation, the login, and the polling that keeps a page current.
 
 import { Status, call, hasStatus, setToken } from "./api.js";
+import { changesPage } from "./changes.js";
 import { clusterPage } from "./cluster.js";
 import { focus, h, mount, redraw } from "./dom.js";
 import { time } from "./format.js";
 import { discardDrafts } from "./key.js";
 import { operationsPage } from "./operations.js";
+import { topPage } from "./top.js";
 import { keysPage } from "./tree.js";
 import { badge, button, explain, problem, renderToast, visible } from "./widgets.js";
 
@@ -26,6 +28,8 @@ const LOST_AFTER_MILLIS = 4000;
 const PAGES = new Map([
   ["cluster", clusterPage],
   ["keys", keysPage],
+  ["changes", changesPage],
+  ["top", topPage],
   ["operations", operationsPage],
 ]);
 

@@ -118,6 +118,11 @@ pub(crate) enum Action {
     },
     /// Diagnose cluster, clock and disk problems
     Doctor,
+    /// Show the busiest keys, prefixes and clients
+    ///
+    /// Every node keeps a sample of its requests, so the figures of a busy cluster are estimates. A
+    /// user without the role root sees its own requests, and the keys that it may read.
+    Top(super::top::TopArgs),
     /// Create a token with which one node can join a secure cluster within an hour
     ///
     /// Start the node with 'kv-server --join RAFT_ADDRESS --join-token TOKEN'. A node that replaces

@@ -9,6 +9,7 @@ mod habits;
 pub(crate) mod hints;
 pub(crate) mod import;
 pub(crate) mod selection;
+pub(crate) mod top;
 
 use std::sync::LazyLock;
 

@@ -10,4 +10,5 @@ pub(crate) mod members;
 pub(crate) mod refresh;
 pub(crate) mod settings;
 pub(crate) mod status;
+pub(crate) mod top;
 pub(crate) mod trace;

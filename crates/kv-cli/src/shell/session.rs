@@ -16,7 +16,7 @@ use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    certificate, demo, doctor, keyring, leader, members, refresh, settings, status, trace,
+    certificate, demo, doctor, keyring, leader, members, refresh, settings, status, top, trace,
 };
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
@@ -153,6 +153,7 @@ impl Session {
             }
             Action::Demo { words } => demo::run(&words, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
+            Action::Top(args) => top::run(&args, client, format, &mut out),
             Action::Cert { action } => {
                 certificate::run(&action, &self.tls, client, format, &mut out)
             }

@@ -1,0 +1,100 @@
+//! Who is doing this: the busiest clients, prefixes and keys of all members.
+
+use kv_activity::{Counts, KeysRank, Order, Ranking, Report};
+use kv_proto::admin::ReportTopic;
+use kv_proto::{ACTIVITY_SINCE_VERSION, Revision};
+use kv_store::Need;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::cluster::{ask_all, report};
+use crate::failure::Result;
+use crate::json::{Bytes, base64};
+use crate::node::{Node, Requests};
+use crate::past::{Past, value};
+use crate::{changes, diff};
+
+const ROWS: usize = 10;
+
+/// The keys whose last change is examined.
+const EXAMINED_KEYS: usize = 3;
+
+/// That change is looked for among this many revisions.
+const EXAMINED_REVISIONS: u64 = 2_000;
+
+#[derive(Deserialize)]
+pub(crate) struct Top {
+    prefix: Bytes,
+    order: Order,
+    seconds: u32,
+}
+
+pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Result {
+    let status = node.status()?.1;
+    let mut members = status.members;
+    members.sort_by_key(|it| Some(it.id) != status.node.leader);
+    let asked = ask_all(node, &members, |_, peer| {
+        if peer.welcome().version < ACTIVITY_SINCE_VERSION {
+            return Err("it runs an earlier release".into());
+        }
+        let (_, text) = report(peer, ReportTopic::Activity { seconds: *seconds })?.unzip();
+        serde_json::from_str::<Report>(&text.unwrap_or_default()).map_err(|why| why.to_string())
+    });
+    let missing = members.iter().zip(&asked).filter_map(|(member, report)| {
+        Some(json!({ "node": member.id.to_string(), "reason": report.as_ref().err()? }))
+    });
+    let missing: Value = missing.collect();
+    let mut reports: Vec<_> = asked.into_iter().flatten().collect();
+
+    // The members have told this node everything.
+    let (auth, viewer) = (node.inspect(|store| store.auth().clone())?, node.principal());
+    auth.authorize(viewer, Need::AnyUser)?;
+    if auth.authorize(viewer, Need::Root).is_err() {
+        let may_read =
+            |key: &[u8], end: &[u8]| auth.authorize(viewer, Need::Read(key, end)).is_ok();
+        for report in &mut reports {
+            report.restrict(auth.name_of(viewer), may_read);
+        }
+    }
+
+    let (ranking, past) = (Ranking::new(&reports, &prefix.0, *order, ROWS), Past::open(node)?);
+    let counts = |it: &Counts| {
+        json!({
+            "reads": ranking.per_second(it.reads),
+            "writes": ranking.per_second(it.writes),
+            "bytes": ranking.per_second(it.bytes),
+            "changes": ranking.per_second(it.changes),
+            "watches": it.watches,
+            "grownKeys": it.grown_keys.significant(),
+            "grownBytes": it.grown_bytes.significant(),
+        })
+    };
+    let clients = ranking.clients.iter().map(
+        |it| json!({ "user": it.user, "host": it.host, "port": it.port, "counts": counts(&it.counts) }),
+    );
+    let row = |it: &KeysRank, fields: Vec<String>| json!({ "key": base64(&it.key), "counts": counts(&it.counts), "fields": fields });
+    let keys = ranking.keys.iter().enumerate().map(|(at, it)| {
+        let is_examined = at < EXAMINED_KEYS && it.counts.changes > 0.0;
+        row(it, is_examined.then(|| changed_fields(&past, &it.key)).flatten().unwrap_or_default())
+    });
+    Ok(json!({
+        "millis": ranking.millis,
+        "isEstimate": ranking.is_estimate,
+        "missing": missing,
+        "total": counts(&ranking.total),
+        "clients": clients.collect::<Value>(),
+        "prefixes": ranking.prefixes.iter().map(|it| row(it, Vec::new())).collect::<Value>(),
+        "keys": keys.collect::<Value>(),
+    }))
+}
+
+/// Returns the fields that the last change of a key has changed, if that was recently.
+fn changed_fields(past: &Past, key: &[u8]) -> Option<Vec<String>> {
+    let newest = past.newest();
+    let span = (Revision::new(newest.get().saturating_sub(EXAMINED_REVISIONS)), newest);
+    // The key is also the prefix of others.
+    let (entries, _) = changes::search(past, key, span, 4).ok()?;
+    let (_, place) = entries.iter().flat_map(|it| &it.listed).find(|(found, _)| found == key)?;
+    let (old, new) = (past.before(*place).ok()?, past.after(*place).ok()?);
+    Some(diff::changed_fields(key, value(old.as_ref()), value(new.as_ref())))
+}

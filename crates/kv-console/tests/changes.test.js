@@ -1,0 +1,204 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { base64, logIn, press, sees, startNode, stopAll, withPage } from "./support.js";
+
+const HOSTILE = "app/<img src=x onerror=alert(1)>\u202e";
+const SHOWN = "app/<img src=x onerror=alert(1)>\\u{202e}";
+
+after(stopAll);
+
+const entry = (page, { header }) => page.locator(`.timeline > [data-id="${header.revision}"]`);
+const remove = (node, key, end = "") =>
+  node.etcd("kv/deleterange", { key: base64(key), range_end: base64(end) });
+
+async function putMany(node, prefix, count, value) {
+  const put = (at) => ({ requestPut: { key: base64(prefix + at), value: base64(value) } });
+  let last;
+  for (let first = 0; first < count; first += 100) {
+    const success = Array.from({ length: Math.min(100, count - first) }, (_, at) =>
+      put(first + at),
+    );
+    last = await node.etcd("kv/txn", { success });
+  }
+  return last;
+}
+
+async function call(node, name, request, token) {
+  const headers = { "Content-Type": "application/json", ...(token && { Authorization: token }) };
+  const body = JSON.stringify(request);
+  const response = await fetch(`${node.url}console/api/${name}`, { method: "POST", headers, body });
+  return { status: response.status, ...(await response.json()) };
+}
+
+async function confirmPutBack(page, keys) {
+  await press(page, `Put back ${keys}`);
+  await press(page.getByRole("dialog"), "Put back");
+}
+
+test("the timeline has diffs and deleted keys, follows the store, and is filtered", async () => {
+  const node = await startNode();
+  await node.put(HOSTILE, '{"port": 80, "host": "a"}');
+  const edit = await node.put(HOSTILE, '{"port": 81, "host": "a"}');
+  await putMany(node, "bulk/", 1500, "v");
+  const purge = await remove(node, "bulk/", "bulk0");
+  for (let at = 0; at < 30; at++) await node.put("other", `${at}`);
+  await withPage(`${node.url}#changes`, async (page) => {
+    await sees(page, "Searched back to");
+    const deletion = await remove(node, HOSTILE);
+    await sees(entry(page, deletion), SHOWN);
+    await sees(entry(page, deletion).locator("del"), "81");
+    assert.equal(await page.locator(".timeline > li").count(), 20);
+    await press(page, "Older");
+    await sees(entry(page, purge), "1,500 keys deleted");
+    const revisions = await page.$$eval(".timeline > li", (all) => all.map((it) => +it.dataset.id));
+    assert.deepEqual(
+      revisions,
+      revisions.map((_, at) => revisions[0] - at),
+    );
+
+    await page.getByLabel("Key prefix").fill("app/");
+    await press(page, "Filter");
+    await sees(entry(page, edit).locator("ins"), "port: 81");
+    assert.equal(await page.locator(".timeline > li").count(), 3);
+
+    // Under the pointer, no row moves.
+    await entry(page, edit).hover();
+    const late = await node.put("app/late", "1");
+    await sees(page, "Paused");
+    assert.equal(await entry(page, late).count(), 0);
+    await page.mouse.move(0, 0);
+    await entry(page, late).waitFor();
+  });
+});
+
+test("a prefix is put back, but never over a change that the preview has not shown", async () => {
+  const node = await startNode();
+  const large = "x".repeat(1_200_000);
+  await Promise.all([
+    node.put("app/kept", "old"),
+    node.put("app/gone", large),
+    node.put("apple", "1"),
+  ]);
+  await node.etcd("lease/grant", { ID: 7, TTL: 3600 });
+  const mistake = await node.put("app/kept", "wrong");
+  await Promise.all([remove(node, "app/gone"), node.put(HOSTILE, "new"), node.put("apple", "2")]);
+  await node.put("app/lock", "held", 7);
+  await withPage(`${node.url}#changes/app/`, async (page) => {
+    await press(entry(page, mistake), "Put back to before this…");
+    await sees(page, "This will bring back 1 key, restore 1 key and delete 1 key");
+    await sees(page, "It leaves out 1 key");
+    await sees(page, "This is not atomic");
+    await sees(page.locator(".put-back"), SHOWN);
+    await node.put(HOSTILE, "unseen");
+    await confirmPutBack(page, "3 keys");
+    await sees(page, "Nothing was changed");
+    assert.equal(String(await node.get("app/kept")), "wrong");
+
+    await press(page, "Preview again");
+    await sees(page.locator("del"), "unseen");
+    await node.put("app/later", "stays");
+    await confirmPutBack(page, "3 keys");
+    await sees(page, "Put back 3 keys.");
+  });
+  const keys = ["app/kept", "app/gone", HOSTILE, "app/lock", "app/later", "apple"];
+  const values = await Promise.all(keys.map(async (key) => (await node.get(key))?.toString()));
+  assert.deepEqual(values, ["old", large, undefined, "held", "stays", "2"]);
+});
+
+test("a put back reports how far it has come, and rejects a compacted or a vast past", async () => {
+  const node = await startNode();
+  const { header } = await putMany(node, "app/", 300, "right");
+  await putMany(node, "app/", 300, "wrong");
+  const request = { prefix: base64("app/"), to: header.revision };
+  const { seen, transactions } = await call(node, "preview", request);
+  assert.equal(transactions, 3);
+  await node.put("app/99", "the last key in order");
+  const { done, error } = await call(node, "put-back", { ...request, seen });
+  assert.deepEqual([done, error], [256, "somebody else has changed the key"]);
+
+  await putMany(node, "app/more", 5000, "v");
+  assert.match((await call(node, "preview", request)).error, /more than 5000 keys.*kv-cli undo/);
+  await node.etcd("kv/compaction", { revision: seen });
+  assert.match((await call(node, "put-back", { ...request, seen })).error, /compacted/);
+  assert.equal(String(await node.get("app/98")), "wrong");
+});
+
+test("without users, times survive a crash, and lead to a moment", async () => {
+  const node = await startNode();
+  await node.cli("put", "app/key", "first");
+  // Longer than the resolution of the record, and of the input.
+  await sleep(3000);
+  const between = Date.now() - 1000;
+  const second = await node.put("app/key", "second");
+  await sleep(1500);
+  const ageOf = async () =>
+    (await call(node, "changes", { prefix: "" })).entries[0].author.ageMillis;
+  const age = await ageOf();
+  node.child.kill("SIGKILL");
+  await once(node.child, "exit");
+  await node.start();
+  await node.cli("get", "app/key");
+  assert(age > 0 && (await ageOf()) > age);
+
+  await withPage(
+    `${node.url}#changes/app/`,
+    async (page) => {
+      await sees(entry(page, second), /^\d\d:\d\d:\d\d$/);
+      const local = new Date(between + 5.5 * 3_600_000).toISOString().slice(0, 19);
+      await page.getByLabel("Up to").fill(local.replace(/:00$/, ""));
+      await entry(page, second).waitFor({ state: "detached" });
+      await press(page, "Put back to this moment…");
+      await confirmPutBack(page, "1 key");
+      await sees(page, "Put back 1 key.");
+    },
+    { timezoneId: "Asia/Kolkata" },
+  );
+  assert.equal(String(await node.get("app/key")), "first");
+});
+
+test("a limited user sees only its keys, with their authors but without addresses", async () => {
+  const node = await startNode();
+  for (const name of ["root", "ann"]) {
+    await node.etcd("auth/user/add", { name, password: "secret" });
+    await node.etcd("auth/role/add", { name });
+    await node.etcd("auth/user/grant", { user: name, role: name });
+  }
+  const perm = { permType: "READ", key: base64("app/"), range_end: base64("app0") };
+  await node.etcd("auth/role/grant", { name: "ann", perm });
+  const success = ["app/open", "vault/hidden"].map((key) => ({ requestPut: { key: base64(key) } }));
+  const both = await node.etcd("kv/txn", { success });
+  await node.etcd("auth/enable", {});
+  for (const key of ["app/open", "vault/hidden"])
+    await node.cli("--user", "root:secret", "put", key, "1");
+
+  await withPage(`${node.url}#changes`, async (page) => {
+    await logIn(page, "ann", "secret");
+    await sees(page, "by root");
+    assert.equal(await page.locator(".timeline > li").count(), 2);
+    assert.doesNotMatch(await page.locator("main").innerText(), /vault|127\.0\.0\.1|2 keys/);
+    await press(entry(page, both), "Put back to before this…");
+    await confirmPutBack(page, "1 key");
+    await sees(page, "Permission denied");
+  });
+  const login = async (name) =>
+    (await node.etcd("auth/authenticate", { name, password: "secret" })).token;
+  const hidden = {
+    prefix: base64("vault/"),
+    key: base64("vault/hidden"),
+    from: "1",
+    to: "2",
+    reveal: true,
+  };
+  for (const name of ["compare", "preview"]) {
+    assert.equal((await call(node, name, hidden, await login("ann"))).status, 403);
+  }
+  for (const name of ["changes", "moment", "top"]) {
+    const request = { prefix: "", millis: 1, order: "bytes", seconds: 60 };
+    assert.equal((await call(node, name, request)).status, 401);
+  }
+  const { entries } = await call(node, "changes", { prefix: "" }, await login("root"));
+  assert.match(entries[0].author.address, /^127\.0\.0\.1:/);
+});
