@@ -11,7 +11,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use similar::{Algorithm, DiffTag, capture_diff_slices_deadline, group_diff_ops};
 
-use crate::document::{Document, Field};
+use crate::content::{Content, MANAGED_FIELDS, is_public};
+use crate::document::Field;
 
 /// The limits of the output: its lines, its text, and the text of one changed part of a line.
 const MAX_LINES: usize = 200;
@@ -38,18 +39,35 @@ const TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Returns the `Diff` of `web/diff.js`. `None` is a key that does not exist. Secrets are left out
 /// unless `reveal` is set.
-pub(crate) fn compare(_key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, _reveal: bool) -> Value {
+pub(crate) fn compare(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, reveal: bool) -> Value {
     let mut diff = Diff::default();
     if old == new {
         diff.notes.push("The value is the same.".into());
-    } else if let Some([old_fields, new_fields]) = documents(old, new) {
-        diff.add_fields(&changes(&old_fields.fields, &new_fields.fields));
-        if diff.lines.is_empty() {
+        return diff.finish();
+    }
+    let (before, after) = (Content::of(key, old), Content::of(key, new));
+    let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
+    // What a secret has replaced, or has become, is likely to hold the same data.
+    diff.hides_secrets = !reveal && (before.is_secret || after.is_secret);
+    if let Some(encryption) = after.encryption.as_ref().or(before.encryption.as_ref()) {
+        diff.notes.push(format!("Not compared: encrypted by Kubernetes ({encryption})."));
+    } else if let (Some(old_fields), Some(new_fields)) = (&before.fields, &after.fields) {
+        let changes = changes(old_fields, new_fields);
+        let is_management_changed = before.managed != after.managed;
+        diff.add_fields(&changes);
+        if changes.is_empty() && !is_management_changed {
             diff.notes.push("No field has changed, only their order or formatting.".into());
-            diff.add_values(old.unwrap_or_default(), new.unwrap_or_default());
+            diff.add_values(old, new);
+        }
+        let managers = after.latest_managers();
+        if !managers.is_empty() {
+            diff.notes.push(format!("Latest manager: {}.", managers.join(" or ")));
+        }
+        if is_management_changed {
+            diff.notes.push(format!("Not shown: {MANAGED_FIELDS}."));
         }
     } else {
-        diff.add_values(old.unwrap_or_default(), new.unwrap_or_default());
+        diff.add_values(old, new);
     }
     diff.finish()
 }
@@ -57,22 +75,21 @@ pub(crate) fn compare(_key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, _reve
 /// Returns the paths of the changed fields, and never their values. If there are many, the last
 /// entry counts the rest. It is empty unless both values exist and are structured.
 #[cfg_attr(not(test), allow(dead_code))]
-pub(crate) fn changed_fields(_key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<String> {
-    let Some([old, new]) = old.and(new).and_then(|_| documents(old, new)) else {
+pub(crate) fn changed_fields(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<String> {
+    if old.is_none() || new.is_none() {
         return Vec::new();
-    };
-    let changes = changes(&old.fields, &new.fields);
+    }
+    let (before, after) = (Content::of(key, old), Content::of(key, new));
+    let (Some(old), Some(new)) = (&before.fields, &after.fields) else { return Vec::new() };
+    let changes = changes(old, new);
+    if changes.is_empty() && before.managed != after.managed {
+        return vec![MANAGED_FIELDS.into()];
+    }
     let mut paths: Vec<_> = changes.iter().take(MAX_PATHS).map(|it| short(it.path)).collect();
     if changes.len() > MAX_PATHS {
         paths.push(format!("… and {} more", changes.len() - MAX_PATHS));
     }
     paths
-}
-
-/// Parses both values. A key that does not exist has no fields.
-fn documents(old: Option<&[u8]>, new: Option<&[u8]>) -> Option<[Document; 2]> {
-    let parse = |value: Option<_>| value.map_or(Some(Document { fields: vec![] }), Document::parse);
-    Some([parse(old)?, parse(new)?])
 }
 
 struct Change<'a> {
@@ -120,13 +137,20 @@ struct Diff {
     output_bytes: usize,
     omitted_lines: usize,
     has_shortened_change: bool,
+    hides_secrets: bool,
+    has_hidden: bool,
     deadline: Option<Instant>,
 }
 
 impl Diff {
     fn add_fields(&mut self, changes: &[Change<'_>]) {
         for &Change { path, old, new } in changes {
-            let parts = self.parts(old, new);
+            let parts = if self.hides_secrets && !is_public(path) {
+                self.has_hidden = true;
+                [old, new].map(|value| value.map(|_| vec![(Part::Note, "hidden")]))
+            } else {
+                self.parts(old, new)
+            };
             for (sign, parts) in ["-", "+"].into_iter().zip(parts) {
                 if let Some(parts) = parts {
                     self.add_line(sign, Some(path), &parts);
@@ -136,7 +160,10 @@ impl Diff {
     }
 
     fn add_values(&mut self, old: &[u8], new: &[u8]) {
-        if let (Ok(old), Ok(new)) = (str::from_utf8(old), str::from_utf8(new)) {
+        if self.hides_secrets {
+            self.has_hidden = true;
+            self.notes.push("The content of a secret is hidden.".into());
+        } else if let (Ok(old), Ok(new)) = (str::from_utf8(old), str::from_utf8(new)) {
             self.add_text(old, new);
         } else if old.len().max(new.len()) <= MAX_BINARY_BYTES {
             self.notes.push("Binary data: bytes other than ASCII are shown as escapes.".into());
@@ -255,7 +282,7 @@ impl Diff {
         if self.omitted_lines > 0 {
             self.notes.push(format!("Changed lines that are not shown: {}.", self.omitted_lines));
         }
-        json!({ "lines": self.lines, "notes": self.notes, "hasHidden": false })
+        json!({ "lines": self.lines, "notes": self.notes, "hasHidden": self.has_hidden })
     }
 }
 
@@ -300,6 +327,7 @@ mod tests {
     use std::fmt::Write;
 
     use super::*;
+    use crate::document::tests::fixture;
 
     /// Writes a diff as text, with changed parts in `«»` and notes in `()`.
     fn transcript(diff: &Value) -> String {
@@ -309,11 +337,11 @@ mod tests {
             text.extend(line["path"].as_str().map(|path| format!("{path}: ")));
             for part in line["parts"].as_array().unwrap() {
                 let content = part[1].as_str().unwrap();
-                text += &match part[0].as_str().unwrap() {
-                    "changed" => format!("«{content}»"),
-                    "note" => format!("({content})"),
-                    _ => content.to_owned(),
-                };
+                text.extend(match part[0].as_str().unwrap() {
+                    "changed" => ["«", content, "»"],
+                    "note" => ["(", content, ")"],
+                    _ => ["", content, ""],
+                });
             }
             text += "\n";
         }
@@ -352,6 +380,43 @@ mod tests {
         let paths = changed_fields(b"key", Some(old.as_bytes()), Some(new.as_bytes()));
         assert_eq!(paths, ["id", "a", "[\"x.y\"][1]", "gone"]);
         assert!(shown("[1]", "[ 1]").ends_with("only their order or formatting.\n"));
+    }
+
+    #[test]
+    fn objects_of_kubernetes_are_compared_by_field() {
+        let (old, new) = (fixture("deployment-1.bin"), fixture("deployment-2.bin"));
+        let expected = "-metadata.generation: «1»\n+metadata.generation: «2»\n\
+                        +metadata.annotations.foo: «\"bar\"»\n\
+                        -spec.replicas: «2»\n+spec.replicas: «0»\n\
+                        Latest manager: autoscaler.\nNot shown: metadata.managedFields.\n";
+        assert_eq!(shown(&old, &new), expected);
+        let paths = ["metadata.generation", "metadata.annotations.foo", "spec.replicas"];
+        assert_eq!(changed_fields(b"key", Some(&old), Some(&new)), paths);
+        let expected = "Not compared: encrypted by Kubernetes (aescbc v1, key1).\n";
+        assert_eq!(shown(&old, fixture("encrypted.bin")), expected);
+    }
+
+    #[test]
+    fn no_diff_has_a_secret_until_it_is_asked_for() {
+        let (secret, next) = (fixture("secret-1.bin"), fixture("secret-2.bin"));
+        let json = br#"{"kind":"Secret","stringData":{"password":"hunter2"}}"#;
+        let spaced = [json.as_slice(), b" "].concat();
+        let pairs: [(&[u8], Option<&[u8]>); 5] = [
+            (&secret, Some(&next)),
+            (&secret, None),
+            (&secret, Some(b"text")),
+            (json, Some(&spaced)),
+            (json, Some(br#"{"copy":"hunter2"}"#)),
+        ];
+        for (at, (one, other)) in pairs.into_iter().enumerate() {
+            for (old, new) in [(Some(one), other), (other, Some(one))] {
+                for reveal in [false, true] {
+                    let diff = compare(b"key", old, new, reveal);
+                    assert_eq!(diff.to_string().contains("hunter2"), reveal, "{at}: {diff}");
+                    assert_eq!(diff["hasHidden"], !reveal, "{at}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -17,8 +17,9 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         "image/svg+xml": ["icon.svg"]
         "text/css; charset=utf-8": ["style.css"]
         "text/javascript; charset=utf-8": [
-            "api.js", "bytes.js", "cluster.js", "diff.js", "dom.js", "explain.js", "format.js",
-            "key.js", "main.js", "operations.js", "raft.js", "tree.js", "widgets.js"
+            "api.js", "bytes.js", "cluster.js", "diff.js", "dom.js", "editor.js", "explain.js",
+            "format.js", "key.js", "main.js", "operations.js", "raft.js", "tree.js", "viewer.js",
+            "widgets.js"
         ]
     }
 }

@@ -1,12 +1,15 @@
 //! Reads one key, and changes it unless somebody else has.
 
 use kv_proto::{
-    Compare, Consistency, Delete, KeyValue, LeaseChange, Put, Range, Revision, Rpc, RpcError,
-    RpcReply, Transaction, Write,
+    Compare, Consistency, Delete, KeyValue, LeaseChange, LeaseId, Principal, Put, Range, Revision,
+    Rpc, RpcError, RpcReply, Transaction, Write,
 };
+use kv_store::{Need, Store};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use crate::content::Content;
+use crate::diff::compare;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::node::{Node, Requests};
@@ -16,6 +19,20 @@ pub(crate) struct Get {
     key: Bytes,
     /// The revision that the page has. Its value is not sent again.
     known: Option<Number>,
+    /// The user has asked to see secrets.
+    #[serde(default)]
+    reveal: bool,
+}
+
+/// A change that the user is about to make: to a `value`, to the state at a `revision`, or with
+/// neither, a deletion.
+#[derive(Deserialize)]
+pub(crate) struct Preview {
+    key: Bytes,
+    value: Option<Bytes>,
+    revision: Option<Number>,
+    #[serde(default)]
+    reveal: bool,
 }
 
 #[derive(Deserialize)]
@@ -35,30 +52,79 @@ pub(crate) struct Restore {
     /// The key becomes what it was at this revision.
     revision: Number,
     expected: Number,
-    /// The last change that the page shows. A key that is absent may have come and gone since.
-    latest: Option<Number>,
+    /// The store's revision at the preview. A key that is absent may have come and gone since.
+    seen: Option<Number>,
     /// The user agrees that the key returns without its lease, which has ended.
     #[serde(default)]
     may_lose_lease: bool,
 }
 
-pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known }: &Get) -> Result {
-    if let Some(known) = known {
-        let latest = read(node, key, None, true)?.map(|pair| pair.mod_revision);
-        if latest.unwrap_or_default() == known.revision() {
-            return Ok(json!({ "isUnchanged": true }));
-        }
+/// Returns a key, and what may change without a new revision: its TTL, the user's right to write
+/// it, and how far its history reaches.
+pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, reveal }: &Get) -> Result {
+    let mut pair = read(node, key, None, known.is_some())?;
+    let revision = pair.as_ref().map(|pair| pair.mod_revision).unwrap_or_default();
+    let is_unchanged = known.is_some_and(|known| known.revision() == revision);
+    if known.is_some() && !is_unchanged {
+        pair = read(node, key, None, false)?;
     }
-    let pair = read(node, key, None, false)?.map(|pair| {
-        json!({
-            "value": base64(&pair.value),
-            "created": pair.create_revision.to_string(),
-            "revision": pair.mod_revision.to_string(),
-            "version": pair.version,
-            "lease": pair.lease.map(|id| id.to_string()),
-        })
-    });
-    Ok(json!({ "pair": pair }))
+    let (principal, wanted) = (node.principal(), key.clone());
+    let lease = pair.as_ref().and_then(|pair| pair.lease);
+    let (ttl, may_write, compacted) = node.inspect(move |store| {
+        let write = Write::Transaction(Transaction::new([], [Delete::key(&wanted).into()]));
+        let may_write = store.authorize(principal, Need::Write(&write)).is_ok();
+        (lease.and_then(|id| ttl(store, id)), may_write, store.compacted_revision())
+    })?;
+    Ok(json!({
+        "isUnchanged": is_unchanged,
+        "pair": pair.filter(|_| !is_unchanged).map(|pair| describe(key, &pair, *reveal)),
+        "ttl": ttl,
+        "mayWrite": may_write,
+        "compacted": compacted.to_string(),
+    }))
+}
+
+fn describe(key: &[u8], pair: &KeyValue, reveal: bool) -> Value {
+    let content = Content::of(key, Some(&pair.value));
+    json!({
+        "value": (reveal || !content.is_secret).then(|| base64(&pair.value)),
+        "bytes": pair.value.len(),
+        "isSecret": content.is_secret,
+        "object": content.describe_object(reveal),
+        "encryption": content.encryption,
+        "created": pair.create_revision.to_string(),
+        "revision": pair.mod_revision.to_string(),
+        "version": pair.version,
+        "lease": pair.lease.map(|id| id.to_string()),
+    })
+}
+
+/// Any user may ask for the TTL of a lease, but that request needs a leader. So this looks into the
+/// node's own list, which only some users may read as a whole.
+fn ttl(store: &Store, id: LeaseId) -> Option<Value> {
+    let previous = id.get().checked_sub(1).map(LeaseId::new);
+    let mut leases = store.browse(Principal::Node).ok()?.leases(previous).ok()?;
+    let lease = leases.next().filter(|lease| lease.id == id)?;
+    Some(json!({ "grantedMillis": lease.ttl_millis, "remainingMillis": lease.remaining_millis }))
+}
+
+/// Returns what a change would do, and the guard with which it does exactly that or nothing.
+pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
+    let Preview { key: Bytes(key), value, revision, reveal } = preview;
+    // First, so that a write between the two reads fails the guard.
+    let seen = node.inspect(Store::revision)?;
+    let current = read(node, key, None, false)?;
+    let past = revision.map(|it| read(node, key, Some(it.revision()), false)).transpose()?;
+    let new = match &past {
+        Some(pair) => pair.as_ref().map(|pair| &*pair.value),
+        None => value.as_ref().map(|value| &*value.0),
+    };
+    Ok(json!({
+        "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *reveal),
+        "deletes": new.is_none(),
+        "expected": current.map(|pair| pair.mod_revision).unwrap_or_default().to_string(),
+        "seen": seen.to_string(),
+    }))
 }
 
 /// Reads a key from the state of this node.
@@ -86,10 +152,10 @@ pub(crate) fn save(node: &impl Node, Save { key, value, expected }: &Save) -> Re
 }
 
 pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
-    let Restore { key: Bytes(key), revision, expected, latest, may_lose_lease } = restore;
+    let Restore { key: Bytes(key), revision, expected, seen, may_lose_lease } = restore;
     let old = read(node, key, Some(revision.revision()), false)?;
-    let guard = match latest.filter(|_| expected.0 == 0) {
-        Some(latest) => Compare::untouched_since(key, latest.revision()),
+    let guard = match seen.filter(|_| expected.0 == 0) {
+        Some(seen) => Compare::untouched_since(key, seen.revision()),
         None => Compare::unchanged_since(key, expected.revision()),
     };
     let lease = match old.as_ref().and_then(|pair| pair.lease) {

@@ -9,12 +9,13 @@
 //! stale, which is why every write names the revision that it replaces.
 //!
 //! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
-//! * `document` reads the fields of a value, and `diff` compares two values.
+//! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
 
 mod cluster;
+mod content;
 mod demo;
 mod diff;
 mod document;
@@ -59,6 +60,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "usage" => tree::usage(node, request!()),
         "search" => tree::search(node, request!()),
         "get" => key::get(node, request!()),
+        "preview" => key::preview(node, request!()),
         "save" => key::save(node, request!()),
         "restore" => key::restore(node, request!()),
         "history" => history::page(node, request!()),

@@ -4,9 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_proto::auth::{AuthCall, AuthReply};
+use kv_proto::write_id::WriteIds;
 use kv_proto::{
-    AdminCall, AdminReply, Header, Member, Outcome, Principal, Rpc, RpcError, RpcReply, RpcResult,
-    StatusReply, Welcome, Write,
+    AdminCall, AdminReply, Header, Limits, Member, Outcome, Principal, Rpc, RpcError, RpcReply,
+    RpcResult, StatusReply, Welcome, Write, WriteId,
 };
 use kv_store::{Browser, Need, Store};
 
@@ -85,7 +86,11 @@ pub(crate) trait Requests: Node {
     fn write(&self, write: &Write<'_>) -> Result<(Header, RpcReply)> {
         let mut bytes = Vec::new();
         write.encode(&mut bytes).map_err(RpcError::from)?;
-        let (header, reply) = self.retry(&Rpc::Write(&bytes)).map_err(Failure::Write)?;
+        // etcd's API stores larger values than a plain write may have. One with an ID may too.
+        let is_large = bytes.len() > Limits::default().max_value_bytes as usize;
+        let id = if is_large { self.write_id()? } else { None };
+        let call = id.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
+        let (header, reply) = self.retry(&call).map_err(Failure::Write)?;
         let deadline = Instant::now() + RETRY_TIMEOUT;
         while self.inspect(Store::revision).is_ok_and(|applied| applied < header.revision)
             && Instant::now() < deadline
@@ -93,6 +98,16 @@ pub(crate) trait Requests: Node {
             thread::sleep(RETRY_PAUSE);
         }
         Ok((header, reply))
+    }
+
+    /// Returns a new ID, unless the cluster has none yet.
+    fn write_id(&self) -> Result<Option<WriteId>> {
+        let (_, RpcReply::Time(millis)) = self.retry(&Rpc::Time)? else {
+            return Err(Failure::unexpected());
+        };
+        let mut ids = WriteIds::default();
+        ids.learn_time(millis, Duration::ZERO);
+        Ok(ids.allocate())
     }
 
     /// Shows `look` what the caller may see of the store.

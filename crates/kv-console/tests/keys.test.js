@@ -60,6 +60,7 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
 
     // The key comes and goes while the question is open.
     await press(page, "Undo");
+    await page.getByRole("dialog").waitFor();
     await node.put("held", "unseen");
     await node.etcd("kv/deleterange", { key: base64("held") });
     await press(page.getByRole("dialog"), "Yes");
@@ -95,9 +96,91 @@ test("a conflict loses neither the other write nor the draft", async () => {
       ["theirs", "mine"],
     );
 
-    await press(page, "Overwrite their change");
+    // Only the version that the question shows is overwritten.
+    const dialog = page.getByRole("dialog");
+    await press(page, "Save");
+    await sees(dialog.locator("del"), "theirs");
+    await node.put("contended", "later");
+    await press(dialog, "Overwrite their change");
+    await sees(page.locator(".history"), "later");
+    assert.equal(await text("contended"), "later");
+
+    await press(page, "Save");
+    await press(dialog, "Overwrite their change");
     await sees(page, "Saved.");
     assert.equal(await text("contended"), "mine");
+  });
+});
+
+test("Save stays in its place, and no click there or on Discard loses anything", async () => {
+  await node.put("aimed", "first");
+  await openKey("aimed", async (page) => {
+    await press(page, "Edit");
+    await editor(page).fill("mine");
+    const save = page.getByRole("button", { name: "Save", exact: true });
+    const box = await save.boundingBox();
+    await node.put("aimed", "theirs");
+    await sees(page, "since you began to edit");
+    assert.deepEqual(await save.boundingBox(), box);
+
+    // This click hits the question in the moment in which it opens.
+    await page.evaluate(() => {
+      const { document, MutationObserver } = globalThis;
+      const click = () => document.querySelector("dialog .danger")?.click();
+      new MutationObserver(click).observe(document.body, { childList: true });
+    });
+    await save.click();
+    await press(page.getByRole("dialog"), "Cancel");
+    await press(page, "Discard");
+    await press(page.getByRole("dialog"), "Cancel");
+    assert.deepEqual([await text("aimed"), await editor(page).inputValue()], ["theirs", "mine"]);
+  });
+});
+
+test("Undo keeps its meaning under the pointer, and shows all that it would remove", async () => {
+  await node.put("moving", "one");
+  await node.put("moving", "two");
+  await openKey("moving", async (page) => {
+    await page.getByRole("button", { name: "Undo" }).hover();
+    await node.put("moving", "three");
+    await sees(page, "paused");
+    await page.mouse.down();
+    await page.mouse.up();
+    const dialog = page.getByRole("dialog");
+    await sees(dialog, "This also undoes later changes");
+    assert.deepEqual(await dialog.locator("del, ins").allInnerTexts(), ["three", "one"]);
+  });
+});
+
+test("a value older than the retained changes returns, and compacted ones are not offered", async () => {
+  await node.put("aged", "ancient");
+  const { header } = await node.put("unrelated", "");
+  await node.etcd("kv/compaction", { revision: header.revision });
+  for (const value of ["wrong", "worse"]) await node.put("aged", value);
+  await openKey("aged", async (page) => {
+    await press(page.locator(".history li", { hasText: "the value before" }), "Restore");
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page, "has the value of");
+    assert.equal(await text("aged"), "ancient");
+
+    await page.mouse.move(0, 0);
+    const { revision } = (await node.etcd("kv/range", { key: base64("aged") })).header;
+    await node.etcd("kv/compaction", { revision });
+    await sees(page, `Changes up to revision ${revision} have been compacted`);
+    assert.equal(await page.locator(".history button").count(), 0);
+  });
+});
+
+test("a value above 1 MiB returns", async () => {
+  const large = "0123456789".repeat(150_000);
+  await node.put("large", large);
+  await node.etcd("kv/deleterange", { key: base64("large") });
+  await openKey("large", async (page) => {
+    await press(page, "Undo");
+    await press(page.getByRole("dialog"), "Yes");
+    await page.locator(".toast p").waitFor();
+    assert.match(await page.locator(".toast").innerText(), /has the value of/);
+    assert((await text("large")) === large);
   });
 });
 

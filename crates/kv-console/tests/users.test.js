@@ -75,9 +75,7 @@ test("a user logs in, sees only its keys, and is named in the history", async ()
     await sees(page.locator(".value"), "Permission denied");
     assert.doesNotMatch(await page.content(), /classified/);
     await page.goto(`${node.url}#keys/mixed/readable`);
-    await press(page, "Edit");
-    await press(page, "Save");
-    await sees(page.locator(".toast"), "Permission denied");
+    await sees(page.locator(".value"), "read-only");
     // No key changes with the rights, but the page must.
     await asRoot("role", "revoke", "ann", "mixed/readable");
     await sees(page.locator(".value"), "Permission denied");

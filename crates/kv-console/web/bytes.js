@@ -64,6 +64,8 @@ export function fromPath(path) {
   return fromText(path).replace(/%([0-9a-f]{2})/gi, (_, digits) => fromHex(digits) ?? "");
 }
 
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g;
+
 /** @param {string} text */
 export function isJson(text) {
   try {
@@ -80,8 +82,7 @@ export function isJson(text) {
  * @param {string} json
  */
 export function indentJson(json) {
-  const tokens =
-    json.match(/"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:]+/g) ?? [];
+  const tokens = json.match(JSON_TOKEN) ?? [];
   let depth = 0;
   // The limit keeps the output of deeply nested input linear.
   const newline = () => `\n${"  ".repeat(Math.min(depth, 32))}`;
@@ -94,4 +95,38 @@ export function indentJson(json) {
     if (token === "{" || token === "[" || token === ",") return token + newline();
     return token === ":" ? ": " : token;
   });
+}
+
+/** @typedef {{ path: string, start: number, end: number }} JsonField */
+
+/** Deeper JSON would have paths that nobody can read. */
+const MAX_DEPTH = 32;
+
+/**
+ * Finds the innermost values of valid JSON, with paths as in `src/document`. Returns null if there
+ * are more than `limit`, or they are nested too deeply.
+ * @param {string} json @param {number} limit
+ */
+export function jsonFields(json, limit) {
+  /** @type {JsonField[]} */
+  const fields = [];
+  /** The index in each open array, and the name in each open object. @type {(number | string | null)[]} */
+  const steps = [];
+  const write = (/** @type {number | string | null} */ step) =>
+    typeof step === "string" && /^[\w-]+$/.test(step) ? `.${step}` : `[${JSON.stringify(step)}]`;
+  for (const { 0: token, index: start } of json.matchAll(JSON_TOKEN)) {
+    const last = steps.length - 1;
+    const step = steps[last];
+    if (token === "{" || token === "[") steps.push(token === "[" ? 0 : null);
+    else if (token === "}" || token === "]") steps.pop();
+    else if (token === ",") steps[last] = typeof step === "number" ? step + 1 : null;
+    else if (step === null) steps[last] = JSON.parse(token).slice(0, 300);
+    // An input cannot hold the line break of an empty `{ }`.
+    else if (token !== ":" && last >= 0 && !token.includes("\n")) {
+      const path = steps.map(write).join("").replace(/^\./, "");
+      fields.push({ path, start, end: start + token.length });
+    }
+    if (fields.length > limit || steps.length > MAX_DEPTH) return null;
+  }
+  return fields;
 }

@@ -1,7 +1,7 @@
 // Shows how a value has changed. The node compares, in `src/diff.rs`.
 
 import { h } from "./dom.js";
-import { button, visible, visiblePart } from "./widgets.js";
+import { button, visible, visiblePart, visiblePath } from "./widgets.js";
 
 /**
  * @typedef {["same" | "changed" | "note", string]} Part A note stands for text that is left out.
@@ -25,7 +25,7 @@ function renderLine({ sign, path, parts }) {
   return h(
     sign === "+" ? "ins" : sign === "-" ? "del" : "span",
     { "data-sign": sign },
-    path && h("span.path", {}, visible(path), ": "),
+    path && [visiblePath(path), ": "],
     parts.map(renderPart),
   );
 }

@@ -1,10 +1,15 @@
-// One key: its value, an editor that cannot lose another client's update, and its history.
+// One key: its value, its history, and the writes that change it.
+//
+// Only Save writes with one click, and only over the revision that the edit began with. Every other
+// write first shows what it would do, and is guarded by the revision that this preview has read.
 
 import { Resource, Status, call, hasStatus } from "./api.js";
-import { fromHex, fromText, hexDump, indentJson, isJson, toHex, toText } from "./bytes.js";
+import { isJson, toText } from "./bytes.js";
 import { renderDiff } from "./diff.js";
 import { focus, h, redraw } from "./dom.js";
+import { Draft } from "./editor.js";
 import { duration, size, time } from "./format.js";
+import { Value, Viewer } from "./viewer.js";
 import {
   Pager,
   badge,
@@ -17,28 +22,21 @@ import {
   problem,
   visible,
   visibleBytes,
-  visibleLines,
 } from "./widgets.js";
 
 /**
  * @typedef {import("./bytes.js").Bytes} Bytes
- * @typedef {{ value: string, created: string, revision: string, version: number,
- *   lease: string | null }} Pair
+ * @typedef {import("./diff.js").Diff} Diff
+ * @typedef {import("./viewer.js").Pair} Pair
  * @typedef {{ revision: string, kind: string, bytes: number | null, user: string | null,
  *   time: string | null, ageMillis: number | null, diff: import("./diff.js").Diff }} Change
- * @typedef {"Text" | "JSON" | "Hex"} Format
- * @typedef {object} Draft
- * @property {string} text
- * @property {string} original
- * @property {"lf" | "crlf" | "hex"} encoding A text area turns every line ending into a line feed.
- * @property {boolean} wasJson
- * @property {string} expected The revision that it is based on.
+ * @typedef {{ isUnchanged: boolean, pair: Pair | null, mayWrite: boolean, compacted: string,
+ *   ttl: { grantedMillis: number, remainingMillis: number } | null }} Latest
+ * @typedef {{ diff: Diff, deletes: boolean, expected: string, seen: string }} Preview
  */
 
-/** Longer values are shown in part, until the user asks for all. */
-const SHOWN_BYTES = 64 << 10;
-
-const [MAX_DIFF_BYTES, HISTORY_MILLIS_PER_BYTE] = [256 << 10, 0.1];
+/** Comparing large values costs the node much, so their history follows more slowly. */
+const [HISTORY_MILLIS_PER_BYTE, MAX_HISTORY_MILLIS] = [0.1, 30_000];
 
 /** Unsaved edits, which survive navigation and a new login. @type {Map<Bytes, Draft>} */
 const drafts = new Map();
@@ -46,25 +44,22 @@ const drafts = new Map();
 class OpenKey {
   /** Undefined until it is loaded, and null if there is no such key. @type {Pair | null | undefined} */
   pair;
-  /** @type {Bytes} */
-  value = "";
-  /** @type {string | null} */
-  text = null;
-  isJson = false;
-  /** @type {Format | null} */
-  format = null;
-  showsAll = false;
+  value = new Value(null);
+  viewer = new Viewer();
+  /** Whether the user has asked for secrets. That ends when the user leaves the key. */
+  reveal = false;
   isBusy = false;
-  /** The state of the store for which it was loaded. */
-  stamp = "";
+  /** The state of the store in which the user was denied. */
+  deniedAt = "";
   isHistoryOutdated = true;
-  /** @type {Resource<{ isUnchanged?: boolean, pair: Pair | null }>} */
+  /** @type {Resource<Latest>} */
   latest = new Resource("get");
   /** @type {Resource<{ changes: Change[], hasMore: boolean, compacted: string | null }>} */
   history = new Resource("history");
   historyAt = 0;
   /** @type {Pager<string>} */
   pager = new Pager();
+  #wasRevealed = false;
 
   /** @param {Bytes} key */
   constructor(key) {
@@ -76,39 +71,45 @@ class OpenKey {
     return this.pair?.revision ?? "0";
   }
 
+  get isReadOnly() {
+    return this.latest.value?.mayWrite === false;
+  }
+
   async load() {
-    const known = this.pair === undefined ? null : this.expected;
-    if (!(await this.latest.load({ key: btoa(this.key), known })) || !this.latest.value) {
-      // To ask again would only fill the audit log.
-      return hasStatus(this.latest.error, Status.denied);
-    }
-    const { isUnchanged, pair } = this.latest.value;
+    const { reveal } = this;
+    const known = this.pair === undefined || reveal !== this.#wasRevealed ? null : this.expected;
+    const before = this.latest.value;
+    if (!(await this.latest.load({ key: btoa(this.key), known, reveal })) || !this.latest.value)
+      return;
+    const { isUnchanged, pair, compacted } = this.latest.value;
     if (!isUnchanged) {
-      [this.pair, this.value] = [pair, atob(pair?.value ?? "")];
-      this.text = toText(this.value);
-      this.isJson = this.text !== null && /^\s*[{[]/.test(this.text) && isJson(this.text);
+      [this.pair, this.value, this.#wasRevealed] = [pair, new Value(pair), reveal];
       redraw();
     }
-    // A key that is absent may have come and gone. The later pages are the past, which stays.
-    if ((!isUnchanged || this.pair === null) && !this.pager.current) this.isHistoryOutdated = true;
-    return true;
+    // The later pages are the past, which only a compaction changes. What it drops must not be offered.
+    if ((!isUnchanged && !this.pager.current) || compacted !== before?.compacted)
+      this.isHistoryOutdated = true;
   }
 
   loadHistory = async () => {
-    if (await this.history.load({ key: btoa(this.key), before: this.pager.current })) {
+    const request = { key: btoa(this.key), before: this.pager.current, reveal: this.reveal };
+    if (await this.history.load(request)) {
       [this.historyAt, this.isHistoryOutdated] = [Date.now(), false];
     }
   };
 
-  /** @returns {Format} */
-  get shownFormat() {
-    if (this.text === null) return "Hex";
-    const chosen = this.format === "JSON" && !this.isJson ? null : this.format;
-    return chosen ?? (this.isJson ? "JSON" : "Text");
+  /** @param {boolean} reveal */
+  async setReveal(reveal) {
+    this.reveal = reveal;
+    await Promise.all([this.load(), this.loadHistory()]);
+    redraw();
   }
 }
 
 let current = new OpenKey("");
+
+/** The state of the store at the last refresh. */
+let lastStamp = "";
 
 /** @param {Bytes} key */
 function select(key) {
@@ -125,7 +126,7 @@ export function startKey(key) {
 }
 
 function hasUnsavedText() {
-  return [...drafts.values()].some((it) => it.text !== it.original);
+  return [...drafts.values()].some((it) => it.isChanged);
 }
 
 /** Returns false if the user wants to keep them. */
@@ -136,35 +137,33 @@ export async function discardDrafts() {
   return true;
 }
 
+/** While the user aims at one of its buttons, the history stands still. */
+function isAimingAtHistory() {
+  return matchMedia("(hover: hover)").matches && document.querySelector(".history button:hover");
+}
+
 /** @param {Bytes} key @param {string} stamp */
 export async function refreshKey(key, stamp) {
   const open = select(key);
-  if (open.stamp !== stamp && (await open.load())) open.stamp = stamp;
-  // Comparing large values costs the node much, so their history follows more slowly.
-  const pause = Math.min(open.value.length, MAX_DIFF_BYTES) * HISTORY_MILLIS_PER_BYTE;
+  // To ask again would only fill the audit log.
+  if (open.deniedAt !== stamp) await open.load();
+  if (hasStatus(open.latest.error, Status.denied)) open.deniedAt = stamp;
+  // A key that is absent may have come and gone.
+  if (open.pair === null && stamp !== lastStamp && !open.pager.current)
+    open.isHistoryOutdated = true;
+  lastStamp = stamp;
+  const pause = Math.min((open.pair?.bytes ?? 0) * HISTORY_MILLIS_PER_BYTE, MAX_HISTORY_MILLIS);
   const isDue = open.isHistoryOutdated && Date.now() - open.historyAt >= pause;
-  if (isDue && open.latest.error === null) await open.loadHistory();
+  if (isDue && open.latest.error === null && !isAimingAtHistory()) await open.loadHistory();
   if (started === key && open.pair !== undefined) {
     started = null;
-    if (!drafts.has(key)) edit(open);
+    if (!drafts.has(key) && !open.value.isHidden && !open.isReadOnly) edit(open);
   }
 }
 
 /** @param {OpenKey} open */
 function edit(open) {
-  const { text } = open;
-  const isCrLf = text !== null && text.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(text);
-  // Mixed line endings would not survive a text area.
-  const isHex = text === null || open.shownFormat === "Hex" || (text.includes("\r") && !isCrLf);
-  const original = isHex ? toHex(open.value) : text.replaceAll("\r\n", "\n");
-  const encoding = isHex ? "hex" : isCrLf ? "crlf" : "lf";
-  drafts.set(open.key, {
-    text: original,
-    original,
-    encoding,
-    wasJson: open.isJson,
-    expected: open.expected,
-  });
+  drafts.set(open.key, new Draft(open.value, open.viewer.format(open.value), open.expected));
   focus("#editor");
 }
 
@@ -200,19 +199,62 @@ async function write(open, name, request) {
   }
 }
 
-/** @param {OpenKey} open @param {Draft} draft @param {string} expected */
-async function save(open, draft, expected) {
-  const typed = draft.text;
-  const text = draft.encoding === "crlf" ? typed.replaceAll("\n", "\r\n") : typed;
-  const value = draft.encoding === "hex" ? fromHex(text) : fromText(text);
-  if (value === null)
-    return notify("The value must be pairs of hexadecimal digits, such as 0a ff.", true);
+/**
+ * Shows what a change would do to the key as it is now. Returns the preview if the user agrees.
+ * @param {OpenKey} open
+ * @param {{ value?: string, revision?: string }} change
+ * @param {(preview: Preview) => import("./dom.js").Child} ask
+ * @param {string} action
+ * @returns {Promise<Preview | null>}
+ */
+async function review(open, change, ask, action, reveal = open.reveal) {
+  if (open.isBusy) return null;
+  open.isBusy = true;
+  /** @type {Preview} */
+  let preview;
+  try {
+    preview = await call("preview", { key: btoa(open.key), ...change, reveal });
+  } catch (error) {
+    notify(explain(error), true);
+    await open.loadHistory();
+    return null;
+  } finally {
+    open.isBusy = false;
+  }
+  if (open !== current) return null;
+  let wantsSecrets = false;
+  const renderDetails = (/** @type {() => void} */ close) =>
+    renderDiff(preview.diff, () => {
+      wantsSecrets = true;
+      close();
+    });
+  if (await confirm(ask(preview), action, renderDetails)) return preview;
+  return wantsSecrets ? review(open, change, ask, action, true) : null;
+}
+
+/** @param {OpenKey} open @param {Draft} draft */
+async function save(open, draft) {
+  let value;
+  try {
+    value = draft.toBytes();
+  } catch (error) {
+    return notify(explain(error), true);
+  }
   const isBroken = draft.wasJson && !isJson(toText(value) ?? "");
   if (isBroken && !(await confirm("The value was valid JSON, and this is not.", "Save anyway")))
     return;
-  const isSaved = await write(open, "save", { value: btoa(value), expected });
+  const change = { value: btoa(value) };
+  let { expected } = draft;
+  if (expected !== open.expected) {
+    const ask = () => "Somebody else has changed this key. Saving would do this to their version:";
+    const preview = await review(open, change, ask, "Overwrite their change");
+    if (!preview) return;
+    ({ expected } = preview);
+  }
+  const isSaved = await write(open, "save", { ...change, expected });
   // The response to a write that has succeeded may get lost.
-  if (!isSaved && (open.expected === expected || !open.pair || open.value !== value)) return;
+  const isThere = open.pair && !open.value.isHidden && open.value.bytes === value;
+  if (!isSaved && (open.expected === expected || !isThere)) return;
   drafts.delete(open.key);
   notify("Saved.");
   focus("[data-id=Edit]");
@@ -220,159 +262,106 @@ async function save(open, draft, expected) {
 
 /** @param {OpenKey} open */
 async function remove(open) {
-  // What the user has seen, not what it may become while the question is open.
-  const { expected } = open;
-  const question = ["Delete ", h("code", {}, visibleBytes(open.key)), "?"];
-  if (
-    (await confirm(question, "Delete")) &&
-    (await write(open, "save", { value: null, expected }))
-  ) {
+  const ask = () => ["Delete ", h("code", {}, visibleBytes(open.key)), "?"];
+  const preview = await review(open, {}, ask, "Delete");
+  if (preview && (await write(open, "save", { value: null, expected: preview.expected }))) {
     notify("Deleted. Undo is in the history.");
   }
 }
 
 /**
- * Asks first, because a new change may have moved another button under the pointer.
  * @param {OpenKey} open @param {string} question @param {bigint} revision
+ * @param {bigint | null} undone The change that the user takes for the latest.
  */
-async function restore(open, question, revision) {
-  // The guard is what the history shows, which may be older than the value above it.
-  const newest = open.pager.current ? undefined : open.history.value?.changes[0];
-  const expected = !newest ? open.expected : newest.kind === "deleted" ? "0" : newest.revision;
-  const request = { revision: String(revision), expected, latest: newest?.revision };
-  let result = (await confirm(visible(question), "Yes")) && (await write(open, "restore", request));
-  if (result && result.hasLeaseEnded) {
+async function restore(open, question, revision, undone = null) {
+  const change = { revision: String(revision) };
+  const ask = (/** @type {Preview} */ { expected, deletes }) => [
+    visible(question),
+    undone !== null && BigInt(expected) > undone && " This also undoes later changes.",
+    deletes && " The key will be deleted.",
+  ];
+  const preview = await review(open, change, ask, "Yes");
+  if (!preview) return;
+  const request = { ...change, expected: preview.expected, seen: preview.seen };
+  let result = await write(open, "restore", request);
+  if (result?.hasLeaseEnded) {
     const warning =
       "The key's lease has ended. Without it, the key stays until it is deleted: a lock would " +
       "be held for ever.";
-    result =
-      (await confirm(warning, "Restore without a lease")) &&
-      (await write(open, "restore", { ...request, mayLoseLease: true }));
+    if (!(await confirm(warning, "Restore without a lease"))) return;
+    result = await write(open, "restore", { ...request, mayLoseLease: true });
   }
-  if (result) notify(`The key has the value of revision ${revision} again.`);
+  if (!result) return;
+  notify(preview.deletes ? "Deleted." : `The key has the value of revision ${revision} again.`);
 }
 
 /** @param {OpenKey} open @param {Draft} draft */
 function editor(open, draft) {
-  const hasConflict = draft.expected !== open.expected && !open.isBusy;
-  const { expected } = open;
-  const discard = () => {
+  const discard = async () => {
+    if (draft.isChanged && !(await confirm("Your edit is not saved.", "Discard it"))) return;
     drafts.delete(open.key);
     focus("[data-id=Edit]");
   };
   const onkeydown = (/** @type {KeyboardEvent} */ event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey))
-      void save(open, draft, draft.expected);
-    if (event.key === "Escape" && draft.text === draft.original) discard();
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) void save(open, draft);
+    if (event.key === "Escape" && !draft.isChanged) void discard();
   };
-  const oninput = (/** @type {InputEvent} */ { target }) => {
-    draft.text = /** @type {HTMLTextAreaElement} */ (target).value;
-  };
-  const hint = { lf: "", crlf: "Lines end with CR LF. ", hex: "In hexadecimal. " }[draft.encoding];
   return h(
     "div",
-    { "data-id": "editor" },
-    hasConflict &&
+    { "data-id": "editor", onkeydown },
+    draft.render(open.isBusy),
+    h(
+      "div.actions",
+      {},
+      button("Save", () => save(open, draft), { class: "primary", disabled: open.isBusy }),
+      button("Discard", discard),
+      h("span.muted", {}, `${draft.hint} Ctrl+Enter saves.`),
+    ),
+    // Below the buttons, so that they stay where they are.
+    draft.expected !== open.expected &&
+      !open.isBusy &&
       h(
         "p.notice.warn",
         { role: "alert" },
         `Somebody else has ${open.pair ? "changed" : "deleted"} this key since you began to edit it. `,
-        "The history below shows how. Your text is not saved.",
+        "Your text is not saved. Save first shows what it would overwrite.",
       ),
-    h("textarea", {
-      id: "editor",
-      "aria-label": "Value",
-      spellcheck: "false",
-      autocapitalize: "none",
-      value: draft.text,
-      readonly: open.isBusy,
-      oninput,
-      onkeydown,
-    }),
-    h(
-      "div.actions",
-      {},
-      hasConflict
-        ? button("Overwrite their change", () => save(open, draft, expected), { class: "danger" })
-        : button("Save", () => save(open, draft, draft.expected), {
-            class: "primary",
-            disabled: open.isBusy,
-          }),
-      button("Discard", discard),
-      h("span.muted", {}, `${hint}Ctrl+Enter saves.`),
-    ),
   );
 }
 
-/** @param {string} token @param {number} at @param {string[]} tokens */
-function jsonToken(token, at, tokens) {
-  const kind =
-    tokens[at + 1] === ": "
-      ? "name"
-      : token.startsWith('"')
-        ? "string"
-        : /^[\w-]/.test(token) && "number";
-  return kind ? h("span", { class: `json-${kind}` }, visibleLines(token)) : token;
-}
-
-/** @param {OpenKey} open */
-function content({ value, text, shownFormat, showsAll }) {
-  const limit = showsAll ? Infinity : SHOWN_BYTES;
-  if (text === null || shownFormat === "Hex") return hexDump(value.slice(0, limit));
-  if (shownFormat === "Text") return visibleLines(text.slice(0, limit));
-  const tokens = indentJson(text.slice(0, limit));
-  return tokens.length > 5000 ? visibleLines(tokens.join("")) : tokens.map(jsonToken);
-}
-
-/** The element that shows a value, by what it shows: building it again would take long. */
-let shownValue = "";
-
 /** @param {OpenKey} open @param {Pair} pair */
-function viewer(open, pair) {
-  const choose = (/** @type {Format} */ format, /** @type {boolean} */ isPossible) =>
-    button(
-      format,
-      () => {
-        open.format = format;
-        redraw();
-      },
-      { "aria-pressed": open.shownFormat === format, disabled: !isPossible },
-    );
-  const id = `${pair.revision} ${open.shownFormat} ${open.showsAll}`;
-  const isShown =
-    shownValue === `${id} ${open.key}` && document.querySelector("pre.content") !== null;
-  shownValue = `${id} ${open.key}`;
+function viewer(open, { isSecret, encryption }) {
+  const { value, isReadOnly } = open;
   return h(
     "div",
     { "data-id": "viewer" },
     h(
       "div.bar",
       {},
-      h(
-        "div.segments",
-        { role: "group", "aria-label": "Format" },
-        choose("Text", open.text !== null),
-        choose("JSON", open.isJson),
-        choose("Hex", true),
-      ),
+      open.viewer.renderFormats(value),
       h(
         "div.actions",
         {},
-        button("Edit", () => edit(open), { class: "primary" }),
-        button("Delete", () => remove(open), { disabled: open.isBusy }),
+        isSecret &&
+          button("Show secrets", () => open.setReveal(!open.reveal), {
+            "aria-pressed": !value.isHidden,
+          }),
+        button("Edit", () => edit(open), {
+          class: "primary",
+          disabled: isReadOnly || value.isHidden,
+        }),
+        button("Delete", () => remove(open), { disabled: isReadOnly || open.isBusy }),
       ),
     ),
-    h(
-      "pre.content",
-      { "data-id": id, "data-own": true, class: open.shownFormat.toLowerCase(), tabindex: 0 },
-      !isShown && content(open),
-    ),
-    !open.showsAll &&
-      open.value.length > SHOWN_BYTES &&
-      button(`Show all ${size(open.value.length)}`, () => {
-        open.showsAll = true;
-        redraw();
-      }),
+    encryption !== null &&
+      h(
+        "p.notice.plain",
+        {},
+        visible(
+          `Encrypted by Kubernetes (${encryption}). Only its API server can read this value.`,
+        ),
+      ),
+    open.viewer.render(value),
   );
 }
 
@@ -383,7 +372,9 @@ function renderChange(open, { revision, kind, user, time: at, ageMillis, diff },
     : ageMillis !== null &&
       `about ${duration(Math.max(1000, ageMillis + Date.now() - open.historyAt))} ago`;
   const what = `revision ${revision}${user === null ? "" : ` by ${user}`}`;
-  const undo = () => restore(open, `Undo ${what}?`, BigInt(revision) - 1n);
+  const undo = () => restore(open, `Undo ${what}?`, BigInt(revision) - 1n, BigInt(revision));
+  const back = () => restore(open, `Restore the value of ${what}?`, BigInt(revision));
+  const disabled = open.isBusy || open.isReadOnly;
   return h(
     "li",
     { "data-id": revision },
@@ -399,17 +390,27 @@ function renderChange(open, { revision, kind, user, time: at, ageMillis, diff },
         when && h("span.muted", {}, when),
       ),
       isLatest
-        ? button("Undo", undo, { disabled: open.isBusy })
-        : kind !== "deleted" &&
-            button(
-              "Restore",
-              () => restore(open, `Restore the value of ${what}?`, BigInt(revision)),
-              {
-                disabled: open.isBusy,
-              },
-            ),
+        ? button("Undo", undo, { disabled })
+        : kind !== "deleted" && button("Restore", back, { disabled }),
     ),
-    renderDiff(diff, open.loadHistory),
+    renderDiff(diff, () => open.setReveal(true)),
+  );
+}
+
+/** The value that the oldest change has replaced is still there. @param {OpenKey} open @param {Change} oldest */
+function renderOrigin(open, { revision }) {
+  const question = `Restore the value before revision ${revision}?`;
+  return h(
+    "li",
+    { "data-id": "origin" },
+    h(
+      "div.bar",
+      {},
+      h("div.facts", {}, badge("earlier"), h("span", {}, `the value before revision ${revision}`)),
+      button("Restore", () => restore(open, question, BigInt(revision) - 1n), {
+        disabled: open.isBusy || open.isReadOnly,
+      }),
+    ),
   );
 }
 
@@ -418,12 +419,21 @@ function history(open) {
   return h(
     "div",
     { "data-id": "history" },
-    h("h2", {}, "History"),
+    h(
+      "h2",
+      {},
+      "History",
+      open.isHistoryOutdated &&
+        open.history.value &&
+        isAimingAtHistory() &&
+        h("span.muted", {}, " · paused"),
+    ),
     loaded(open.history, ({ changes, hasMore, compacted }) => [
       h(
         "ol.history",
         {},
         changes.map((it, at) => renderChange(open, it, at === 0 && !open.pager.current)),
+        !hasMore && changes.slice(-1).map((it) => it.kind !== "created" && renderOrigin(open, it)),
       ),
       !hasMore &&
         (compacted
@@ -438,6 +448,7 @@ function history(open) {
 export function renderKey(key) {
   const open = select(key);
   const [{ pair }, draft] = [open, drafts.get(key)];
+  const ttl = open.latest.value?.ttl;
   const isShown = pair !== undefined && !hasStatus(open.latest.error, Status.denied);
   return h(
     "section.card.value",
@@ -451,11 +462,14 @@ export function renderKey(key) {
           "div.facts.muted",
           {},
           [
-            size(open.value.length),
+            size(pair.bytes),
             `version ${pair.version}`,
             `revision ${pair.revision}`,
             `created at revision ${pair.created}`,
             pair.lease && `lease ${pair.lease}`,
+            ttl &&
+              `expires in ${duration(ttl.remainingMillis)} (TTL ${duration(ttl.grantedMillis)})`,
+            open.isReadOnly && "read-only",
           ].map((fact) => fact && h("span", {}, fact)),
         ),
       draft
@@ -464,12 +478,20 @@ export function renderKey(key) {
           ? viewer(open, pair)
           : empty(
               "This key does not exist. ",
-              button("Create it", () => edit(open), { "data-id": "Edit" }),
+              button("Create it", () => edit(open), {
+                "data-id": "Edit",
+                disabled: open.isReadOnly,
+              }),
             ),
       history(open),
     ],
   );
 }
+
+// Secrets are hidden again when the user comes back from another page.
+addEventListener("hashchange", () => {
+  if (current.reveal) current = new OpenKey("");
+});
 
 addEventListener("beforeunload", (event) => {
   if (hasUnsavedText()) event.preventDefault();

@@ -140,7 +140,13 @@ async function fill(level) {
 /** @param {Row} row @param {Bytes} prefix @param {Bytes} selected @returns {Element} */
 function renderRow(row, prefix, selected) {
   const key = atob(row.key);
-  const name = h("span.name", {}, key === prefix ? "." : visibleBytes(key.slice(prefix.length)));
+  const name = h(
+    "span.name",
+    {},
+    key === prefix
+      ? h("i.muted", {}, "(the prefix itself)")
+      : visibleBytes(key.slice(prefix.length)),
+  );
   const bytes = row.bytes ?? usages.get(row.key)?.bytes;
   const sizeText = h("span.size", {}, bytes == null ? "…" : size(bytes));
   if (row.keys !== undefined) {

@@ -63,6 +63,18 @@ export function visibleBytes(bytes) {
   return text === null ? h("bdi", {}, marked(bytes, /([^!-~]+)/)) : visible(text);
 }
 
+/** Shows the path of a field, with the stress on its last step. @param {string} path */
+export function visiblePath(path) {
+  const at = path.endsWith('"]') ? path.lastIndexOf('["') : path.lastIndexOf(".") + 1;
+  // A long path breaks between its steps.
+  const steps = path.slice(0, Math.max(at, 0)).split(/(?<=\.)/);
+  const parent =
+    steps.length > 32
+      ? visible(steps.join(""))
+      : steps.map((it) => [visiblePart(it, false), h("wbr", {})]);
+  return h("span.path", {}, h("span.muted", {}, parent), visible(path.slice(Math.max(at, 0))));
+}
+
 /** @param {Bytes} key */
 export function keyUrl(key) {
   return `#keys/${toPath(key)}`;
@@ -73,7 +85,7 @@ export function keyLink(key) {
   return h("a.mono", { href: keyUrl(key) }, visibleBytes(key));
 }
 
-/** @param {string} text @param {string} tone */
+/** @param {Child} text @param {string} tone */
 export function badge(text, tone = "plain") {
   return h("span.badge", { class: tone }, text);
 }
@@ -81,6 +93,24 @@ export function badge(text, tone = "plain") {
 /** @param {string} label @param {() => unknown} onclick @param {import("./dom.js").Attributes} more */
 export function button(label, onclick, more = {}) {
   return h("button", { type: "button", "data-id": label, onclick, ...more }, label);
+}
+
+/**
+ * A choice between views. Those that are not `possible` stay in their places.
+ * @template {string} T
+ * @param {string} label @param {T[]} all @param {T[]} possible @param {T | undefined} chosen
+ * @param {(choice: T) => unknown} choose
+ */
+export function segments(label, all, possible, chosen, choose) {
+  const segment = (/** @type {T} */ choice) => {
+    const onclick = () => {
+      choose(choice);
+      redraw();
+    };
+    const disabled = !possible.includes(choice);
+    return button(choice, onclick, { "aria-pressed": choice === chosen, disabled });
+  };
+  return h("div.segments", { role: "group", "aria-label": label }, all.map(segment));
 }
 
 /** @param {Child[]} content */
@@ -172,26 +202,29 @@ export class Pager {
   }
 }
 
+/** A question may open under the pointer. A click within this time was meant for something else. */
+const ARMING_MILLIS = 500;
+
 /**
- * Asks before something that is hard to take back.
+ * Asks before something that is hard to take back. The question never changes while it is open.
  * @param {Child} question
  * @param {string} action
+ * @param {(close: () => void) => Child} renderDetails
  * @returns {Promise<boolean>}
  */
-export function confirm(question, action) {
+export function confirm(question, action, renderDetails = () => null) {
+  const close = () => dialog.close();
+  const yes = button(action, () => dialog.close("yes"), { class: "danger", disabled: true });
   const dialog = /** @type {HTMLDialogElement} */ (
     h(
       "dialog",
       { "aria-label": action },
       h("p", {}, question),
-      h(
-        "div.actions",
-        {},
-        button("Cancel", () => dialog.close()),
-        button(action, () => dialog.close("yes"), { class: "danger" }),
-      ),
+      renderDetails(close),
+      h("div.actions", {}, button("Cancel", close, { autofocus: true }), yes),
     )
   );
+  setTimeout(() => yes.removeAttribute("disabled"), ARMING_MILLIS);
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {

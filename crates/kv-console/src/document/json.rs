@@ -8,9 +8,7 @@ use serde_json::value::RawValue;
 
 use super::{Fields, Step};
 
-/// Reads an object or an array. Any other JSON is better treated as text.
 pub(super) fn read(value: &[u8], fields: &mut Fields) -> Option<()> {
-    value.trim_ascii_start().first().filter(|first| b"{[".contains(first))?;
     walk(serde_json::from_slice(value).ok()?, fields)
 }
 

@@ -76,7 +76,7 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
         "to": leader.to_string(), "id": "1",
     });
     let open = ["session", "children", "usage", "search", "cluster", "doctor", "settings", "users"];
-    let denied = ["get", "history", "save", "restore", "slow", "audit", "lead", "steps"];
+    let denied = ["get", "history", "preview", "save", "restore", "slow", "audit", "lead", "steps"];
     for name in open.into_iter().chain(["leases", "locks"]).chain(denied) {
         let request = if name == "steps" { &json!({ "after": {} }) } else { &request };
         for token in [None, Some("forged")] {

@@ -1,0 +1,179 @@
+//! [`Content`]: what a value is, and which parts of it are secret.
+//!
+//! A Secret of Kubernetes is recognised by its kind, or by its key. Its fields are hidden unless
+//! they are known to be harmless: tools copy the data into annotations, such as the configuration
+//! that `kubectl apply` has last applied. This protects against onlookers and screenshots. It is no
+//! access control, since anybody who may read the key may ask for its secrets.
+
+use serde_json::{Value, json};
+
+use crate::document::{self, Field};
+
+const SECRETS_PREFIX: &[u8] = b"/registry/secrets/";
+
+/// The string `Secret` as it begins in JSON, in protobuf and in CBOR.
+const SECRET_KINDS: [&[u8]; 3] = [b"\"Secret", b"\x06Secret", b"\x46Secret"];
+
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
+
+/// The record of which client has set which field. It is often larger than the object.
+pub(crate) const MANAGED_FIELDS: &str = "metadata.managedFields";
+
+/// The fields that the page shows of one object, and the managers that it names.
+const MAX_SHOWN_FIELDS: usize = 2_000;
+const MAX_MANAGERS: usize = 3;
+
+/// Kubernetes' limit for a name. Longer ones are cut where they serve as a label.
+const MAX_NAME_BYTES: usize = 253;
+
+pub(crate) struct Content {
+    /// `None` unless the value is structured.
+    pub(crate) fields: Option<Vec<Field>>,
+    /// The fields below [`MANAGED_FIELDS`], which are not among the others.
+    pub(crate) managed: Vec<Field>,
+    /// The provider with which Kubernetes has encrypted the value, and the name of its key.
+    pub(crate) encryption: Option<String>,
+    pub(crate) is_secret: bool,
+}
+
+impl Content {
+    /// A key that does not exist is structured, and has no fields.
+    pub(crate) fn of(key: &[u8], value: Option<&[u8]>) -> Self {
+        let mut content =
+            Self { fields: None, managed: Vec::new(), encryption: None, is_secret: false };
+        let Some(value) = value else { return Self { fields: Some(Vec::new()), ..content } };
+        if let Some(rest) = value.strip_prefix(ENCRYPTED_PREFIX) {
+            return Self { encryption: Some(encryption(rest)), ..content };
+        }
+        content.fields = document::parse(value);
+        content.is_secret = key.starts_with(SECRETS_PREFIX)
+            || match &content.fields {
+                Some(fields) => {
+                    texts(fields, "kind").any(|it| it == "Secret" || it == "SecretList")
+                }
+                // In doubt, a damaged or oversized object is a secret.
+                None => {
+                    document::is_attempted(value)
+                        && value.windows(7).any(|it| SECRET_KINDS.contains(&it))
+                }
+            };
+        if content.is_object()
+            && let Some(fields) = &mut content.fields
+        {
+            let is_managed = |it: &mut Field| {
+                it.path.strip_prefix(MANAGED_FIELDS).is_some_and(|rest| rest.starts_with('['))
+            };
+            content.managed = fields.extract_if(.., is_managed).collect();
+        }
+        content
+    }
+
+    fn text(&self, path: &str) -> Option<String> {
+        texts(self.fields.as_ref()?, path).next().map(label)
+    }
+
+    fn is_object(&self) -> bool {
+        self.text("apiVersion").is_some() && self.text("kind").is_some()
+    }
+
+    /// Returns the clients that have set fields most recently. Their times are in whole seconds, so
+    /// there may be several.
+    pub(crate) fn latest_managers(&self) -> Vec<String> {
+        let member = |field: &Field, name: &str| {
+            field.path.split_once(']').is_some_and(|(_, rest)| rest.strip_prefix('.') == Some(name))
+        };
+        let times = || self.managed.iter().filter(|it| member(it, "time"));
+        let latest = times().map(|it| &it.value).max();
+        let entries = times().filter(|it| Some(&it.value) == latest).take(MAX_MANAGERS);
+        let names = entries.filter_map(|time| {
+            texts(&self.managed, &time.path.replace("].time", "].manager")).next().map(label)
+        });
+        let mut names: Vec<_> = names.collect();
+        names.dedup();
+        names
+    }
+
+    /// Returns the `KubernetesObject` of `web/viewer.js`, if the value is one.
+    pub(crate) fn describe_object(&self, reveal: bool) -> Option<Value> {
+        let fields = self.fields.as_ref().filter(|_| self.is_object())?;
+        let shown = fields.iter().take(MAX_SHOWN_FIELDS).map(|Field { path, value }| {
+            json!([path, (reveal || !self.is_secret || is_public(path)).then_some(value)])
+        });
+        Some(json!({
+            "kind": self.text("kind"),
+            "name": self.text("metadata.name"),
+            "namespace": self.text("metadata.namespace"),
+            "managers": self.latest_managers(),
+            "hasManagedFields": !self.managed.is_empty(),
+            "fields": shown.collect::<Vec<_>>(),
+            "omitted": fields.len().saturating_sub(MAX_SHOWN_FIELDS),
+        }))
+    }
+}
+
+/// Returns whether this field of a Secret may be shown without asking.
+pub(crate) fn is_public(path: &str) -> bool {
+    matches!(path, "apiVersion" | "kind" | "type" | "immutable")
+        || path.strip_prefix("metadata.").is_some_and(|rest| !rest.starts_with("annotations"))
+}
+
+/// Returns the strings at a path. There are several if JSON repeats a name.
+fn texts(fields: &[Field], path: &str) -> impl Iterator<Item = String> {
+    let found = fields.iter().filter(move |it| it.path == path);
+    found.filter_map(|it| serde_json::from_str(&it.value).ok())
+}
+
+fn label(mut text: String) -> String {
+    if text.len() > MAX_NAME_BYTES {
+        text.replace_range(text.floor_char_boundary(MAX_NAME_BYTES).., "…");
+    }
+    text
+}
+
+/// Describes the header `PROVIDER:VERSION:NAME:` of an encrypted value.
+fn encryption(rest: &[u8]) -> String {
+    let header = String::from_utf8_lossy(&rest[..rest.len().min(MAX_NAME_BYTES)]);
+    match header.splitn(4, ':').collect::<Vec<_>>()[..] {
+        [provider, version, name, _] => format!("{provider} {version}, {name}"),
+        _ => "unknown provider".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::fixture;
+
+    fn described(name: &str, reveal: bool) -> Value {
+        Content::of(b"key", Some(&fixture(name))).describe_object(reveal).unwrap()
+    }
+
+    #[test]
+    fn an_object_has_its_name_and_its_latest_manager() {
+        let object = described("deployment-2.bin", false);
+        assert_eq!(
+            [&object["kind"], &object["namespace"], &object["name"]],
+            ["Deployment", "default", "web"]
+        );
+        assert_eq!(object["managers"], json!(["autoscaler"]));
+        assert!(!object["fields"].to_string().contains("managedFields"));
+    }
+
+    #[test]
+    fn a_secret_and_its_copy_in_an_annotation_are_hidden_until_asked_for() {
+        let count =
+            |reveal| described("secret-1.bin", reveal).to_string().matches("hunter2").count();
+        assert_eq!((count(false), count(true)), (0, 2));
+    }
+
+    #[test]
+    fn what_may_be_a_secret_is_one() {
+        let is_secret = |key: &[u8], value: &[u8]| Content::of(key, Some(value)).is_secret;
+        assert!(is_secret(b"/registry/secrets/a/b", b"anything"));
+        assert!(is_secret(b"key", br#"{"kind":"Pod","kind":"Secre\u0074"}"#));
+        assert!(is_secret(b"key", br#"{"data":{"a":"b"},"kind":"Secret""#));
+        assert!(is_secret(b"key", &fixture("secret-1.bin")[..400]));
+        assert!(!is_secret(b"key", br#"{"kind":"Pod","owner":{"kind":"Secret"}}"#));
+        assert!(!is_secret(b"/registry/secrets/a/b", &fixture("encrypted.bin")));
+    }
+}
