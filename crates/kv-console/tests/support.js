@@ -47,7 +47,7 @@ export function startServer(args) {
       if (pattern.test(value)) return pattern.exec(value);
     }
   };
-  return { child, next };
+  return { child, next, log: () => log };
 }
 
 export async function freeAddresses(count) {
@@ -68,6 +68,7 @@ export async function startNode(flags = [], addresses = null) {
     async start() {
       const server = startServer(args);
       node.child = server.child;
+      node.log = server.log;
       await server.next(/ready/);
     },
     async cli(...words) {

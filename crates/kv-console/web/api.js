@@ -67,8 +67,12 @@ export async function call(name, request = {}, timeoutMillis = 40_000) {
     throw new CallError(Status.lost, "the node does not respond");
   }
   if (response.ok) return JSON.parse(text);
-  const isJson = response.headers.get("Content-Type") === "application/json";
-  throw new CallError(response.status, isJson ? JSON.parse(text).error : text.slice(0, 300).trim());
+  const type = response.headers.get("Content-Type") ?? "";
+  if (type === "application/json") throw new CallError(response.status, JSON.parse(text).error);
+  // The node sends no HTML here.
+  if (type.startsWith("text/html"))
+    text = `a proxy responded ${response.status} ${response.statusText}`;
+  throw new CallError(response.status, text.slice(0, 300).trim());
 }
 
 /**

@@ -172,6 +172,16 @@ function header(current) {
 }
 
 function warning() {
+  // Every user may ask for the session, so the node has denied the page itself.
+  if (lost && hasStatus(lost.error, Status.denied)) {
+    return h(
+      "p.banner.bad",
+      { role: "alert", "data-id": "origin" },
+      "The node does not accept calls from this address. If it is your proxy, start the nodes with ",
+      h("code", {}, `--allow-origin ${location.origin}`),
+      ".",
+    );
+  }
   if (lost) {
     const reason = hasStatus(lost.error, Status.lost) ? "" : ` ${explain(lost.error)}`;
     const node = session ? `node ${session.node}` : "the node";

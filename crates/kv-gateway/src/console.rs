@@ -39,10 +39,14 @@ pub(crate) fn serves(path: &str) -> bool {
     path == "/" || path.starts_with("/console/")
 }
 
-/// Responds to a request under a host name that the node does not know.
-pub(crate) fn unknown_host() -> Response<Body> {
-    let why = "the console is not served under this host name: use the node's IP address or the \
-               name in --client-advertise, or allow the origin with --allow-origin\n";
+/// Returns whether a request is for a script or a style. Those are the same on every node, so any
+/// origin may ask. Behind a proxy that is not allowed yet, the page can then say what to do.
+pub(crate) fn is_for_file<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    request.method() == Method::GET && path.starts_with("/console/") && !path.starts_with(CALLS)
+}
+
+pub(crate) fn forbidden(why: String) -> Response<Body> {
     response(StatusCode::FORBIDDEN, TEXT, why)
 }
 

@@ -11,8 +11,13 @@
 //!
 //! The operator can allow other origins. Their pages may read the answers too, so a browser must be
 //! told.
+//!
+//! A proxy that replaces `Host` looks exactly like a stranger, and `X-Forwarded-Host` is no better
+//! proof than `Host`. So the operator must allow its origin, and each denial says how.
 
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
@@ -20,6 +25,15 @@ use hyper::header::{
 };
 use hyper::http::uri::Authority;
 use hyper::{Request, Version};
+use log::warn;
+use pacing::LogThrottle;
+
+/// Any web page can cause denials, so only a few origins are logged, each once a minute.
+static DENIALS: Mutex<LogThrottle<String>> =
+    Mutex::new(LogThrottle::with_max_keys(Duration::from_mins(1), 4));
+
+/// The part of a header that a denial repeats.
+const MAX_SHOWN_BYTES: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
@@ -79,9 +93,41 @@ pub(crate) fn allow(origin: HeaderValue, headers: &mut HeaderMap) {
 pub(crate) fn has_known_host<B>(request: &Request<B>, origins: &Origins) -> bool {
     host(request).is_some_and(|host| {
         let mut allowed = origins.allowed.iter().filter_map(|origin| origin.split_once("://"));
-        is_own(&host, &origins.names)
-            || allowed.any(|(_, it)| it.eq_ignore_ascii_case(host.as_str()))
+        // A proxy may drop the port. Only the name can be pointed to the node.
+        let is_same = |it: Authority| it.host().eq_ignore_ascii_case(host.host());
+        is_own(&host, &origins.names) || allowed.any(|(_, it)| it.parse().is_ok_and(is_same))
     })
+}
+
+/// Logs that a request is denied for its `Origin`, and returns the text of the response.
+pub(crate) fn deny_origin<B>(request: &Request<B>) -> String {
+    let origin = shown(request.headers().get(ORIGIN).map_or(b"", HeaderValue::as_bytes));
+    report(format!(
+        "cross-origin request denied: if {origin} is your proxy or your own page, start the nodes \
+         with --allow-origin {origin}"
+    ))
+}
+
+/// As [`deny_origin`], for a request to the console without a [known host](has_known_host).
+pub(crate) fn deny_host<B>(request: &Request<B>) -> String {
+    let host = host(request).map_or("HOST".into(), |host| shown(host.as_str().as_bytes()));
+    report(format!(
+        "the console is not served under the name {host}: use the node's IP address, or if this \
+         is your proxy, start the nodes with the origin in the browser's address bar, as in \
+         --allow-origin https://{host}"
+    ))
+}
+
+fn shown(header: &[u8]) -> String {
+    header[..header.len().min(MAX_SHOWN_BYTES)].escape_ascii().to_string()
+}
+
+fn report(why: String) -> String {
+    let mut denials = DENIALS.lock().unwrap_or_else(PoisonError::into_inner);
+    if denials.is_due(why.clone(), Instant::now()) {
+        warn!("{why}");
+    }
+    why + "\n"
 }
 
 fn host<B>(request: &Request<B>) -> Option<Authority> {
@@ -150,6 +196,15 @@ mod tests {
         ];
         for (host, origin) in cases {
             assert_eq!(check_page(host, origin), Err(Refusal::Stranger), "{host} {origin}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_an_allowed_proxy_is_known_without_its_port() {
+        let origins = Origins { names: vec![], allowed: vec!["https://proxy.example:8443".into()] };
+        for (host, is_known) in [("Proxy.example", true), ("proxy.example.evil.example", false)] {
+            let request = Request::get("/").header(HOST, host).body(()).unwrap();
+            assert_eq!(has_known_host(&request, &origins), is_known, "{host}");
         }
     }
 

@@ -130,10 +130,9 @@ impl<N: Node> Routes<N> {
                 refused.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 return refused;
             }
+            Err(Refusal::Stranger) if console::is_for_file(&request) => None,
             Err(Refusal::Stranger) => {
-                let why = "cross-origin request denied: use the node's IP address or the name in \
-                           --client-advertise, or allow the origin with --allow-origin\n";
-                return response(StatusCode::FORBIDDEN, TEXT, why);
+                return response(StatusCode::FORBIDDEN, TEXT, origin::deny_origin(&request));
             }
         };
         let mut answer = if stranger.is_some() && request.method() == Method::OPTIONS {
@@ -168,8 +167,9 @@ impl<N: Node> Routes<N> {
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
         if console::serves(request.uri().path()) {
             if !origin::has_known_host(&request, &self.origins) {
+                let why = origin::deny_host(&request);
                 request.into_body().discard().await;
-                return console::unknown_host();
+                return console::forbidden(why);
             }
             let etcd = self.sender(etcd::token(request.headers())).await;
             return Box::pin(console::serve(etcd.calls(), request)).await;
