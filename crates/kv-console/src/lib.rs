@@ -9,9 +9,9 @@
 //! stale, which is why every write names the revision that it replaces.
 //!
 //! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
-//! * `document` reads the fields of a value, and `diff` compares two values.
-//! * `changes` is the timeline of the whole store, from `past` and `authors`, and `put_back` returns
-//!   a prefix to a moment of it. `top` ranks clients and keys.
+//! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
+//! * `changes` is the timeline of the whole store, from `past` and `authors`. `put_back` returns a
+//!   prefix to a moment of it, and `top` ranks clients and keys.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
@@ -19,6 +19,7 @@
 mod authors;
 mod changes;
 mod cluster;
+mod content;
 mod demo;
 mod diff;
 mod document;
@@ -66,6 +67,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "usage" => tree::usage(node, request!()),
         "search" => tree::search(node, request!()),
         "get" => key::get(node, request!()),
+        "preview" => key::preview(node, request!()),
         "save" => key::save(node, request!()),
         "restore" => key::restore(node, request!()),
         "history" => history::page(node, request!()),
