@@ -360,7 +360,7 @@ fn a_node_whose_state_differs_is_shown_with_a_warning() {
         is_outvoted: true,
     });
     let run = at(&server, &["status"]);
-    assert_eq!(run.code, 0, "{run:?}");
+    assert_eq!(run.code, 3, "it leads, so all writes are rejected: {run:?}");
     assert!(run.out.contains("WARNING") && run.out.contains("nodes 1, 2"), "{}", run.out);
     assert!(run.out.contains("at index 4096"), "{}", run.out);
     let node = &parsed(&at(&server, &["-o", "json", "status"]))["nodes"][0];

@@ -7,11 +7,14 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use kv_client::{ClusterStatus, NodeRow};
-use kv_doctor::{Details, Endpoint, Metrics, Survey, diagnose, setting_text, unprotected_ports};
+use kv_doctor::{
+    Details, Endpoint, Finding, Metrics, Observation, Survey, Verdict, diagnose, setting_text,
+    unprotected_ports,
+};
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
-    AdminCall, AdminReply, Member, NodeStatus, Range, Rpc, RpcReply, Setting,
-    TIMELINE_SINCE_VERSION,
+    ACTIVITY_SINCE_VERSION, AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc,
+    RpcReply, Setting, TIMELINE_SINCE_VERSION,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -19,16 +22,7 @@ use serde_json::{Map, Value, json};
 use crate::failure::{Failure, Result};
 use crate::json::Number;
 use crate::node::{Node, Peer, Requests};
-
-/// The beginnings of the metrics that the page shows.
-const SHOWN_METRICS: [&str; 6] = [
-    "kv_request_seconds_bucket",
-    "kv_log_sync_seconds_bucket",
-    "kv_store_",
-    "kv_log_size_bytes",
-    "kv_disk_free_bytes",
-    "kv_client_connections{",
-];
+use crate::{demo, trends};
 
 type Asked<T> = std::result::Result<T, String>;
 
@@ -43,40 +37,55 @@ pub(crate) struct Transfer {
     to: Number,
 }
 
+/// Returns the verdict and the members. The page asks for it every second.
 pub(crate) fn overview(node: &impl Node) -> Result {
-    let members = node.status()?.1.members;
-    let AdminReply::Membership(membership) = node.admin(AdminCall::Membership)? else {
-        return Err(Failure::unexpected());
+    let seen = observe(node)?;
+    let verdict = Verdict::of(&seen);
+    // A node whose state has diverged rejects both, but must still show the cluster.
+    let learners = if let Ok((_, RpcReply::Admin(reply))) =
+        node.send(&Rpc::Admin(AdminCall::Membership))
+        && let AdminReply::Membership(membership) = *reply
+    {
+        membership.learners
+    } else {
+        Vec::new()
     };
     let profiles = node.inspect(kv_store::Store::member_profiles).unwrap_or_default();
-    let reports = ask_all(node, &members, |_, peer| Ok((status(peer)?, metrics(peer)?)));
-    let rows = members.iter().zip(reports).map(|(member, report)| {
-        let (status, metrics) = report.as_ref().ok().map(|it| (&it.0, it.1.as_ref())).unzip();
-        let shown = metrics.flatten().map(|metrics| {
-            let is_shown = |name: &str| SHOWN_METRICS.iter().any(|it| name.starts_with(it));
-            let samples = metrics.samples().iter().filter(|(name, _)| is_shown(name));
-            samples.map(|(name, value)| (name.clone(), json!(value))).collect::<Map<_, _>>()
-        });
+    let rows = seen.cluster.nodes.iter().map(|NodeRow { member, status, .. }| {
+        let details = seen.details.iter().find(|it| it.id == member.id);
+        let metrics = details.and_then(|it| it.metrics.as_ref());
+        let number = |name| metrics?.number(name);
+        let used = number("kv_store_size_bytes").zip(number("kv_log_size_bytes"));
+        let sync = metrics.and_then(|it| it.quantile("kv_log_sync_seconds", 0.99));
         json!({
             "id": member.id.to_string(),
             "name": profiles.0.get(&member.id).map(|profile| &profile.name),
             "raftAddress": member.raft_address,
             "clientAddress": member.client_address,
-            "isLearner": membership.learners.contains(&member.id),
-            "error": report.as_ref().err(),
-            "status": status.map(|status| json!({
+            "isLearner": learners.contains(&member.id),
+            "isCutOff": seen.cut_off.contains(&member.id),
+            "error": status.as_ref().err(),
+            "status": status.as_ref().ok().map(|status| json!({
                 "role": status.role.name(),
                 "term": status.term,
                 "commit": status.commit_index,
                 "applied": status.applied_index,
-                "last": status.last_index,
                 "version": status.version,
                 "disk": status.disk.name(),
+                "usedBytes": used.map(|(state, log)| state + log),
+                "freeBytes": number("kv_disk_free_bytes"),
+                "syncMillis": sync.map(|seconds| seconds * 1e3),
             })),
-            "metrics": shown,
         })
     });
-    Ok(json!({ "members": rows.collect::<Value>() }))
+    let content = seen.survey.reference();
+    Ok(json!({
+        "state": verdict.state,
+        "findings": verdict.findings.iter().map(finding).collect::<Value>(),
+        "leader": verdict.leader.map(|it| json!({ "id": it.id.to_string(), "term": it.term })),
+        "content": content.map(|it| json!({ "keys": it.keys, "revision": it.revision.get() })),
+        "members": rows.collect::<Value>(),
+    }))
 }
 
 /// Returns the new steps of each member, or `null` for one that does not respond.
@@ -96,58 +105,129 @@ fn documents(node: &impl Node, topic: impl Fn(u64) -> ReportTopic + Sync) -> Res
     node.require_root()?;
     let members = node.status()?.1.members;
     let reports = ask_all(node, &members, |member, peer| report(peer, topic(member.id)));
+    Ok(by_id(&members, reports).into())
+}
+
+/// Parses the members' reports. One that has none gets `null`.
+fn by_id(
+    members: &[Member],
+    reports: Vec<Asked<Option<(SystemTime, String)>>>,
+) -> Map<String, Value> {
     let document = |(member, report): (&Member, Asked<Option<(SystemTime, String)>>)| {
         let document = report.ok().flatten().and_then(|(_, text)| text.parse::<Value>().ok());
         (member.id.to_string(), document.unwrap_or_default())
     };
-    Ok(members.iter().zip(reports).map(document).collect())
+    members.iter().zip(reports).map(document).collect()
+}
+
+/// Returns the graphs and the events of all members.
+pub(crate) fn trends(node: &impl Node) -> Result {
+    let members = node.status()?.1.members;
+    let reports = ask_all(node, &members, |_, peer| {
+        // It could not decode the request.
+        let is_earlier = peer.welcome().version < ACTIVITY_SINCE_VERSION;
+        if is_earlier { Ok(None) } else { report(peer, ReportTopic::Trends) }
+    });
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    Ok(trends::combine(by_id(&members, reports), now.try_into().unwrap_or_default()))
 }
 
 pub(crate) fn doctor(node: &impl Node) -> Result {
+    let mut seen = observe(node)?;
+    add_settings(node, &mut seen);
+    let findings = [diagnose(&seen), unprotected_ports(&seen.details)];
+    let rows: Value = findings.iter().flatten().map(finding).collect();
+    Ok(json!({ "findings": rows, "nodes": seen.cluster.nodes.len() }))
+}
+
+fn finding(it: &Finding) -> Value {
+    json!({ "place": it.place(), "problem": it.problem, "remedy": it.remedy, "effect": it.effect })
+}
+
+/// Collects what the verdict needs. All users get the same, and nothing is denied and audited.
+fn observe(node: &impl Node) -> Result<Observation> {
+    let mut seen = ask_members(node)?;
+    if seen.survey.has_two_leaders() {
+        seen = ask_members(node)?;
+    }
+    if seen.needs_read() {
+        // This is linearizable, and unlike a range needs no permission for a key. One attempt is
+        // enough, because the page asks again.
+        let own = node.status()?.1.node.member;
+        seen.has_read = node.with_member(&own, settings_in_force).is_ok();
+    }
+    if seen.needs_settings() {
+        add_settings(node, &mut seen);
+    }
+    Ok(seen)
+}
+
+fn ask_members(node: &impl Node) -> Result<Observation> {
     let (header, own) = node.status()?;
-    let is_root = node.require_root().is_ok();
-    // A denial takes a quorum too.
-    let can_serve =
-        node.retry(&Rpc::Range(Range::key(b"\0"))).err().is_none_or(|it| it.is_denial());
-    let reports = ask_all(node, &own.members, |member, peer| {
-        let (status, metrics) = (status(peer)?, metrics(peer)?);
-        let health = match current(peer, AdminCall::Health)? {
-            Some(AdminReply::Health(health)) => Some(health),
-            _ => None,
-        };
-        let difference = match is_root.then(|| peer.call(Rpc::Digests)).transpose()? {
-            Some((_, RpcReply::Digests(digests))) => digests.difference,
-            _ => None,
-        };
-        let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
-        let settings = match can_serve.then(|| current(peer, AdminCall::Settings)) {
-            Some(Ok(Some(AdminReply::Settings { in_force, .. }))) => Some(in_force),
-            _ => None,
-        };
-        let (id, limits) = (member.id, Some(peer.welcome().limits));
-        let (address, cluster_id) = (member.raft_address.clone(), peer.welcome().cluster_id);
-        let details = Details { id, limits, metrics, clock, settings };
-        Ok((Endpoint { address, cluster_id, status, health }, difference, details))
-    });
-    let mut cluster = ClusterStatus { cluster_id: header.cluster_id, nodes: Vec::new() };
-    let mut survey = Survey { cluster_id: header.cluster_id, ..Survey::default() };
-    let mut all_details = Vec::new();
+    let reports = ask_all(node, &own.members, ask_member);
+    let cluster = ClusterStatus { cluster_id: header.cluster_id, nodes: Vec::new() };
+    let survey = Survey { cluster_id: header.cluster_id, ..Survey::default() };
+    let mut seen = Observation::new(cluster, survey, Vec::new());
+    seen.cut_off = demo::partitioned(node);
     for (member, report) in own.members.into_iter().zip(reports) {
-        cluster.nodes.push(match report {
+        seen.cluster.nodes.push(match report {
             Ok((endpoint, difference, details)) => {
                 let status = Ok(endpoint.status.clone());
-                survey.endpoints.push(endpoint);
-                all_details.push(details);
+                // Its claim to lead is known to be stale, and no sign of a split.
+                if !seen.cut_off.contains(&member.id) {
+                    seen.survey.endpoints.push(endpoint);
+                }
+                seen.details.push(details);
                 NodeRow { member, status, difference }
             }
             Err(why) => NodeRow { member, status: Err(why), difference: None },
         });
     }
-    let findings = diagnose(&cluster, can_serve, &all_details, &survey);
-    let rows = findings.into_iter().chain(unprotected_ports(&all_details));
-    let rows =
-        rows.map(|it| json!({ "place": it.place(), "problem": it.problem, "remedy": it.remedy }));
-    Ok(json!({ "findings": rows.collect::<Value>(), "nodes": cluster.nodes.len() }))
+    Ok(seen)
+}
+
+fn ask_member(
+    member: &Member,
+    peer: &mut dyn Peer,
+) -> Asked<(Endpoint, Option<Difference>, Details)> {
+    let (_, RpcReply::Status(status)) = peer.call(Rpc::Status)? else {
+        return Err("a response of an unexpected kind".into());
+    };
+    let health = match current(peer, AdminCall::Health)? {
+        Some(AdminReply::Health(health)) => Some(health),
+        _ => None,
+    };
+    // As with `current`, a member of an earlier release is only asked for its status.
+    let difference = match health.is_some().then(|| peer.call(Rpc::Digests)).transpose()? {
+        Some((_, RpcReply::Digests(digests))) => digests.difference,
+        _ => None,
+    };
+    // A node that has stopped serving would reject the request, and then pass for being down.
+    let serves = difference.as_ref().is_none_or(|it| !it.is_outvoted);
+    let metrics = if serves { report(peer, ReportTopic::Metrics)? } else { None };
+    let metrics = metrics.map(|(time, text)| Metrics::new(&text, Some(time)));
+    let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
+    let (limits, cluster_id) = (Some(peer.welcome().limits), peer.welcome().cluster_id);
+    let address = member.raft_address.clone();
+    Ok((
+        Endpoint { address, cluster_id, status: status.node, health },
+        difference,
+        Details { id: member.id, limits, metrics, clock, settings: None },
+    ))
+}
+
+fn add_settings(node: &impl Node, seen: &mut Observation) {
+    // The others could only time out.
+    let has_quorum = seen.leader().is_some();
+    let has_leader = |row: &&NodeRow| row.status.as_ref().is_ok_and(|it| it.leader.is_some());
+    let rows = seen.cluster.nodes.iter().filter(|_| has_quorum).filter(has_leader);
+    let members: Vec<_> = rows.map(|row| row.member.clone()).collect();
+    let reports = ask_all(node, &members, |_, peer| settings_in_force(peer));
+    for (member, settings) in members.iter().zip(reports) {
+        if let Some(details) = seen.details.iter_mut().find(|it| it.id == member.id) {
+            details.settings = settings.ok().flatten();
+        }
+    }
 }
 
 pub(crate) fn settings(node: &impl Node) -> Result {
@@ -187,15 +267,11 @@ pub(crate) fn ask_all<T: Send>(
     })
 }
 
-fn status(peer: &mut dyn Peer) -> Asked<NodeStatus> {
-    match peer.call(Rpc::Status)? {
-        (_, RpcReply::Status(status)) => Ok(status.node),
-        _ => Err("a response of an unexpected kind".into()),
-    }
-}
-
-fn metrics(peer: &mut dyn Peer) -> Asked<Option<Metrics>> {
-    Ok(report(peer, ReportTopic::Metrics)?.map(|(time, text)| Metrics::new(&text, Some(time))))
+fn settings_in_force(peer: &mut dyn Peer) -> Asked<Option<ClusterSettings>> {
+    Ok(match current(peer, AdminCall::Settings)? {
+        Some(AdminReply::Settings { in_force, .. }) => Some(in_force),
+        _ => None,
+    })
 }
 
 pub(crate) fn report(

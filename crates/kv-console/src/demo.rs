@@ -48,3 +48,11 @@ pub(crate) fn control(node: &impl Node, Control { command }: &Control) -> Result
         None => Ok(response),
     }
 }
+
+/// Returns the nodes that the demo has cut off, if this is one.
+pub(crate) fn partitioned(node: &impl Node) -> Vec<u64> {
+    // Without a command, this only asks.
+    let response = node.demo().and_then(|demo| demo.send("").ok()).unwrap_or_default();
+    let ids = response["partitioned"].as_array().into_iter().flatten();
+    ids.filter_map(|id| id.as_str()?.parse().ok()).collect()
+}

@@ -17,9 +17,10 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         "image/svg+xml": ["icon.svg"]
         "text/css; charset=utf-8": ["style.css"]
         "text/javascript; charset=utf-8": [
-            "api.js", "bytes.js", "change.js", "changes.js", "cluster.js", "diff.js", "dom.js",
-            "editor.js", "explain.js", "format.js", "key.js", "main.js", "operations.js",
-            "prefix.js", "put-back.js", "raft.js", "top.js", "tree.js", "viewer.js", "widgets.js"
+            "api.js", "bytes.js", "change.js", "changes.js", "cluster.js", "controls.js", "diff.js",
+            "dom.js", "editor.js", "explain.js", "format.js", "graphs.js", "key.js", "logs.js",
+            "main.js", "members.js", "operations.js", "prefix.js", "put-back.js", "raft.js",
+            "top.js", "tree.js", "viewer.js", "widgets.js"
         ]
     }
 }

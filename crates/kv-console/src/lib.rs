@@ -13,6 +13,7 @@
 //! * `changes` is the timeline of the whole store, from `past` and `authors`. `put_back` returns a
 //!   prefix to a moment of it, and `top` ranks clients and keys.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
+//! * `trends` records a node's recent past: its `graphs` and its `events`.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
 
@@ -23,8 +24,10 @@ mod content;
 mod demo;
 mod diff;
 mod document;
+mod events;
 mod failure;
 mod files;
+mod graphs;
 mod history;
 mod json;
 mod key;
@@ -36,12 +39,16 @@ mod session;
 mod steps;
 mod top;
 mod tree;
+mod trends;
 mod users;
 
 pub use demo::{DEMO_VARIABLE, DemoControl};
+pub use events::{Replicated, Situation};
 pub use files::file;
+pub use graphs::{Moment, Totals};
 pub use node::{Node, Peer};
 pub use steps::{Partition, Recorder, Steps};
+pub use trends::Trends;
 
 use crate::failure::{Failure, Result};
 
@@ -78,6 +85,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "put-back" => put_back::execute(node, request!()),
         "top" => top::rank(node, request!()),
         "cluster" => cluster::overview(node),
+        "trends" => cluster::trends(node),
         "steps" => cluster::steps(node, request!()),
         "slow" => cluster::slow_requests(node),
         "doctor" => cluster::doctor(node),

@@ -19,6 +19,7 @@ function type(line, response) {
 }
 
 const card = (page, id) => page.getByRole("article", { name: `Node ${id}` });
+const controls = (page, id) => page.getByRole("group", { name: `Controls of node ${id}` });
 
 /** Waits for a leader other than `former`, and returns its id. */
 async function leader(page, former = "") {
@@ -42,7 +43,7 @@ async function observe(page) {
 test("a leader that is stopped from the page is replaced, vote by vote", async () => {
   await withPage(url, async (page) => {
     const [saw, first] = [await observe(page), await leader(page)];
-    await press(card(page, first), "Stop");
+    await press(controls(page, first), "Stop");
     await sees(card(page, first), "No response");
     await leader(page, first);
     for (const step of [
@@ -56,7 +57,7 @@ test("a leader that is stopped from the page is replaced, vote by vote", async (
     }
     await type("demo", new RegExp(`node ${first}: stopped`));
 
-    await press(card(page, first), "Restart");
+    await press(controls(page, first), "Restart");
     await sees(card(page, first), "follower");
     await saw(`Node ${first} starts as a follower with the log`);
 
@@ -69,10 +70,47 @@ test("a leader that is stopped from the page is replaced, vote by vote", async (
   });
 });
 
+test("the controls are in sight, never move or change, and the narration is not cut", async () => {
+  await withPage(
+    url,
+    async (page) => {
+      const first = await leader(page);
+      await controls(page, first).waitFor();
+      // Every layout that the controls have from now on, and whether a sentence was ever cut.
+      await page.evaluate(() => {
+        window.layouts = new Set();
+        const note = () => {
+          const buttons = [...document.querySelectorAll(".controls button")];
+          const box = (it) => it.getBoundingClientRect();
+          const places = buttons.map((it) => [it.textContent, box(it).x, box(it).bottom + scrollY]);
+          const story = document.querySelector(".story");
+          const isCut = story.scrollHeight > story.clientHeight;
+          window.layouts.add(JSON.stringify({ places, isCut }));
+        };
+        note();
+        new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
+      });
+      await press(controls(page, first), "Partition");
+      await sees(page, "the demo has cut it off");
+      await leader(page, first);
+      await press(page, "Heal");
+      await press(controls(page, first), "Stop");
+      await press(controls(page, first), "Restart");
+      await sees(page.locator(".headline"), /^Available$/);
+
+      const layouts = await page.evaluate(() => [...window.layouts]);
+      assert.equal(layouts.length, 1, layouts.join("\n"));
+      const { places, isCut } = JSON.parse(layouts[0]);
+      assert(places.length === 13 && places.every(([, , bottom]) => bottom < 660) && !isCut);
+    },
+    { viewport: { width: 1366, height: 660 } },
+  );
+});
+
 test("the console outlives the node that serves it", async () => {
   await withPage(url, async (page) => {
     const own = (await page.locator(".session .link").innerText()).at(-1);
-    await press(card(page, own), "Stop");
+    await press(controls(page, own), "Stop");
     await sees(card(page, own), "No response");
     await type(`demo restart ${own}`, /is running/);
     await sees(page, "3 of 3 nodes up");
@@ -92,7 +130,7 @@ test("an entry of a partitioned leader is never committed, and is replaced", asy
       if (await page.locator(".entry.uncommitted", { hasText: key }).count()) break;
       await type("demo heal", /reach each other/);
     }
-    await press(card(page, cutOff), "Heal");
+    await press(page, "Heal");
     await saw(`Node ${cutOff} deletes its entries`);
     await page.locator(".entry", { hasText: key }).waitFor({ state: "detached" });
     const [found] = await type(`list ${key}\nget greeting`, /.+/);

@@ -263,7 +263,7 @@ test("no page is wider than a phone", async () => {
   await node.put(`wide/${"k".repeat(300)}`, "v".repeat(3000));
   const pages = {
     cluster: "Term",
-    "operations/members": "leader",
+    "operations/settings": "quota",
     [`keys/wide/${"k".repeat(300)}`]: "created",
   };
   await withPage(

@@ -23,6 +23,11 @@ const REFUSALS = {
   recovering: "it has lost log entries, and does not vote until it has them again",
 };
 
+/** Returns true for an entry that the cluster writes for itself. @param {Entry["label"]} label */
+export function isBookkeeping(label) {
+  return ["clock", "cluster id", "feature level", "member details"].includes(label ?? "");
+}
+
 /** @param {string[]} ids */
 function nodes(ids) {
   const distinct = [...new Set(ids)].sort();
@@ -100,7 +105,8 @@ function leading(node, { received, sent, state }, before) {
   }
   if (state.last > before.last && before.role === "leader") {
     const labels = state.log.filter((it) => it.index > before.last).map((it) => it.label);
-    const label = labels.length > 3 ? "" : ` (${labels.join(", ")})`;
+    const distinct = [...new Set(labels.map((it) => (isBookkeeping(it) ? "bookkeeping" : it)))];
+    const label = distinct.length > 3 ? "" : ` (${distinct.join(", ")})`;
     said.push(
       `${node} appends ${entries(before.last + 1, state.last)}${label} to its log. ` +
         "It is not committed until a majority has it.",

@@ -66,37 +66,6 @@ const doctor = subject("Doctor", findings, 10, (report) =>
       ),
 );
 
-/** @type {Resource<{ members: import("./cluster.js").Member[] }>} */
-const cluster = new Resource("cluster");
-
-/** @param {string} id */
-async function lead(id) {
-  if (!(await confirm(`Transfer leadership to node ${id}? Writes pause briefly.`, "Transfer")))
-    return;
-  await act(() => call("lead", { to: id }).then(() => `Node ${id} is the leader.`));
-}
-
-const members = subject("Members", cluster, 1, (report, { isRoot }) => [
-  table(
-    ["Id", "Name", "Role", "Raft address", "Client address", "Version", ""],
-    report.members.map((it) => {
-      const role = !it.status ? "down" : it.isLearner ? "learner" : it.status.role;
-      const texts = [it.raftAddress, it.clientAddress, it.status?.version];
-      return {
-        id: it.id,
-        cells: [
-          it.id,
-          visible(it.name || "–"),
-          badge(role, role),
-          ...texts.map((text) => visible(text ?? "–")),
-          isRoot && role === "follower" && button("Make leader", () => lead(it.id)),
-        ],
-      };
-    }),
-  ),
-  note("To add, replace or remove one, use ", h("code", {}, "kv-cli member"), "."),
-]);
-
 /**
  * @type {Resource<{ hasMore: boolean, leases: { id: string, ttlMillis: number,
  *   remainingMillis: number, keys: string[], hasMore: boolean }[] }>}
@@ -376,9 +345,7 @@ const slow = subject("Slow requests", slowList, 3, (reports) => {
   ];
 });
 
-const SUBJECTS = new Map(
-  Object.entries({ doctor, members, leases, locks, settings, users, audit, slow }),
-);
+const SUBJECTS = new Map(Object.entries({ doctor, leases, locks, settings, users, audit, slow }));
 
 let last = { subject: doctor, at: 0, authChanges: -1 };
 
@@ -387,6 +354,8 @@ export const operationsPage = {
   title: "Operations",
 
   async refresh({ authChanges }, path) {
+    // Bookmarks may still lead to the former tab.
+    if (path === "members") return location.replace("#cluster");
     const current = SUBJECTS.get(path) ?? doctor;
     const isSame = current === last.subject && authChanges === last.authChanges;
     // To ask again after a denial would only fill the audit log.

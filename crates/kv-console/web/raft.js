@@ -7,11 +7,16 @@ import { call } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { explain, routine } from "./explain.js";
 import { time } from "./format.js";
+import { renderLogs } from "./logs.js";
+import { roleOf } from "./members.js";
 import { button, visible } from "./widgets.js";
 
 /**
  * @typedef {import("./explain.js").Step} Step
  * @typedef {import("./explain.js").Message} Message
+ * @typedef {import("./members.js").Member} Member
+ * @typedef {import("./dom.js").Child} Child
+ * @typedef {{ id: string, role: string, term?: number, at?: number, timerMillis?: number }} Circle
  * @typedef {object} Frame
  * @property {number} at In microseconds.
  * @property {Map<string, Step & { isDown?: boolean }>} nodes The last step of each node.
@@ -23,7 +28,7 @@ const POLL_MILLIS = 300;
 const FLIGHT_MILLIS = 600;
 const FRAME_MICROS = 100_000;
 const [MAX_FRAMES, MAX_BACKLOG] = [1000, 40];
-const [SHOWN_ENTRIES, SHOWN_SENTENCES] = [8, 5];
+const SHOWN_SENTENCES = 5;
 
 /** @type {Frame[]} */
 let frames = [];
@@ -178,8 +183,9 @@ async function fly({ message, isLost }, ids, millis) {
   dot.remove();
 }
 
-/** @param {Frame} frame @param {string[]} ids @param {string[]} partitioned */
-function picture(frame, ids, partitioned) {
+/** @param {Circle[]} nodes @param {string[]} partitioned @param {Child} controls */
+function picture(nodes, partitioned, controls) {
+  const ids = nodes.map((it) => it.id).sort();
   const links = ids.flatMap((a, at) =>
     ids.slice(at + 1).map((b) => {
       const [from, to] = [place(a, ids), place(b, ids)];
@@ -187,10 +193,10 @@ function picture(frame, ids, partitioned) {
       return h("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: isCut && "cut" });
     }),
   );
-  const circles = [...frame.nodes].map(([id, { state, isDown, at, timerMillis }]) => {
-    const [{ x, y }, role] = [place(id, ids), isDown ? "down" : state.role];
-    const timer =
-      role !== "leader" && !isDown && h("circle.timer", { r: 32, pathLength: 1, "data-id": at });
+  const circles = nodes.map(({ id, role, term, at, timerMillis }) => {
+    const [{ x, y }, isDown] = [place(id, ids), role === "down"];
+    const isWaiting = role !== "leader" && !isDown && at !== undefined;
+    const timer = isWaiting && h("circle.timer", { r: 32, pathLength: 1, "data-id": at });
     // The style is no attribute, which the content security policy would forbid.
     if (timer instanceof SVGElement) timer.style.animationDuration = `${timerMillis}ms`;
     return h(
@@ -199,69 +205,20 @@ function picture(frame, ids, partitioned) {
       h("circle", { r: 27 }),
       h("g", { "data-id": at, "data-own": true }, timer),
       h("text.id", {}, id.length > 3 ? `…${id.slice(-2)}` : id),
-      h("text.role", { y: y < 100 ? -43 : 46 }, isDown ? role : `${role} · term ${state.term}`),
+      h("text.role", { y: y < 100 ? -43 : 46 }, isDown ? role : `${role} · term ${term}`),
     );
   });
   return h(
-    "svg.picture",
-    { viewBox: `0 0 340 ${ids.length === 3 ? 270 : 300}`, "aria-hidden": true },
-    links,
-    circles,
-    h("g.flights", { "data-own": true, "data-id": "flights" }),
-  );
-}
-
-/** Shows the ends of the logs, an index in each row. @param {Frame} frame @param {string[]} ids */
-function logs({ nodes }, ids) {
-  const steps = [...nodes.values()];
-  const last = Math.max(SHOWN_ENTRIES, ...steps.map((it) => it.state.last));
-  const known = steps.flatMap((it) => it.state.log);
-  const cell = (/** @type {string} */ id, /** @type {number} */ index) => {
-    const { state, isDown } = nodes.get(id) ?? {};
-    const entry = state?.log.find((it) => it.index === index);
-    if (!state || !entry) return h("td", {});
-    // Entries with the same index and term are the same on all nodes.
-    const label = known.find(
-      (it) => it.index === index && it.term === entry.term && it.label,
-    )?.label;
-    const status = index <= state.commit ? "committed" : "uncommitted";
-    return h(
-      "td",
-      { class: isDown && "down" },
-      h(
-        "div.entry",
-        { "data-id": entry.term, class: `${status} term${entry.term % 5}`, title: status },
-        h("b", {}, `T${entry.term}`),
-        visible(label ?? ""),
-      ),
-    );
-  };
-  const indexes = Array.from({ length: SHOWN_ENTRIES }, (_, at) => last - SHOWN_ENTRIES + 1 + at);
-  return h(
-    "table.logs",
-    { "aria-label": "Logs" },
+    "div.scene",
+    {},
     h(
-      "thead",
-      {},
-      h(
-        "tr",
-        {},
-        h("th", {}, "Log"),
-        ids.map((id) => h("th", { scope: "col" }, `Node ${id}`)),
-      ),
+      "svg.picture",
+      { viewBox: `0 0 340 ${ids.length === 3 ? 270 : 300}`, "aria-hidden": true },
+      links,
+      circles,
+      h("g.flights", { "data-own": true, "data-id": "flights" }),
     ),
-    h(
-      "tbody",
-      {},
-      indexes.map((index) =>
-        h(
-          "tr",
-          { "data-id": index },
-          h("th", { scope: "row" }, index),
-          ids.map((id) => cell(id, index)),
-        ),
-      ),
-    ),
+    controls,
   );
 }
 
@@ -302,10 +259,34 @@ function togglePause() {
   redraw();
 }
 
-/** @param {string[]} partitioned */
-export function renderRaft(partitioned) {
+/** @param {Member[]} members */
+function cutOff(members) {
+  return members.filter((it) => it.isCutOff).map((it) => it.id);
+}
+
+/** Draws a demo that is too fast for its steps. @param {Member[]} members @param {Child} controls */
+export function renderRoles(members, controls) {
+  const nodes = members.map((it) => ({ id: it.id, role: roleOf(it), term: it.status?.term }));
+  return h(
+    "section.card.roles",
+    {},
+    picture(nodes, cutOff(members), controls),
+    h(
+      "p.footnote",
+      {},
+      "To see each vote, append and commit as it happens, run ",
+      h("code", {}, "kv-server demo --timing-mode demo"),
+      ".",
+    ),
+  );
+}
+
+/** @param {Member[]} members @param {Child} controls */
+export function renderRaft(members, controls) {
   const frame = frames[Math.max(0, shown - 1)];
-  const ids = [...(frame?.nodes.keys() ?? [])].sort();
+  const nodes = [...(frame?.nodes ?? [])].map(([id, { state, isDown, at, timerMillis }]) => {
+    return { id, role: isDown ? "down" : state.role, term: state.term, at, timerMillis };
+  });
   const key = (/** @type {string} */ kind, /** @type {string} */ text) =>
     h("li", {}, h("i", { class: kind }), text);
   return h(
@@ -323,7 +304,13 @@ export function renderRaft(partitioned) {
         button("Step", () => step(1), { disabled: !isPaused }),
       ),
     ),
-    frame && h("div.stage", {}, picture(frame, ids, isPaused ? [] : partitioned), logs(frame, ids)),
+    frame &&
+      h(
+        "div.stage",
+        {},
+        picture(nodes, isPaused ? [] : cutOff(members), controls),
+        renderLogs(frame.nodes),
+      ),
     h(
       "ul.legend",
       {},

@@ -1,26 +1,24 @@
-//! The checks of `doctor`, on the status, the limits, the settings and the metrics of every node.
+//! The risks that `doctor` reports beyond the verdict: clocks, disks, limits and certificates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flags::setting_text;
 use kv_client::ClusterStatus;
+use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
-use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, Setting};
 
 use crate::finding::Finding;
-use crate::metrics::{Metrics, Offset};
-use crate::survey::{Survey, WAITING_REMEDY};
+use crate::metrics::Metrics;
+use crate::observation::{Details, Observation};
 use crate::units::size_text;
+use crate::verdict::Verdict;
 
 /// Clocks that differ by less are fine. The metrics tell the time in whole seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 
 /// A disk on which one sync in a hundred takes longer is too slow.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-
-/// A node that is this many entries behind does not keep up.
-const MAX_LAG_ENTRIES: u64 = 10_000;
 
 /// A cluster with more changes of its leader each day is not stable.
 const LEADER_CHANGES_PER_DAY: f64 = 10.0;
@@ -37,63 +35,16 @@ const PORTS: [(&str, &str); 2] = [
     ("raft", "require TLS (--secure, or --peer-cert-file and --peer-trusted-ca-file)"),
 ];
 
-/// What a node tells besides its status.
-#[derive(Debug, Default)]
-pub struct Details {
-    pub id: u64,
-    pub limits: Option<Limits>,
-    pub metrics: Option<Metrics>,
-    /// How its clock differed from that of this machine when the metrics arrived.
-    pub clock: Option<Offset>,
-    /// The settings in force. Only a node with a leader tells them.
-    pub settings: Option<ClusterSettings>,
-}
-
-/// Finds everything that is wrong, the worst first.
-pub fn diagnose(
-    cluster: &ClusterStatus,
-    can_serve: bool,
-    details: &[Details],
-    survey: &Survey,
-) -> Vec<Finding> {
-    let mut findings = examine(cluster, can_serve, details);
-    // Only a missing quorum is worse.
-    let at = usize::from(!can_serve);
-    findings.splice(at..at, survey.findings(cluster));
+/// Finds everything that is wrong: the reasons for the verdict, and then the risks.
+pub fn diagnose(seen: &Observation) -> Vec<Finding> {
+    let mut findings = Verdict::of(seen).findings;
+    findings.extend(examine(&seen.cluster, &seen.details));
     findings
 }
 
-/// Returns what node `id` waits for after a rollback of its disk, according to its metrics.
-pub fn awaited_members(cluster: &ClusterStatus, id: u64, metrics: &Metrics) -> Vec<Finding> {
-    let is_awaited =
-        |peer: &u64| metrics.number(&format!("kv_peer_awaited{{peer=\"{peer}\"}}")).is_some();
-    let finding = |peer| {
-        Finding::new(
-            Some(id),
-            format!(
-                "it has lost acknowledged entries, and counts towards no quorum until node {peer} \
-                 responds"
-            ),
-            format!(
-                "start node {peer}; if it is lost, remove it, or without a quorum run 'kv-server \
-                 recover' on the node with the longest log"
-            ),
-        )
-    };
-    cluster.nodes.iter().map(|row| row.member.id).filter(is_awaited).map(finding).collect()
-}
-
-fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec<Finding> {
+fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if !can_serve {
-        findings.push(Finding::new(
-            None,
-            "reads and writes are unavailable because there is no leader with a quorum",
-            "start the nodes that are down, or check that the others can reach each other",
-        ));
-    }
-    examine_nodes(cluster, &mut findings);
-    examine_links(cluster, can_serve, details, &mut findings);
+    examine_versions(cluster, &mut findings);
     examine_members(cluster, &mut findings);
     for details in details {
         if let Some(metrics) = &details.metrics {
@@ -118,58 +69,9 @@ fn examine(cluster: &ClusterStatus, can_serve: bool, details: &[Details]) -> Vec
     findings
 }
 
-/// Looks at the status of each node.
-fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
-    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
-    let committed = up().map(|node| node.commit_index).max().unwrap_or_default();
-    for row in &cluster.nodes {
-        let id = Some(row.member.id);
-        if let Some(reason) = row.waiting_reason() {
-            findings.push(Finding::new(id, format!("waiting: {reason}"), WAITING_REMEDY));
-            continue;
-        }
-        let node = match &row.status {
-            Ok(node) => node,
-            Err(reason) => {
-                let remedy = format!(
-                    "check that kv-server is running at {} and is reachable from this machine",
-                    row.member.client_address.as_deref().unwrap_or(&row.member.raft_address)
-                );
-                findings.push(Finding::new(id, format!("unreachable: {reason}"), remedy));
-                continue;
-            }
-        };
-        match node.disk {
-            DiskState::Fine => {}
-            DiskState::Slow => findings.push(Finding::new(
-                id,
-                "a disk write took longer than the election timeout",
-                "use a dedicated disk, or one with a faster fdatasync",
-            )),
-            DiskState::Full => findings.push(Finding::new(
-                id,
-                "the disk is full, so writes that add data or a snapshot are rejected",
-                "delete keys and compact, or free some disk space; the node resumes automatically",
-            )),
-        }
-        if let Some(difference) = &row.difference {
-            let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
-            findings.push(Finding::new(
-                id,
-                format!("the state differs from that of node {}", others.join(", ")),
-                "run 'kv-cli status' for instructions",
-            ));
-        }
-        let lag = committed.saturating_sub(node.applied_index);
-        if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
-            findings.push(Finding::new(
-                id,
-                format!("replication is lagging by {lag} entries"),
-                "check whether its disk or CPU is slower than those of the other nodes",
-            ));
-        }
-    }
-    let versions: BTreeSet<_> = up().map(|node| node.version.as_str()).collect();
+fn examine_versions(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
+    let up = cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    let versions: BTreeSet<_> = up.map(|node| node.version.as_str()).collect();
     if versions.len() > 1 {
         let versions: Vec<_> = versions.into_iter().collect();
         findings.push(Finding::new(
@@ -177,35 +79,6 @@ fn examine_nodes(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
             format!("the nodes run different versions: {}", versions.join(", ")),
             "finish the upgrade: new features stay disabled until every node is upgraded",
         ));
-    }
-}
-
-/// Looks for nodes that respond to this machine, but are cut off from others.
-fn examine_links(
-    cluster: &ClusterStatus,
-    can_serve: bool,
-    details: &[Details],
-    findings: &mut Vec<Finding>,
-) {
-    const REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
-                          the nodes have the reason";
-    let up = || cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
-    for node in up() {
-        let id = node.member.id;
-        // Without a quorum that is true of every node, and has been said.
-        if can_serve && node.leader.is_none() {
-            findings.push(Finding::new(Some(id), "it has no leader, unlike the others", REMEDY));
-        }
-        let metrics = details.iter().find(|it| it.id == id).and_then(|it| it.metrics.as_ref());
-        let connected = |peer| metrics?.number(&format!("kv_peer_connected{{peer=\"{peer}\"}}"));
-        findings.extend(metrics.into_iter().flat_map(|it| awaited_members(cluster, id, it)));
-        // A peer that is down has its own finding.
-        let lost = up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
-        let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();
-        if !lost.is_empty() {
-            let problem = format!("it cannot connect to {}", lost.join(" and "));
-            findings.push(Finding::new(Some(id), problem, REMEDY));
-        }
     }
 }
 
@@ -374,7 +247,6 @@ fn expires_in(days: f64) -> String {
     if days < 0.0 { "has expired".into() } else { format!("expires in {days:.1} days") }
 }
 
-/// Looks at the numbers of a node.
 /// Believes the node with the latest report: the archiver may be unable to reach another one.
 fn stale_backup(details: &[Details]) -> Option<Finding> {
     let nodes = details.iter().filter_map(|it| {
@@ -451,6 +323,7 @@ fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Find
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::Offset;
 
     #[test]
     fn an_open_port_is_a_warning_and_an_expiring_certificate_a_problem() {
@@ -463,7 +336,7 @@ mod tests {
             |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
         let open = "warning: the raft port is open to anyone on the network";
         assert_eq!(problems(unprotected_ports(&nodes)), [open]);
-        let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, true, &nodes);
+        let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, &nodes);
         assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
     }
 
@@ -495,7 +368,7 @@ mod tests {
             limits: None,
         };
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
-        let found = examine(&cluster, true, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
+        let found = examine(&cluster, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
         let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
         let clock = (Some(2), "the clock is 9s behind this machine's");
         assert_eq!(problems, [clock, (None, "the nodes disagree on --keep-time: 90s, 5m")]);

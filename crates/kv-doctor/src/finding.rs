@@ -2,6 +2,21 @@
 
 use serde::Serialize;
 
+/// The health of a cluster, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    Available,
+    /// It serves reads and writes, but not on every node, or with less redundancy.
+    Degraded,
+    /// It rejects at least the writes that add data.
+    RejectsWrites,
+    /// Requests may reach different clusters or leaders.
+    Split,
+    /// No leader has a quorum.
+    Unavailable,
+}
+
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The node that has it. `None` for the whole cluster.
@@ -10,9 +25,9 @@ pub struct Finding {
     /// One sentence with the value that is wrong.
     pub problem: String,
     pub remedy: String,
-    /// Writes are rejected, or may go to the wrong cluster.
+    /// The state of a cluster that has only this problem.
     #[serde(skip)]
-    pub is_critical: bool,
+    pub effect: State,
 }
 
 impl Finding {
@@ -21,15 +36,11 @@ impl Finding {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { node, problem: problem.into(), remedy: remedy.into(), is_critical: false }
+        Self { node, problem: problem.into(), remedy: remedy.into(), effect: State::Degraded }
     }
 
-    pub(crate) fn critical(
-        node: Option<u64>,
-        problem: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        Self { is_critical: true, ..Self::new(node, problem, remedy) }
+    pub(crate) fn causing(self, effect: State) -> Self {
+        Self { effect, ..self }
     }
 
     /// Returns "cluster", or the name of the node.

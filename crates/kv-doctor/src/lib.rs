@@ -1,17 +1,22 @@
 //! Diagnoses a Quorate cluster from what its nodes report. An internal crate.
 //!
-//! `kv-cli` and the web console collect the reports, each in its own way, and show the same
-//! [`Finding`]s. Nothing here opens a connection.
+//! `kv-cli` and the web console collect an [`Observation`], each in its own way. [`Verdict`] says
+//! whether the cluster serves requests now, and [`diagnose`] adds the risks that `doctor` reports.
+//! Nothing here opens a connection.
 
 mod checks;
 mod finding;
 mod metrics;
+mod observation;
 mod survey;
 mod units;
+mod verdict;
 
-pub use checks::{Details, awaited_members, diagnose, unprotected_ports};
-pub use finding::Finding;
+pub use checks::{diagnose, unprotected_ports};
+pub use finding::{Finding, State};
 pub use flags::setting_text;
 pub use metrics::{Metrics, Offset};
+pub use observation::{Details, Leader, Observation};
 pub use survey::{Endpoint, Survey};
 pub use units::size_text;
+pub use verdict::Verdict;

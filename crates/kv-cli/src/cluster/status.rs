@@ -5,13 +5,13 @@ use std::io::Write;
 
 use comfy_table::Table;
 use kv_client::kv_proto::admin::Health;
-use kv_client::kv_proto::{Difference, DiskState, NodeStatus, Range, Role, Sending};
+use kv_client::kv_proto::{NodeStatus, Role, Sending};
 use kv_client::{Client, ClusterStatus, NodeRow};
-use kv_doctor::{Finding, Survey};
+use kv_doctor::{Finding, Leader, Observation, State, Survey, Verdict};
 use serde::Serialize;
 
 use crate::args::commands::Required;
-use crate::cluster::{doctor, health};
+use crate::cluster::health;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -47,27 +47,24 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let (cluster, has_quorum) = observe(client)?;
-    let survey = health::survey(client, &cluster);
-    let mut findings = survey.findings(&cluster);
-    findings.extend(doctor::awaited_members(client, &cluster));
+    let seen = health::observe(client)?;
+    let (Observation { cluster, survey, .. }, verdict) = (&seen, Verdict::of(&seen));
     written(match format {
         Format::Text | Format::Table => {
-            let table = table(&cluster, output::terminal_columns());
-            let warnings = findings.iter().map(|finding| {
-                format!("WARNING: {}: {}; {}", finding.place(), finding.problem, finding.remedy)
-            });
-            let lines = [table.to_string(), summary(&cluster, has_quorum)].into_iter();
-            let lines = lines.chain(content(&cluster, &survey));
-            let text = lines.chain(warnings).collect::<Vec<_>>().join("\n");
+            let table = table(cluster, output::terminal_columns());
+            let lines = [table.to_string(), summary(&seen, &verdict)].into_iter();
+            let lines = lines.chain(content(cluster, survey)).chain(warnings(cluster, &verdict));
+            let text = lines.collect::<Vec<_>>().join("\n");
             output::line(out, escape::visible(text.as_bytes()).as_bytes())
         }
-        Format::Json => output::json(out, &JsonStatus::new(&cluster, &survey, &findings)),
+        Format::Json => output::json(out, &JsonStatus::new(cluster, survey, &verdict)),
     })?;
-    match findings.iter().find(|finding| finding.is_critical) {
-        _ if !has_quorum => Err(Failure::NoQuorum),
-        Some(worst) => Err(Failure::Unhealthy(format!("{}: {}", worst.place(), worst.problem))),
-        None => Ok(()),
+    match (verdict.state, verdict.findings.first()) {
+        (State::Unavailable, _) => Err(Failure::NoQuorum),
+        (State::RejectsWrites | State::Split, Some(worst)) => {
+            Err(Failure::Unhealthy(format!("{}: {}", worst.place(), worst.problem)))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -107,15 +104,16 @@ fn role(row: &NodeRow) -> &'static str {
     row.status.as_ref().map_or("down", |status| status.role.name())
 }
 
-fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
-    let (up, all) = (up(cluster), cluster.nodes.len());
-    let leads = match leader(cluster).or_else(|| followed(cluster)) {
-        Some((id, term)) if has_quorum => format!("node {id} leads in term {term}"),
-        _ if !has_majority(cluster) => format!(
-            "no quorum: reads and writes are unavailable until {} nodes are up",
-            majority(cluster)
-        ),
-        _ => "no leader: reads and writes wait for an election".into(),
+fn summary(seen: &Observation, verdict: &Verdict) -> String {
+    let (cluster, needed) = (&seen.cluster, seen.majority());
+    let up = cluster.nodes.iter().filter(|row| row.status.is_ok()).count();
+    let all = cluster.nodes.len();
+    let leads = match verdict.leader {
+        Some(Leader { id, term }) => format!("node {id} leads in term {term}"),
+        None if seen.voters().count() < needed => {
+            format!("no quorum: reads and writes are unavailable until {needed} nodes are up")
+        }
+        None => "no leader: reads and writes wait for an election".into(),
     };
     let mut lines = vec![format!("{up} of {all} nodes up; {leads}")];
     for row in &cluster.nodes {
@@ -124,14 +122,8 @@ fn summary(cluster: &ClusterStatus, has_quorum: bool) -> String {
         } else if let Err(reason) = &row.status {
             lines.push(format!("node {} is down: {reason}", row.member.id));
         }
-        if let Some(trouble) = row.status.as_ref().ok().and_then(|node| trouble(node.disk)) {
-            lines.push(format!("WARNING: the disk of node {} {trouble}", row.member.id));
-        }
         for sending in row.status.iter().flat_map(|node| &node.sending) {
             lines.push(on_its_way(row.member.id, sending));
-        }
-        if let Some(difference) = &row.difference {
-            lines.push(warning(row.member.id, difference));
         }
     }
     lines.join("\n")
@@ -148,29 +140,11 @@ fn content(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
     ))
 }
 
-/// Returns the number of nodes that answered.
-fn up(cluster: &ClusterStatus) -> usize {
-    cluster.nodes.iter().filter(|row| row.status.is_ok()).count()
-}
-
-fn majority(cluster: &ClusterStatus) -> usize {
-    cluster.nodes.len() / 2 + 1
-}
-
-/// Returns whether enough nodes answered to elect a leader.
-fn has_majority(cluster: &ClusterStatus) -> bool {
-    up(cluster) >= majority(cluster)
-}
-
-fn trouble(disk: DiskState) -> Option<&'static str> {
-    match disk {
-        DiskState::Fine => None,
-        DiskState::Slow => Some("is slow: a write took longer than the election timeout"),
-        DiskState::Full => Some(
-            "is full: until space is freed, the node rejects writes that add data or cannot catch \
-             up, and leads only if no other node can",
-        ),
-    }
+/// Returns a line for each finding, except for the nodes that the summary lists as down.
+fn warnings(cluster: &ClusterStatus, verdict: &Verdict) -> impl Iterator<Item = String> {
+    let is_down = |id| cluster.nodes.iter().any(|row| row.member.id == id && row.status.is_err());
+    let findings = verdict.findings.iter().filter(move |it| !it.node.is_some_and(is_down));
+    findings.map(|it| format!("WARNING: {}: {}; {}", it.place(), it.problem, it.remedy))
 }
 
 /// Describes a snapshot transfer, which tells an operator when the receiving node will be up to
@@ -183,55 +157,6 @@ fn on_its_way(from: u64, sending: &Sending) -> String {
         "node {from} is sending a snapshot to node {to}, which is too far behind for the log: \
          {sent} so far, {percent}%"
     )
-}
-
-/// Describes a node whose state differs from that of others.
-fn warning(id: u64, difference: &Difference) -> String {
-    let others: Vec<String> = difference.others.iter().map(u64::to_string).collect();
-    let index = difference.index;
-    let verdict = if difference.is_outvoted {
-        "it disagrees with the majority and has stopped serving: stop it, move its data directory \
-         aside, and start it with --rejoin"
-    } else {
-        "no majority decides which is correct: save a snapshot of each and compare them"
-    };
-    let plural = if others.len() == 1 { "node" } else { "nodes" };
-    format!(
-        "WARNING: the state of node {id} differs from that of {plural} {} at index {index}; \
-         {verdict}",
-        others.join(", ")
-    )
-}
-
-/// Returns the status of the cluster, and whether it can read and write.
-pub(crate) fn observe(client: &mut Client) -> Result<(ClusterStatus, bool), Failure> {
-    let cluster = client.cluster_status()?;
-    let can_serve = can_serve(client, &cluster);
-    // The read may have waited for an election, so the followers' leader may be a former one.
-    let may_be_outdated = can_serve && leader(&cluster).is_none();
-    Ok((if may_be_outdated { client.cluster_status()? } else { cluster }, can_serve))
-}
-
-fn can_serve(client: &mut Client, cluster: &ClusterStatus) -> bool {
-    // The status alone is not enough: a leader that has just lost its followers still reports that
-    // it leads, and unreachable nodes may be down only from this machine's view. A read settles it.
-    // A denial takes a quorum too.
-    let serves_reads = |client: &mut Client| {
-        client
-            .range(&Range::key(b"\0"))
-            .err()
-            .is_none_or(|it| it.rpc_error().is_some_and(|it| it.is_denial()))
-    };
-    match leader(cluster) {
-        Some(_) => has_majority(cluster) || serves_reads(client),
-        None => followed(cluster).is_some() && serves_reads(client),
-    }
-}
-
-/// Returns the id and the term of the latest leader that any node follows.
-fn followed(cluster: &ClusterStatus) -> Option<(u64, u64)> {
-    let up = cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
-    up.filter_map(|node| Some((node.leader?, node.term))).max_by_key(|(_, term)| *term)
 }
 
 /// Returns the id and the term of the leader. If several nodes report that they lead, the latest
@@ -248,6 +173,7 @@ pub(crate) fn leader(cluster: &ClusterStatus) -> Option<(u64, u64)> {
 struct JsonStatus<'a> {
     /// Hexadecimal, as the servers' flags and logs have it.
     cluster_id: String,
+    health: State,
     nodes: Vec<JsonNode>,
     /// Hexadecimal too.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -297,17 +223,18 @@ struct JsonNode {
 }
 
 impl<'a> JsonStatus<'a> {
-    fn new(cluster: &ClusterStatus, survey: &Survey, findings: &'a [Finding]) -> Self {
+    fn new(cluster: &ClusterStatus, survey: &Survey, verdict: &'a Verdict) -> Self {
         let health = survey.reference();
         Self {
             cluster_id: format!("{:016x}", cluster.cluster_id),
+            health: verdict.state,
             nodes: cluster.nodes.iter().map(JsonNode::from).collect(),
             timeline: health.and_then(|it| it.timeline).map(|id| format!("{id:016x}")),
             feature_level: health.map(|it| it.feature_level),
             revision: health.map(|it| it.revision.get()),
             keys: health.map(|it| it.keys),
             size_in_use: health.map(|it| it.size_in_use),
-            findings,
+            findings: &verdict.findings,
         }
     }
 }
@@ -339,7 +266,7 @@ impl From<&NodeRow> for JsonNode {
 
 #[cfg(test)]
 mod tests {
-    use kv_client::kv_proto::Member;
+    use kv_client::kv_proto::{DiskState, Member};
 
     use super::*;
 

@@ -32,6 +32,8 @@ pub(crate) struct ClientCounters {
     pub(crate) rejected_handshakes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
+    /// The writes that an alarm has rejected.
+    pub(crate) alarm_rejections: AtomicU64,
     /// Successful requests, in the order of [`OPERATIONS`].
     requests: [Histogram; OPERATIONS.len()],
     /// Failed requests, in the order of [`REASONS`].
@@ -79,6 +81,7 @@ impl ClientCounters {
             rejected_handshakes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
+            alarm_rejections: AtomicU64::new(0),
             requests: Default::default(),
             failures: Default::default(),
         }
@@ -135,6 +138,9 @@ impl ClientCounters {
     }
 
     pub(super) fn failed(&self, error: &RpcError) {
+        if matches!(error, RpcError::Alarm(_)) {
+            self.alarm_rejections.fetch_add(1, Ordering::Relaxed);
+        }
         let reason = (error.code() as usize).min(REASONS.len() - 1);
         self.failures[reason].fetch_add(1, Ordering::Relaxed);
     }

@@ -4,6 +4,7 @@
 
 mod report;
 mod report_thread;
+mod sampler;
 mod snapshot;
 
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use log::debug;
 
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
+pub(crate) use self::sampler::Sampler;
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Timing;
 use crate::console::Console;

@@ -1,12 +1,12 @@
 //! [`ReportThread`]: responds to requests for the node's reports, which the apply thread has
-//! authorised but must not wait for.
+//! authorised but must not wait for. In between, it has the node sampled for its trends.
 
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use handoff::Sender;
 use kv_console::Steps;
 use kv_node::admission::inspect;
@@ -18,6 +18,7 @@ use kv_proto::admin::ReportTopic;
 use kv_proto::{AdminReply, Caller, Principal, RpcError};
 
 use super::report::{self, Reporter};
+use super::sampler::{SAMPLE_INTERVAL, Sampler};
 use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::round_trips::RoundTrips;
 use crate::system::unix_millis;
@@ -29,6 +30,7 @@ pub(crate) struct ReportThread {
     reporter: Arc<Reporter>,
     round_trips: RoundTrips,
     steps: Steps,
+    sampler: Arc<Sampler>,
     events: Sender<Event>,
     shared: Shared,
 }
@@ -38,17 +40,30 @@ impl ReportThread {
     pub(crate) fn start(
         reporter: &Arc<Reporter>,
         calls: &NodeCalls,
-        steps: Steps,
+        (steps, sampler): (Steps, Sampler),
         events: &Sender<Event>,
         shared: Shared,
         replies: Replies,
         requests: Receiver<ReportTask>,
     ) -> io::Result<()> {
         let (reporter, round_trips) = (Arc::clone(reporter), calls.round_trips.clone());
-        let sources = Self { reporter, round_trips, steps, events: events.clone(), shared };
+        let sampler = Arc::new(sampler);
+        let sources =
+            Self { reporter, round_trips, steps, sampler, events: events.clone(), shared };
         let started_at = SystemTime::now();
         let serve = move || {
-            for ReportTask { request_id, header, topic } in requests {
+            let mut sample_at = Instant::now();
+            loop {
+                if Instant::now() >= sample_at {
+                    sources.sampler.sample(&sources.events);
+                    sample_at = Instant::now() + SAMPLE_INTERVAL;
+                }
+                let ReportTask { request_id, header, topic } =
+                    match requests.recv_deadline(sample_at) {
+                        Ok(task) => task,
+                        Err(RecvTimeoutError::Timeout) => continue,
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    };
                 let text = sources.text(topic, request_id.principal, started_at);
                 let report =
                     text.map(|text| AdminReply::Report { unix_millis: unix_millis(), text });
@@ -86,7 +101,7 @@ impl ReportThread {
                 serde_json::to_string(&report)
                     .map_err(|why| RpcError::Internal { reason: why.to_string() })?
             }
-            ReportTopic::Trends => "null".to_owned(),
+            ReportTopic::Trends => self.sampler.trends.to_json(),
         })
     }
 }

@@ -40,7 +40,7 @@ use crate::cluster::node_calls::NodeCalls;
 use crate::cluster::round_trips::RoundTrips;
 use crate::config::{ClientBind, ClientPortTls, Settings, memory_defaults};
 use crate::console::{Console, Members};
-use crate::gateway::{GatewayEntrance, ReportThread, Reporter, request_timeout};
+use crate::gateway::{GatewayEntrance, ReportThread, Reporter, Sampler, request_timeout};
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
 use crate::snapshots::StateFile;
@@ -361,7 +361,7 @@ impl GatewayParts {
         ReportThread::start(
             &parts,
             calls,
-            steps,
+            (steps, Sampler::new(&parts.clients, &shared, &settings.timing)),
             &events,
             shared.clone(),
             clients.replies(),

@@ -18,7 +18,7 @@ fn request(address: &str, line: &str, headers: &str, body: &str) -> (u16, String
     (head.split(' ').nth(1).unwrap().parse().unwrap(), head.to_owned(), body.to_owned())
 }
 
-fn call(address: &str, token: Option<&str>, name: &str, body: &Value) -> (u16, Value) {
+pub(crate) fn call(address: &str, token: Option<&str>, name: &str, body: &Value) -> (u16, Value) {
     let token = token.map(|it| format!("\r\nAuthorization: {it}")).unwrap_or_default();
     let headers = format!("Host: {address}\r\nContent-Type: application/json{token}");
     let line = format!("POST /console/api/{name}");
@@ -77,7 +77,7 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
     });
     let open = ["session", "children", "usage", "search", "cluster", "doctor", "settings", "users"];
     let denied = ["get", "history", "preview", "save", "restore", "slow", "audit", "lead", "steps"];
-    for name in open.into_iter().chain(["leases", "locks"]).chain(denied) {
+    for name in open.into_iter().chain(["leases", "locks", "trends"]).chain(denied) {
         let request = if name == "steps" { &json!({ "after": {} }) } else { &request };
         for token in [None, Some("forged")] {
             assert_eq!(call(&address, token, name, request).0, 401, "{name}");
@@ -97,7 +97,8 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
 
     wait_for("the metrics of all members", || {
         let (_, response) = call(&address, Some(&ann), "cluster", &request);
-        (0..3).all(|at| response["members"][at]["metrics"]["kv_store_keys"] == 2.0).then_some(())
+        let has_metrics = |at| response["members"][at]["status"]["usedBytes"].is_number();
+        ((0..3).all(has_metrics) && response["content"]["keys"] == 2).then_some(())
     });
 }
 

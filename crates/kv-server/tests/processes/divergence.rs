@@ -6,7 +6,9 @@ use kv_proto::{
     Watch, WatchEnd, WatchReply,
 };
 use kv_store::{Position, Store};
+use serde_json::json;
 
+use crate::console;
 use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::stranger::Stranger;
 
@@ -104,6 +106,13 @@ fn one_corrupt_node_of_three_stops_serving_and_the_others_continue() {
     assert_eq!(client.get(b"colour").unwrap().reply.unwrap().value.as_ref(), b"blue");
     let status = cluster.client().cluster_status().unwrap();
     assert!(status.nodes.iter().all(|row| row.difference.is_some()), "{status:?}");
+    // The console blames only that node, even if that node serves the page.
+    for id in [leader, odd] {
+        let (_, page) = console::call(&cluster.client_address(id), None, "cluster", &json!({}));
+        let findings = page["findings"].as_array().unwrap_or_else(|| panic!("{page}"));
+        let blamed = findings.iter().filter(|it| it["problem"].to_string().contains("differs"));
+        assert_eq!(Vec::from_iter(blamed.map(|it| &it["place"])), [&format!("node {odd}")]);
+    }
 
     // The node gets a correct state from the others, and serves again.
     cluster.kill(odd);

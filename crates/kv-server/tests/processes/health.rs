@@ -6,6 +6,7 @@ use kv_proto::admin::{Alarm, Health};
 use kv_proto::{FEATURE_LEVEL, Import, Revision};
 
 use crate::cli::{command, kv_cli};
+use crate::console;
 use crate::http::get;
 use crate::node::{Cluster, run, wait_for};
 
@@ -41,11 +42,16 @@ fn a_node_reports_feature_levels_and_alarms() {
 }
 
 #[test]
-fn status_and_doctor_fail_if_writes_are_rejected_or_may_reach_another_cluster() {
+fn status_doctor_and_console_fail_if_writes_are_rejected_or_may_reach_another_cluster() {
     let Some(program) = kv_cli() else { return };
     let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     cluster.wait_for_features();
     let own = [cluster.client_address(1)];
+    let expect_in_console = |problem: &str| {
+        let (_, page) = console::call(&own[0], None, "cluster", &serde_json::json!({}));
+        let is_named = page["findings"].to_string().contains(problem);
+        assert!(page["state"] == "rejects_writes" && is_named, "{page}");
+    };
     let expect = |endpoints: &[String], problem: &str| {
         for name in ["status", "doctor"] {
             let (code, out, _) = run(command(&program, endpoints).arg(name));
@@ -59,8 +65,10 @@ fn status_and_doctor_fail_if_writes_are_rejected_or_may_reach_another_cluster() 
     import.revision = Revision::new(5);
     cluster.client().import(&import).unwrap();
     expect(&own, "an import is in progress");
+    expect_in_console("an import is in progress");
     assert_eq!(get(&own[0], "/readyz").0, 200, "the import must still reach the node");
 
     raise_alarm(&cluster, 1);
     expect(&own, "the alarm NOSPACE");
+    expect_in_console("the alarm NOSPACE");
 }

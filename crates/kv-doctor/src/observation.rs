@@ -1,0 +1,116 @@
+//! [`Observation`]: what the nodes have reported at one moment, and who leads according to that.
+
+use kv_client::ClusterStatus;
+use kv_client::kv_proto::{ClusterSettings, Limits, NodeStatus, Role};
+
+use crate::metrics::{Metrics, Offset};
+use crate::survey::Survey;
+
+/// What a node reports besides its status.
+#[derive(Debug, Default)]
+pub struct Details {
+    pub id: u64,
+    pub limits: Option<Limits>,
+    pub metrics: Option<Metrics>,
+    /// How its clock differed from that of this machine when the metrics arrived.
+    pub clock: Option<Offset>,
+    /// The settings in force. Only a node with a leader reports them.
+    pub settings: Option<ClusterSettings>,
+}
+
+/// The input of every check.
+#[derive(Debug)]
+pub struct Observation {
+    pub cluster: ClusterStatus,
+    pub survey: Survey,
+    pub details: Vec<Details>,
+    /// The nodes that respond here, but whose Raft messages a demo drops.
+    pub cut_off: Vec<u64>,
+    /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
+    pub has_read: bool,
+}
+
+/// A leader and its term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leader {
+    pub id: u64,
+    pub term: u64,
+}
+
+impl Observation {
+    pub fn new(cluster: ClusterStatus, survey: Survey, details: Vec<Details>) -> Self {
+        Self { cluster, survey, details, cut_off: Vec::new(), has_read: false }
+    }
+
+    /// Returns true if only a read can tell whether there is a quorum. A leader that has just lost
+    /// its followers still reports that it leads, and nodes may be unreachable only from here.
+    pub fn needs_read(&self) -> bool {
+        self.latest_leader().is_some_and(|leader| !self.has_followers(leader))
+    }
+
+    /// Returns the leader, if it has a quorum.
+    pub fn leader(&self) -> Option<Leader> {
+        self.latest_leader().filter(|leader| self.has_read || self.has_followers(*leader))
+    }
+
+    /// Returns true if the settings would explain an alarm. They cost a round of heartbeats, so a
+    /// verdict does without them otherwise.
+    pub fn needs_settings(&self) -> bool {
+        self.leader().is_some() && self.survey.reference().is_some_and(|it| !it.alarms.is_empty())
+    }
+
+    /// Returns the number of voters that make a quorum. A learner that is down counts as a voter,
+    /// because only its own metrics say what it is.
+    pub fn majority(&self) -> usize {
+        self.cluster.nodes.iter().filter(|row| !self.is_learner(row.member.id)).count() / 2 + 1
+    }
+
+    /// Returns the voters that have responded, and are not known to be cut off.
+    pub fn voters(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.connected().filter(|node| !self.is_learner(node.member.id))
+    }
+
+    pub(crate) fn up(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok())
+    }
+
+    pub(crate) fn connected(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.up().filter(|node| !self.cut_off.contains(&node.member.id))
+    }
+
+    /// Returns a metric of a node. The name includes the labels.
+    pub(crate) fn metric(&self, id: u64, name: &str) -> Option<f64> {
+        self.details.iter().find(|it| it.id == id)?.metrics.as_ref()?.number(name)
+    }
+
+    /// Returns the members that must respond to a node after a rollback of its disk.
+    pub(crate) fn awaited_by(&self, id: u64) -> impl Iterator<Item = u64> {
+        let members = self.cluster.nodes.iter().map(|row| row.member.id);
+        members.filter(move |it| {
+            self.metric(id, &format!("kv_peer_awaited{{peer=\"{it}\"}}")).is_some()
+        })
+    }
+
+    fn is_learner(&self, id: u64) -> bool {
+        self.metric(id, "kv_raft_is_learner") > Some(0.0)
+    }
+
+    /// Returns the leader of the latest term in which any node knows one.
+    fn latest_leader(&self) -> Option<Leader> {
+        let known = self.connected().filter_map(leader_of);
+        known.max_by_key(|it| it.term).filter(|it| !self.cut_off.contains(&it.id))
+    }
+
+    /// Returns true if the leader itself and enough voters for a quorum agree that it leads.
+    fn has_followers(&self, leader: Leader) -> bool {
+        let agrees = |node: &&NodeStatus| leader_of(node) == Some(leader);
+        let counts = |node: &&NodeStatus| self.awaited_by(node.member.id).next().is_none();
+        self.connected().filter(agrees).any(|node| node.role == Role::Leader)
+            && self.voters().filter(agrees).filter(counts).count() >= self.majority()
+    }
+}
+
+fn leader_of(node: &NodeStatus) -> Option<Leader> {
+    let id = if node.role == Role::Leader { node.member.id } else { node.leader? };
+    Some(Leader { id, term: node.term })
+}

@@ -1,0 +1,260 @@
+//! [`Verdict`]: whether a cluster serves requests now, and if not, why.
+//!
+//! `kv-cli status`, `doctor` and the console all show this verdict, and have no rules of their own.
+//!
+//! 1. Every state but [`Available`](State::Available) has a finding, with a reason and a remedy.
+//! 2. It needs nothing that only root may ask for.
+//!
+//! It does not cover risks for the future, which are in `checks`, or the limits that reject a single
+//! request, such as its size or `max-leases`.
+
+use kv_client::NodeRow;
+use kv_client::kv_proto::admin::Alarm;
+use kv_client::kv_proto::{DiskState, NodeStatus, Setting};
+
+use crate::finding::{Finding, State};
+use crate::observation::{Leader, Observation};
+use crate::survey::WAITING_REMEDY;
+use crate::units::size_text;
+
+/// A node that is this many entries behind does not keep up.
+const MAX_LAG_ENTRIES: u64 = 10_000;
+
+/// The `NOSPACE` alarm clears itself below this part of its limit.
+const CLEARING_PART: f64 = 0.95;
+
+const LINK_REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
+                           the nodes have the reason";
+
+#[derive(Debug)]
+pub struct Verdict {
+    pub state: State,
+    /// `None` without a quorum.
+    pub leader: Option<Leader>,
+    /// The reasons for the state, the worst first.
+    pub findings: Vec<Finding>,
+}
+
+impl Verdict {
+    pub fn of(seen: &Observation) -> Self {
+        let leader = seen.leader();
+        let mut findings = Vec::from_iter(leader.is_none().then(|| no_quorum(seen)));
+        findings.extend(seen.survey.findings(&seen.cluster));
+        findings.extend(full_disks(seen, leader));
+        let alarms = seen.survey.reference().into_iter().flat_map(|it| &it.alarms);
+        findings.extend(alarms.map(|alarm| raised(*alarm, seen, leader)));
+        for row in &seen.cluster.nodes {
+            match &row.status {
+                Ok(node) => {
+                    findings.extend(divergence(row, seen, leader));
+                    examine_node(node, seen, &mut findings);
+                    examine_links(node, seen, leader, &mut findings);
+                }
+                Err(reason) => findings.push(silence(row, reason)),
+            }
+        }
+        findings.sort_by_key(|it| std::cmp::Reverse(it.effect));
+        let state = findings.first().map_or(State::Available, |worst| worst.effect);
+        Self { state, leader, findings }
+    }
+}
+
+fn no_quorum(seen: &Observation) -> Finding {
+    let (up, needed) = (seen.voters().count(), seen.majority());
+    let remedy = if up < needed {
+        format!(
+            "start or reconnect the other nodes: a quorum needs {needed} voters; if they are lost \
+             for good, see 'Disaster recovery' in the manual"
+        )
+    } else {
+        "wait for the election; if no node wins it, check that the nodes can reach each other"
+            .into()
+    };
+    let problem = "reads and writes are unavailable because there is no leader with a quorum";
+    Finding::new(None, problem, remedy).causing(State::Unavailable)
+}
+
+/// Finds out whether full disks stop the writes of the whole cluster.
+fn full_disks(seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
+    let (full, others): (Vec<_>, Vec<_>) =
+        seen.voters().partition(|node| node.disk == DiskState::Full);
+    let lacks_majority = !full.is_empty() && others.len() < seen.majority();
+    let has_leader = full.iter().any(|node| leader.is_some_and(|it| it.id == node.member.id));
+    (lacks_majority || has_leader).then(|| {
+        Finding::new(
+            None,
+            "writes fail because the leader or a majority of nodes is out of disk space",
+            "delete keys and compact, or free disk space: writes resume automatically",
+        )
+        .causing(State::RejectsWrites)
+    })
+}
+
+fn raised(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
+    let (cause, remedy) = match alarm {
+        Alarm::NoSpace => lack_of_space(seen, leader),
+        _ => (
+            ": a client has reported a corrupt state".into(),
+            "replace the node that 'etcdctl alarm list' names if its state is wrong, then run \
+             'etcdctl alarm disarm'",
+        ),
+    };
+    let problem = format!("the alarm {} rejects writes that add data{cause}", alarm.name());
+    Finding::new(None, problem, remedy).causing(State::RejectsWrites)
+}
+
+/// Returns the cause of the `NOSPACE` alarm, which the alarm does not record, and its remedy.
+#[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "they are sizes")]
+fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, &'static str) {
+    let exceeds = |(used, limit): &(u64, u64)| *used as f64 > CLEARING_PART * *limit as f64;
+    let bytes = |name| Some(seen.metric(leader?.id, name)? as u64);
+    let memory = bytes("kv_store_memory_bytes").zip(bytes("kv_store_memory_limit_bytes"));
+    let settings = seen.details.iter().find_map(|it| it.settings.as_ref());
+    let size = seen.survey.reference().map(|it| it.size_in_use);
+    let quota = size.zip(settings.map(|it| it.limit(Setting::Quota)));
+    let texts = |(used, limit)| (size_text(used), size_text(limit));
+    if let Some((used, limit)) = quota.filter(exceeds).map(texts) {
+        (
+            format!(": the store takes {used}, and its quota is {limit}"),
+            "delete keys and compact, or run 'kv-cli config set quota SIZE'; if the alarm stays, \
+             run 'etcdctl alarm disarm'",
+        )
+    } else if let Some((used, limit)) = memory.filter(exceeds).map(texts) {
+        (
+            format!(": the keys take {used} of memory, and the smallest voter allows {limit}"),
+            "delete keys, or restart that node with more memory",
+        )
+    } else if quota.is_some() && memory.is_some() {
+        (
+            ", although the store is within its quota and its memory limit".into(),
+            "run 'etcdctl alarm disarm'",
+        )
+    } else {
+        (
+            String::new(),
+            "delete keys and compact, raise the quota with 'kv-cli config set', or add memory if \
+             the nodes' logs ask for it; if the alarm stays, run 'etcdctl alarm disarm'",
+        )
+    }
+}
+
+fn silence(row: &NodeRow, reason: &str) -> Finding {
+    let id = Some(row.member.id);
+    if let Some(reason) = row.waiting_reason() {
+        return Finding::new(id, format!("waiting: {reason}"), WAITING_REMEDY);
+    }
+    let address = row.member.client_address.as_deref().unwrap_or(&row.member.raft_address);
+    let remedy = format!("check that kv-server is running at {address}, and read its log");
+    Finding::new(id, format!("unreachable: {reason}"), remedy)
+}
+
+fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
+    let is_outvoted = |id: &u64| {
+        let row = seen.cluster.nodes.iter().find(|row| row.member.id == *id);
+        // Only root gets the digests, but anyone the metrics.
+        row.and_then(|row| row.difference.as_ref()).is_some_and(|it| it.is_outvoted)
+            || seen.metric(*id, "kv_state_corrupt") > Some(0.0)
+    };
+    let id = row.member.id;
+    let problem = match &row.difference {
+        // This node is one of the majority.
+        Some(difference) if !is_outvoted(&id) && difference.others.iter().all(is_outvoted) => {
+            return None;
+        }
+        Some(difference) => {
+            let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
+            let nodes = if others.len() == 1 { "node" } else { "nodes" };
+            let (others, index) = (others.join(", "), difference.index);
+            format!("the state differs from that of {nodes} {others} at index {index}")
+        }
+        None if is_outvoted(&id) => "the state differs from that of the majority".into(),
+        None => return None,
+    };
+    if !is_outvoted(&id) {
+        let remedy =
+            "no majority decides which is correct: save a snapshot of each and compare them";
+        return Some(Finding::new(Some(id), problem, remedy));
+    }
+    // Every write goes through the leader, until it has transferred its leadership.
+    let leads = leader.is_some_and(|it| it.id == id);
+    let finding = Finding::new(
+        Some(id),
+        format!("{problem}, so it has stopped serving"),
+        "stop it, move its data directory aside, and start it with --rejoin",
+    );
+    Some(finding.causing(if leads { State::RejectsWrites } else { State::Degraded }))
+}
+
+fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Finding>) {
+    let id = node.member.id;
+    let mut report = |problem: &str, remedy| findings.push(Finding::new(Some(id), problem, remedy));
+    match node.disk {
+        DiskState::Fine => {}
+        DiskState::Slow => report(
+            "a disk write took longer than the election timeout",
+            "use a dedicated disk, or one with a faster fdatasync",
+        ),
+        DiskState::Full => report(
+            "the disk is full, so writes that add data or a snapshot are rejected",
+            "delete keys and compact, or free some disk space; the node resumes automatically",
+        ),
+    }
+    let committed = seen.up().map(|node| node.commit_index).max().unwrap_or_default();
+    let lag = committed.saturating_sub(node.applied_index);
+    if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
+        report(
+            &format!("replication is lagging by {lag} entries"),
+            "check whether its disk or CPU is slower than those of the other nodes",
+        );
+    }
+    let open = |kind| seen.metric(id, &format!("kv_client_connections{{protocol=\"{kind}\"}}"));
+    let open: f64 = ["native", "http"].into_iter().filter_map(open).sum();
+    if let Some(limit) = seen.metric(id, "kv_client_connections_limit").filter(|it| open >= *it) {
+        report(
+            &format!("it refuses new clients, because all {limit} connections are in use"),
+            "look for a client that leaks connections, or raise the node's open file limit",
+        );
+    }
+}
+
+/// Looks for a node that responds here, but is cut off from others.
+fn examine_links(
+    node: &NodeStatus,
+    seen: &Observation,
+    leader: Option<Leader>,
+    findings: &mut Vec<Finding>,
+) {
+    let id = node.member.id;
+    if seen.cut_off.contains(&id) {
+        let problem = "the demo has cut it off from the others";
+        findings.push(Finding::new(Some(id), problem, "press Heal, or type 'demo heal'"));
+    } else if leader.is_some() && node.leader.is_none() {
+        // Without a quorum that is true of every node, and has been said.
+        findings.push(Finding::new(Some(id), "it has no leader, unlike the others", LINK_REMEDY));
+    }
+    findings.extend(seen.awaited_by(id).map(|peer| {
+        Finding::new(
+            Some(id),
+            format!(
+                "it has lost acknowledged entries, and counts towards no quorum until node {peer} \
+                 responds"
+            ),
+            format!(
+                "start node {peer}; if it is lost, remove it, or without a quorum run 'kv-server \
+                 recover' on the node with the longest log"
+            ),
+        )
+    }));
+    let connected = |peer| seen.metric(id, &format!("kv_peer_connected{{peer=\"{peer}\"}}"));
+    // A peer that is down has its own finding.
+    let lost = seen.up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));
+    let lost: Vec<_> = lost.map(|peer| format!("node {peer}")).collect();
+    if !lost.is_empty() {
+        let problem = format!("it cannot connect to {}", lost.join(" and "));
+        findings.push(Finding::new(Some(id), problem, LINK_REMEDY));
+    }
+}
+
+#[cfg(test)]
+mod tests;
