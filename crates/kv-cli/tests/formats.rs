@@ -12,7 +12,7 @@ use crate::runs::{parsed, run};
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
 
 /// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
-const COMMANDS: [(&str, bool); 26] = [
+const COMMANDS: [(&str, bool); 28] = [
     ("lease grant 1h --id 7", false),
     ("put @ @ --lease 7", false),
     ("get k --prefix", true),
@@ -29,7 +29,9 @@ const COMMANDS: [(&str, bool); 26] = [
     ("undo @", false),
     ("lease revoke 7", false),
     ("put @ @", false),
-    ("export", false),
+    ("cp @ copy@ --force", false),
+    ("mv copy@ moved@ --prefix --force", false),
+    ("export k", false),
     ("txn then get k --prefix", false),
     ("trace put @ @", true),
     ("status", true),

@@ -1,50 +1,11 @@
 //! Tests etcdctl's habits, contexts, and the commands that show and edit data, with a real server.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::local::Local;
-use crate::runs::{Run, parsed};
-
-/// A user with a home directory and a server of their own.
-struct Desk {
-    server: Local,
-    home: TempDir,
-}
-
-impl Desk {
-    fn new() -> Self {
-        Self { server: Local::start(), home: TempDir::new().unwrap() }
-    }
-
-    /// Runs a shell script in which `kv` is the program, and `$SERVER` the server's address.
-    fn sh(&self, script: &str) -> Run {
-        let script = format!("kv() {{ \"$PROGRAM\" --timeout 20s \"$@\"; }}; {script}");
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", &script]).current_dir(&self.home).env_remove("VISUAL");
-        shell.env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli")).env("SERVER", &self.server.address);
-        shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.address));
-        let output = shell.env("XDG_STATE_HOME", self.home.path()).env("TMPDIR", self.home.path());
-        let output = output.output().unwrap();
-        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        Run { code: output.status.code().unwrap(), out, err }
-    }
-
-    #[track_caller]
-    fn expect(&self, script: &str, out: &str) {
-        let run = self.sh(script);
-        assert_eq!((run.code, &*run.out), (0, out), "{script}: {}", run.err);
-    }
-
-    #[track_caller]
-    fn fails(&self, script: &str, code: i32, cause: &str) {
-        let run = self.sh(script);
-        assert!(run.code == code && run.err.contains(cause), "{script}: {run:?}");
-    }
-}
+use crate::desk::Desk;
+use crate::runs::parsed;
 
 #[test]
 fn the_habits_of_etcdctl_work_or_get_a_hint() {

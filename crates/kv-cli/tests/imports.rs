@@ -51,7 +51,7 @@ fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
         assert_eq!(fed(&server, &[&import[..], &["--dry-run"]].concat(), "").out, expected);
         assert_eq!(fed(&server, &["list"], "").out, "");
         let run = fed(&server, &import, "");
-        assert_eq!((run.code, run.err.as_str()), (0, ""), "{file}");
+        assert!(run.code == 0 && !run.err.contains("warning"), "{file}: {run:?}");
         assert_eq!(run.out, format!("{}\n", expected.lines().count()));
         assert_eq!(fed(&server, &["list", "--values"], "").out, expected);
         fed(&server, &["delete", "--all"], "");

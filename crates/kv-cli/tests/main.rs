@@ -4,6 +4,7 @@ mod bench;
 mod cli;
 mod commands;
 mod copies;
+mod desk;
 #[allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 #[path = "../../kv-client/tests/fake/mod.rs"]
 mod fake;
@@ -14,9 +15,11 @@ mod keys;
 mod live;
 mod local;
 mod locks;
+mod moves;
 mod progress;
 mod prompt;
 mod recipes;
 mod runs;
 mod snapshots;
 mod takeover;
+mod undo;

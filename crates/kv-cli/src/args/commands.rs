@@ -16,6 +16,7 @@ use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
+use crate::args::revisions::Revisions;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::{habits, hints};
 use crate::failure::Failure;
@@ -37,6 +38,12 @@ pub(crate) enum Action {
     /// Delete KEY or a range of keys, and print how many were deleted
     #[command(aliases = ["del", "rm"])]
     Delete(DeleteArgs),
+    /// Copy a key, or all keys with a prefix
+    #[command(alias = "copy")]
+    Cp(CopyArgs),
+    /// Rename a key, or all keys with a prefix
+    #[command(aliases = ["move", "rename"])]
+    Mv(CopyArgs),
     /// List all keys, or those that start with PREFIX
     #[command(aliases = ["ls", "keys"])]
     List(ListArgs),
@@ -351,6 +358,31 @@ pub(crate) struct DeleteArgs {
     pub(crate) if_revision: Option<u64>,
 }
 
+/// Arguments of `cp` and `mv`.
+#[derive(Debug, Args)]
+#[command(after_help = COPY_HELP)]
+pub(crate) struct CopyArgs {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) source: OsString,
+    /// The new key
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) destination: OsString,
+    /// Take all keys that start with SOURCE, and replace that part of each by DESTINATION
+    #[arg(long, short_alias = 'r', alias = "recursive")]
+    pub(crate) prefix: bool,
+    /// Overwrite keys that exist at the destination
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// If the keys do not fit into one transaction, use several without asking
+    #[arg(long)]
+    pub(crate) non_atomic: bool,
+}
+
+const COPY_HELP: &str = "\
+The new keys have the values and leases of the old ones. The command prints their number. It is
+atomic, or else says so and asks before it changes anything.";
+
 /// Arguments of `txn`.
 #[derive(Debug, Args)]
 #[command(after_help = TXN_HELP)]
@@ -418,9 +450,10 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Restore the value that KEY had before revision N
-    #[arg(long, alias = "rev", value_name = "N", value_parser = whole(2..=u64::MAX))]
-    pub(crate) revision: Option<u64>,
+    /// Restore the value that KEY had before revision N. With --prefix, ranges such as 7-9,12-12
+    /// revert only those revisions
+    #[arg(long, alias = "rev", value_name = "N")]
+    pub(crate) revision: Option<Revisions>,
     /// Restore the value that KEY had DURATION ago, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "revision")]
     pub(crate) since: Option<Duration>,

@@ -10,6 +10,7 @@ use flags::{Configuration, ConfigurationError, Origin};
 
 use crate::args::Args;
 use crate::args::commands::{self, Action, CertAction};
+use crate::args::invocation::Invocation;
 use crate::args::{habits, hints};
 use crate::failure::Failure;
 use crate::output;
@@ -40,6 +41,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
         args.connect.tls.cert_key = None;
     }
     args.connect.drop_inherited(&found);
+    args.invocation = Invocation::new(&args.connect, args.configuration.config.as_deref(), &found);
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;
         if args.connect.endpoints.is_none()

@@ -8,6 +8,8 @@ pub(crate) mod context;
 mod habits;
 pub(crate) mod hints;
 pub(crate) mod import;
+pub(crate) mod invocation;
+pub(crate) mod revisions;
 pub(crate) mod selection;
 
 use std::sync::LazyLock;
@@ -19,6 +21,7 @@ use kv_connect::{COMMON, ConnectArgs, Fallbacks};
 
 use crate::args::commands::{Action, CertAction};
 use crate::args::context::ContextAction;
+use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -58,6 +61,9 @@ pub(crate) struct Args {
 
     #[command(subcommand)]
     pub(crate) action: Option<Action>,
+
+    #[arg(skip)]
+    pub(crate) invocation: Invocation,
 }
 
 impl Args {

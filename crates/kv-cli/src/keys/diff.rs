@@ -13,6 +13,7 @@ use crate::args::commands::DiffArgs;
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
+use crate::keys::retained;
 use crate::output::pairs::{JsonPair, Shown};
 use crate::output::{self, Format, written};
 
@@ -34,25 +35,6 @@ impl Difference {
     }
 }
 
-/// Returns the revision of `--since`.
-pub(crate) fn revision_ago(
-    ago: Duration,
-    kv: &Kv,
-    client: &mut Client,
-) -> Result<Revision, Failure> {
-    let nodes = client.cluster_status()?.nodes;
-    let addresses =
-        nodes.iter().filter(|it| it.status.is_ok()).flat_map(|it| &it.member.client_address);
-    let known: Vec<_> = addresses.filter_map(|it| client.revision_ago(it, ago).ok()?).collect();
-    // A minority may have been paused or cut off at that time, and would date old writes as new.
-    let why = match known.iter().max().filter(|_| known.len() > nodes.len() / 2) {
-        Some(revision) if *revision >= kv.oldest_revision()? => return Ok(*revision),
-        Some(_) => "the history of that time has been compacted",
-        None => "most nodes have not been running for that long, so the revision is unknown",
-    };
-    Err(Failure::Usage(format!("{why}: name a later time, or a revision from 'kv-cli history'")))
-}
-
 /// Returns the keys with a prefix whose values differ between two revisions.
 pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) -> Differences {
     let at = |revision| {
@@ -70,7 +52,15 @@ pub(crate) fn diff(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let from = match args.since {
-        Some(ago) => revision_ago(ago, kv, client)?,
+        Some(ago) => {
+            let revision = retained::revision_ago(ago, client)?;
+            if revision < retained::oldest(kv, &Range::prefix(args.prefix.as_bytes()))? {
+                let why = "the history of that time has been compacted: name a later time, or a \
+                           revision from 'kv-cli history'";
+                return Err(Failure::Usage(why.into()));
+            }
+            revision
+        }
         None => Revision::new(args.from.unwrap_or_default()),
     };
     // Programs that read the output of `--from` expect one line for each value.

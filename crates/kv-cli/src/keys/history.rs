@@ -1,19 +1,18 @@
 //! `history` and `undo`: what the store remembers of a key.
 
 use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
+use std::slice;
 
-use kv_client::kv_proto::{
-    Compare, Delete, Event, EventKind, KeyValue, LeaseChange, LeaseId, Put, Range, Revision,
-    Transaction, Watch,
-};
+use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, Watch};
 use kv_client::{Client, Kv};
 
-use crate::args::commands::UndoArgs;
+use crate::args::revisions::Revisions;
 use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
 use crate::interrupt;
+use crate::keys::diff::Difference;
 use crate::keys::write::found;
+use crate::keys::{latest, restore, retained};
 use crate::output::events;
 use crate::output::{self, Format, written};
 
@@ -33,7 +32,7 @@ pub(crate) fn history(
 /// Returns every change of a key that the store remembers. The value at the oldest revision counts
 /// as one.
 fn changes(key: &[u8], kv: &Kv) -> Result<Vec<Event>, Failure> {
-    let oldest = kv.oldest_revision()?;
+    let oldest = retained::oldest(kv, &Range::key(key))?;
     let mut at_oldest = Range::key(key);
     at_oldest.options.revision = Some(oldest);
     let first = kv.range(&at_oldest)?.reply.kvs.into_iter();
@@ -47,19 +46,34 @@ fn changes(key: &[u8], kv: &Kv) -> Result<Vec<Event>, Failure> {
     Ok(changes)
 }
 
-/// Runs `undo` for one key. `changed` is the first revision to revert, if the user has chosen one.
+/// Returns the key as it was before the revision `changed`.
+fn value_before(key: &[u8], changed: Revision, kv: &Kv) -> Result<Option<KeyValue>, Failure> {
+    let mut range = Range::key(key);
+    let (wanted, oldest) = (Revision::new(changed.get() - 1), retained::oldest(kv, &range)?);
+    range.options.revision = Some(wanted.max(oldest));
+    let pair = kv.range(&range)?.reply.kvs.into_iter().next();
+    // A value outlives the compaction of its revision, and `history` shows it.
+    if wanted < oldest && pair.as_ref().is_none_or(|pair| pair.mod_revision > wanted) {
+        return Err(retained::too_old(changed, oldest));
+    }
+    Ok(pair)
+}
+
+/// Runs `undo` for one key. Without `chosen` revisions, it reverts the latest change.
 pub(crate) fn undo(
-    args: &UndoArgs,
-    changed: Option<Revision>,
+    key: &[u8],
+    chosen: Option<&Revisions>,
     kv: &Kv,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let key = args.key.as_bytes();
     let now = kv.get(key)?;
-    let unchanged = now.as_ref().map_or(Revision::ZERO, |pair| pair.mod_revision);
-    let changed = match (changed, &now) {
-        (Some(revision), _) => revision,
+    let changed = match (chosen, &now) {
+        (Some(Revisions::From(revision)), _) => *revision,
+        (Some(Revisions::Only(_)), _) => {
+            let why = "ranges of revisions need --prefix: for one key, name the first revision";
+            return Err(Failure::Usage(why.into()));
+        }
         (None, Some(pair)) => pair.mod_revision,
         // Only the history has the revision of a deletion.
         (None, None) => match changes(key, kv)?.last() {
@@ -67,30 +81,26 @@ pub(crate) fn undo(
             None => return Err(Failure::NotFound),
         },
     };
-    let mut before = Range::key(key);
-    before.options.revision = Some(Revision::new(changed.get() - 1));
-    let before = kv.range(&before)?.reply.kvs.into_iter().next();
-    let write = |lease: Option<LeaseId>| {
-        let operation = match &before {
-            Some(pair) => {
-                let mut put = Put::new(key, &pair.value);
-                put.lease = lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
-                put.into()
-            }
-            None => Delete::key(key).into(),
-        };
-        let undo = Transaction::new([Compare::unchanged_since(key, unchanged)], [operation]);
-        kv.with(|client| client.with_long_values(|client| client.transaction(&undo)))
-    };
-    let had_lease = before.as_ref().and_then(|pair| pair.lease);
-    let (answer, lease) = match write(had_lease) {
-        Err(error) if is_lease_missing(&error) => (write(None), None),
-        answer => (answer, had_lease),
-    };
-    let answer = answer.map_err(Failure::Write)?;
-    if !answer.reply.succeeded {
-        return Err(Failure::Comparison(found(key, kv.get(key)?.as_ref())));
+    let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
+    if difference.key().is_empty() {
+        return Err(Failure::NotFound);
     }
+    let write = |it: &Difference| kv.with(|client| restore::write(slice::from_ref(it), client));
+    let had_lease = difference.before.as_ref().and_then(|pair| pair.lease);
+    let (revision, lease) = match write(&difference) {
+        Err(error) if is_lease_missing(&error) => {
+            difference.before.iter_mut().for_each(|pair| pair.lease = None);
+            (write(&difference), None)
+        }
+        revision => (revision, had_lease),
+    };
+    let Some(revision) = revision.map_err(Failure::Write)? else {
+        return Err(Failure::Comparison(found(key, kv.get(key)?.as_ref())));
+    };
+    if chosen.is_none() {
+        latest::warn_of_others(kv, changed, |other| other == key);
+    }
+    let Difference { before, after: now } = difference;
     if let (Some(expired), None) = (had_lease, lease) {
         output::warn(&format!(
             "lease {expired} has expired or was revoked, so the key was restored without a lease \
@@ -102,7 +112,6 @@ pub(crate) fn undo(
         Some(pair) => (EventKind::Put, pair.value.clone()),
         None => (EventKind::Delete, [].into()),
     };
-    let revision = answer.header.revision;
     let pair = KeyValue {
         key: key.into(),
         value,

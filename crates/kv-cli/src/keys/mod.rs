@@ -1,9 +1,15 @@
 //! Commands that read, write and watch keys.
 
+pub(crate) mod batch;
+pub(crate) mod copy;
 pub(crate) mod diff;
 pub(crate) mod edit;
 pub(crate) mod history;
+mod latest;
 pub(crate) mod read;
+pub(crate) mod receipt;
+mod restore;
+pub(crate) mod retained;
 pub(crate) mod rollback;
 pub(crate) mod tree;
 pub(crate) mod txn;

@@ -1,99 +1,141 @@
-//! `undo --prefix`: returns all keys with a prefix to an earlier state.
+//! `undo --prefix`: returns the keys with a prefix to an earlier state.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{
-    Compare, Delete, LeaseChange, LeaseQuery, LeaseReply, Put, Range, Revision, Setting,
-    Transaction, Watch,
+    Bytes, EventKind, KeyValue, LeaseQuery, LeaseReply, Range, Revision, Watch,
 };
 use kv_client::{Client, Kv};
 use serde_json::json;
 
-use crate::args::commands::UndoArgs;
+use crate::args::invocation::Invocation;
+use crate::args::revisions::{Revisions, Spans};
 use crate::failure::Failure;
 use crate::keys::diff::{Difference, differences};
+use crate::keys::latest::{self, Latest};
+use crate::keys::receipt::Receipt;
+use crate::keys::{batch, restore, retained};
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
-/// The maximum size of the keys and values in one transaction, unless a single value is larger.
-const BATCH_BYTES: usize = 512 << 10;
-
-/// Runs `undo --prefix`. `changed` is the first revision to revert, if the user has chosen one.
+/// Runs `undo --prefix`. Without `chosen` revisions, it reverts the latest one.
 pub(crate) fn run(
-    args: &UndoArgs,
-    changed: Option<Revision>,
+    prefix: &[u8],
+    chosen: Option<Revisions>,
     (kv, client): (&Kv, &mut Client),
-    format: Format,
+    (format, invocation): (Format, &Invocation),
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let prefix = args.key.as_bytes();
     // The usual cause is an unset shell variable.
-    if prefix.is_empty() {
+    if prefix.is_empty() && !matches!(chosen, Some(Revisions::Only(_))) {
         return Err(Failure::Usage("the prefix is empty, so this could change every key".into()));
     }
-    let changed = changed.map_or_else(|| last_change(prefix, kv), Ok)?;
-    let before = Revision::new(changed.get() - 1);
-    let mut all = differences(kv, prefix, before, kv.revision()?);
-    all.compares_leases = true;
-    let mut all = all.collect::<Result<Vec<_>, _>>()?;
-    skip_leased(&mut all, kv)?;
-    let [_, settings] = client.settings()?.reply;
-    let max_keys = usize::try_from(settings.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-    let mut rest = &all[..];
-    while !rest.is_empty() {
-        let mut bytes = 0;
-        let fits = |it: &&Difference| {
-            bytes += 2 * it.key().len() + it.before.as_ref().map_or(0, |pair| pair.value.len());
-            bytes <= BATCH_BYTES
-        };
-        let (batch, later) =
-            rest.split_at(rest.iter().take(max_keys).take_while(fits).count().max(1));
-        if let Err(failure) = revert(batch, client) {
-            let (done, prefix) = (all.len() - rest.len(), escape::for_shell(prefix));
-            let resume = format!(
-                "{done} keys were reverted; for the rest, run: kv-cli undo --prefix --revision \
-                 {changed} -- {prefix}"
-            );
-            return Err(if done == 0 {
-                failure
-            } else {
-                Failure::Partial(Box::new(failure), resume)
-            });
-        }
-        rest = later;
+    let oldest = retained::oldest(kv, &Range::prefix(prefix))?;
+    let max_operations = batch::max_operations(client)?;
+    let (revisions, latest) = if let Some(chosen) = chosen {
+        (chosen, None)
+    } else {
+        let latest = latest::find(kv, prefix, oldest, max_operations)?;
+        let latest = expect_whole(latest, prefix, oldest, kv, invocation)?;
+        (Revisions::From(latest.revision), Some(latest))
+    };
+    if revisions.first() <= oldest {
+        return Err(retained::too_old(revisions.first(), oldest));
+    }
+    let (before, now) = (Revision::new(revisions.first().get() - 1), kv.revision()?);
+    let (mut all, overwritten) = match &revisions {
+        Revisions::From(_) => (since(kv, prefix, before, now)?, Vec::new()),
+        Revisions::Only(spans) => only(kv, prefix, spans, now)?,
+    };
+    skip_expired(&mut all, kv)?;
+
+    let mut receipt = Receipt::default();
+    if let Err((done, failure)) = revert(&all, max_operations, client, &mut receipt) {
+        let again = invocation.undo(prefix, &revisions);
+        let resume = format!("{done} keys were reverted; for the rest, run: {again}");
+        return Err(if done == 0 { failure } else { Failure::Partial(Box::new(failure), resume) });
     }
     let restored = all.iter().filter(|it| it.before.is_some()).count();
     let deleted = all.len() - restored;
-    written(match format {
-        Format::Json => output::json(
+    let counts = format!("{restored} restored, {deleted} deleted");
+    written(match (format, &revisions) {
+        (Format::Json, _) => output::json(
             out,
             &json!({ "to": before.get(), "restored": restored, "deleted": deleted }),
         ),
-        Format::Text | Format::Table => {
-            writeln!(out, "back at revision {before}: {restored} restored, {deleted} deleted")
-        }
-    })
+        (_, Revisions::From(_)) => writeln!(out, "back at revision {before}: {counts}"),
+        (_, Revisions::Only(spans)) => writeln!(out, "reverted revisions {spans}: {counts}"),
+    })?;
+    written(out.flush())?;
+    if let Some(latest) = latest {
+        latest::warn_of_others(kv, latest.revision, |key| key.starts_with(prefix));
+        explain(&latest, prefix, kv, invocation);
+    }
+    receipt.print("this undo", kv, invocation);
+    let Some(example) = overwritten.first() else { return Ok(()) };
+    let (count, example) = (overwritten.len(), escape::abridged(example));
+    let rest = format!(
+        "{count} of the keys stay as they are, because later revisions have changed them: see \
+         'history' for {example} and the others"
+    );
+    Err(Failure::Partial(Box::new(Failure::Otherwise), rest))
 }
 
-/// Returns the latest revision that has changed a key with this prefix.
-fn last_change(prefix: &[u8], kv: &Kv) -> Result<Revision, Failure> {
-    let (mut range, mut last) = (Range::prefix(prefix), None);
-    range.options.keys_only = true;
-    for pair in kv.pairs(range) {
-        last = last.max(Some(pair?.mod_revision));
+/// Fails unless there is a latest change, and it is all that its command has done.
+fn expect_whole(
+    latest: Option<Latest>,
+    prefix: &[u8],
+    oldest: Revision,
+    kv: &Kv,
+    invocation: &Invocation,
+) -> Result<Latest, Failure> {
+    match latest {
+        None if kv.count(prefix)? == 0 => Err(Failure::NotFound),
+        None => Err(Failure::Usage(format!(
+            "nothing was changed: the history begins at revision {oldest}, and no key with this \
+             prefix has changed since; a backup may still have earlier values"
+        ))),
+        Some(Latest { revision, first, .. }) if first < revision => Err(Failure::Usage(format!(
+            "nothing was changed: revisions {first} to {revision} look like the parts of one \
+             import, undo, copy or move\n\
+             to revert all of them, run: {}\n\
+             to revert only the last, run: {}",
+            invocation.undo(prefix, first),
+            invocation.undo(prefix, revision),
+        ))),
+        Some(latest) => Ok(latest),
     }
-    // Only the history has the revisions of deletions.
-    let known = last.unwrap_or_default().max(kv.oldest_revision()?);
-    for event in kv.changes(Watch::prefix(prefix).from_revision(known.next()))? {
-        last = Some(event?.kv.mod_revision);
-    }
-    last.ok_or(Failure::NotFound)
 }
 
-/// Leaves out the keys that belong to their lease: a lock must neither be taken from its holder,
-/// nor return without a lease, and be held for ever.
-fn skip_leased(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
+/// Says where an undo without a revision has led: people repeat it to go further back.
+fn explain(latest: &Latest, prefix: &[u8], kv: &Kv, invocation: &Invocation) {
+    let Latest { revision, previous: Some(previous), .. } = *latest else { return };
+    let earlier = Revision::new(previous.get() - 1);
+    if differences(kv, prefix, earlier, revision).next().is_none() {
+        output::warn(&format!(
+            "revision {revision} had itself reverted the changes from revision {previous} on, so \
+             these are back now"
+        ));
+    } else {
+        let further = invocation.undo(prefix, previous);
+        output::note(&format!(
+            "only revision {revision} was reverted; to go further back, run: {further}"
+        ));
+    }
+}
+
+/// Returns the keys that differ from the revision `before`.
+fn since(
+    kv: &Kv,
+    prefix: &[u8],
+    before: Revision,
+    now: Revision,
+) -> Result<Vec<Difference>, Failure> {
+    let mut all = differences(kv, prefix, before, now);
+    all.compares_leases = true;
+    let mut all = all.collect::<Result<Vec<_>, _>>()?;
+    // A lock must not be taken from its holder.
     let is_held = |it: &mut Difference| {
         it.before.is_none() && it.after.as_ref().is_some_and(|pair| pair.lease.is_some())
     };
@@ -101,9 +143,70 @@ fn skip_leased(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
     if held > 0 {
         output::warn(&format!("{held} of the new keys stay, because they have a lease"));
     }
+    Ok(all)
+}
+
+/// Returns the keys that these revisions have changed, and apart from them those that other
+/// revisions have overwritten since.
+fn only(
+    kv: &Kv,
+    prefix: &[u8],
+    spans: &Spans,
+    now: Revision,
+) -> Result<(Vec<Difference>, Vec<Bytes>), Failure> {
+    let (first, last) = spans.bounds().unwrap_or_default();
+    if last > now {
+        let why = format!("revision {last} does not exist yet: the current one is {now}");
+        return Err(Failure::Usage(why));
+    }
+    let mut changed = BTreeMap::<Bytes, Difference>::new();
+    for event in kv.changes(Watch::prefix(prefix).from_revision(first).with_previous())? {
+        let event = event?;
+        if interrupt::is_pending() {
+            return Err(Failure::Interrupted);
+        } else if event.kv.mod_revision > last {
+            break;
+        } else if spans.contains(event.kv.mod_revision) {
+            let unchanged = Difference { before: event.prev, after: None };
+            let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
+            difference.after = (event.kind == EventKind::Put).then_some(event.kv);
+        }
+    }
+    // An event lacks its previous value after a compaction, as if the key had been new.
+    let oldest = retained::oldest(kv, &Range::prefix(prefix))?;
+    if first <= oldest {
+        return Err(retained::too_old(first, oldest));
+    }
+    let mut current = BTreeMap::new();
+    for pair in kv.list(prefix) {
+        let pair = pair?;
+        if changed.contains_key(&pair.key) {
+            current.insert(pair.key.clone(), pair);
+        }
+    }
+    let (mut all, mut overwritten) = (Vec::new(), Vec::new());
+    let content = |pair: &Option<KeyValue>| pair.as_ref().map(|it| (it.value.clone(), it.lease));
+    for (key, Difference { before, after }) in changed {
+        let current = current.remove(&key);
+        // So the same command can resume an interrupted undo, and does no harm after it.
+        if content(&current) == content(&before) {
+            continue;
+        }
+        if content(&current) == content(&after) {
+            all.push(Difference { before, after: current });
+        } else {
+            overwritten.push(key);
+        }
+    }
+    Ok((all, overwritten))
+}
+
+/// Leaves out the keys whose lease has ended: a lock must not return without a lease, and be held
+/// for ever.
+fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
     let lease_of = |it: &Difference| it.before.as_ref()?.lease;
-    let mut expired = std::collections::BTreeSet::new();
-    for id in all.iter().filter_map(lease_of).collect::<std::collections::BTreeSet<_>>() {
+    let mut expired = BTreeSet::new();
+    for id in all.iter().filter_map(lease_of).collect::<BTreeSet<_>>() {
         if kv.query_leases(LeaseQuery::TimeToLive { id, keys: false })?.reply == LeaseReply::Unknown
         {
             expired.insert(id);
@@ -119,27 +222,31 @@ fn skip_leased(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reverts these keys atomically, unless one of them has changed since it was read.
-fn revert(batch: &[Difference], client: &mut Client) -> Result<(), Failure> {
-    if interrupt::is_pending() {
-        return Err(Failure::Interrupted);
+/// Reverts the keys in as few transactions as possible. A failure comes with the number of keys
+/// that were reverted before it.
+fn revert(
+    all: &[Difference],
+    max_operations: usize,
+    client: &mut Client,
+    receipt: &mut Receipt,
+) -> Result<(), (usize, Failure)> {
+    let mut rest = all;
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fits = |it: &&Difference| {
+            bytes += 2 * it.key().len() + it.before.as_ref().map_or(0, |pair| pair.value.len());
+            bytes <= batch::MAX_BYTES
+        };
+        let (batch, later) =
+            rest.split_at(rest.iter().take(max_operations).take_while(fits).count().max(1));
+        let failed = |failure| (all.len() - rest.len(), failure);
+        if interrupt::is_pending() {
+            return Err(failed(Failure::Interrupted));
+        }
+        let revision = restore::write(batch, client).map_err(|it| failed(Failure::Write(it)))?;
+        let lost = || Failure::Comparison("another client has just changed one of the keys".into());
+        receipt.add(revision.ok_or_else(|| failed(lost()))?, batch.iter().map(Difference::key));
+        rest = later;
     }
-    let (mut guards, mut operations) = (Vec::new(), Vec::new());
-    for it in batch {
-        let modified = it.after.as_ref().map_or(Revision::ZERO, |pair| pair.mod_revision);
-        guards.push(Compare::unchanged_since(it.key(), modified));
-        operations.push(match &it.before {
-            Some(pair) => {
-                let lease = pair.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);
-                Put { lease, ..Put::new(&pair.key, &pair.value) }.into()
-            }
-            None => Delete::key(it.key()).into(),
-        });
-    }
-    let transaction = Transaction::new(guards, operations);
-    let answer = client.with_long_values(|client| client.transaction(&transaction));
-    if answer.map_err(Failure::Write)?.reply.succeeded {
-        return Ok(());
-    }
-    Err(Failure::Comparison("another client has just changed one of the keys".into()))
+    Ok(())
 }

@@ -137,6 +137,11 @@ pub(crate) fn fit(table: &mut Table, terminal_columns: Option<usize>) {
     }
 }
 
+/// Prints advice to standard error, where it does not disturb programs that read the result.
+pub(crate) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "kv-cli: {}", escape::visible(text.as_bytes()));
+}
+
 /// Prints a warning to standard error. A failure to do so does not stop the command.
 pub(crate) fn warn(text: &str) {
     let _ = writeln!(io::stderr(), "kv-cli: warning: {}", crate::escape::visible(text.as_bytes()));

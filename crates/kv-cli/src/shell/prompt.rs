@@ -15,6 +15,7 @@ use rustyline::history::DefaultHistory;
 use rustyline::{Context, Editor, Helper, Highlighter, Hinter, Validator};
 
 use crate::args::commands;
+use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::words;
@@ -23,9 +24,9 @@ use crate::shell::script::{self, Next};
 use crate::shell::session::Session;
 
 /// Commands whose first argument is a key or the beginning of one.
-const COMMANDS_WITH_KEY: [&str; 16] = [
+const COMMANDS_WITH_KEY: [&str; 18] = [
     "get", "put", "delete", "del", "rm", "list", "ls", "keys", "history", "undo", "watch", "diff",
-    "export", "tree", "du", "edit",
+    "export", "tree", "du", "edit", "cp", "mv",
 ];
 
 /// The most keys that are offered to complete a word.
@@ -37,6 +38,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Reads and runs commands until the user leaves.
 pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
     let mut editor = editor(session)?;
+    session.invocation = Invocation::default();
     let mut history = kv_connect::state_directory().map(|state| state.join("history"));
     if let Some(path) = &history {
         // The file does not exist the first time.

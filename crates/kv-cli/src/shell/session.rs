@@ -11,7 +11,11 @@ use kv_connect::context::Context;
 use kv_connect::password::LoginArgs;
 use kv_connect::tls::TlsArgs;
 
-use crate::args::commands::{Action, CertAction, CompactArgs, Overrides, SnapshotAction, UndoArgs};
+use crate::args::commands::{
+    Action, CertAction, CompactArgs, CopyArgs, Overrides, SnapshotAction, UndoArgs,
+};
+use crate::args::invocation::Invocation;
+use crate::args::revisions::Revisions;
 use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
@@ -21,7 +25,8 @@ use crate::cluster::{
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::keys::{diff, edit, history, read, rollback, tree, txn, watch, write};
+use crate::keys::copy::{self, Verb};
+use crate::keys::{diff, edit, history, read, retained, rollback, tree, txn, watch, write};
 use crate::output::{self, Format, written};
 use crate::transfer::{export, import, snapshot};
 
@@ -35,6 +40,7 @@ pub(crate) struct Session {
     /// The options that reach the cluster, and its name for the prompt.
     context: Context,
     pub(crate) place: String,
+    pub(crate) invocation: Invocation,
     /// The last output has no newline at its end.
     is_in_line: bool,
 }
@@ -71,6 +77,7 @@ impl Session {
             tls: connect.tls.clone(),
             context: connect.to_context().map_err(usage)?,
             place: connect.place().map_err(usage)?,
+            invocation: args.invocation.clone(),
             is_in_line: false,
         })
     }
@@ -123,6 +130,8 @@ impl Session {
                 write::put(&args, &args.put.read_value(input)?, client, format, &mut out)
             }
             Action::Delete(args) => write::delete(&args, client, format, &mut out),
+            Action::Cp(args) => self.copy(Verb::Copy, &args, &mut out),
+            Action::Mv(args) => self.copy(Verb::Move, &args, &mut out),
             Action::List(args) => read::list(&args, client, format, &mut out),
             Action::Tree(args) => tree::tree(&args, client, format, &mut out),
             Action::Du(args) => tree::usage(&args, client, format, &mut out),
@@ -131,12 +140,15 @@ impl Session {
             Action::History { key } => {
                 history::history(key.as_bytes(), &self.kv()?, &self.client, format, &mut out)
             }
-            Action::Undo(args) => self.undo(&args, &mut out),
+            Action::Undo(args) => self.undo(args, &mut out),
             Action::Diff(args) => {
                 diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
             }
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
-            Action::Import(args) => import::run(&args, client, format, input, &mut out),
+            Action::Import(args) => {
+                let style = (format, &self.invocation);
+                import::run(&args, (&self.kv()?, &mut self.client), style, input, &mut out)
+            }
             Action::Watch(args) => {
                 watch::run(&args, &self.kv()?, &self.environment, format, &mut out)
             }
@@ -197,15 +209,21 @@ impl Session {
         Ok(Kv::with_config(endpoints, self.client.config())?)
     }
 
-    fn undo(&mut self, args: &UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let kv = self.kv()?;
-        let since = args.since.map(|ago| diff::revision_ago(ago, &kv, &mut self.client));
-        let changed = since.transpose()?.map(Revision::next).or(args.revision.map(Revision::new));
+    fn undo(&mut self, args: UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
+        let (kv, key) = (self.kv()?, args.key.as_bytes());
+        let since = args.since.map(|ago| retained::revision_ago(ago, &mut self.client));
+        let chosen = since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision);
         if args.prefix {
-            rollback::run(args, changed, (&kv, &mut self.client), self.format, out)
+            let style = (self.format, &self.invocation);
+            rollback::run(key, chosen, (&kv, &mut self.client), style, out)
         } else {
-            history::undo(args, changed, &kv, self.format, out)
+            history::undo(key, chosen.as_ref(), &kv, self.format, out)
         }
+    }
+
+    fn copy(&mut self, verb: Verb, args: &CopyArgs, out: &mut impl Write) -> Result<(), Failure> {
+        let style = (self.format, &self.invocation);
+        copy::run((verb, args), (&self.kv()?, &mut self.client), style, out)
     }
 
     fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {

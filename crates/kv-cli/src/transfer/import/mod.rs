@@ -8,6 +8,7 @@
 //! Where a file has two plausible meanings, the import fails and names the flag that chooses one.
 //! Everything is checked before the first write, except for lines from a pipe, which are streamed.
 //! The writes are not one transaction: after an interruption, the command prints how to resume.
+//! It always prints how to undo them.
 
 mod entry;
 mod env;
@@ -21,7 +22,7 @@ mod yaml;
 
 use std::io::{self, IsTerminal, Write};
 
-use kv_client::Client;
+use kv_client::{Client, Kv};
 use serde::Serialize;
 
 use self::source::Source;
@@ -29,9 +30,11 @@ use self::store::Store;
 use super::export::Record;
 use super::migrate;
 use crate::args::import::ImportArgs;
+use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
+use crate::keys::receipt::Receipt;
 use crate::output::progress::Progress;
 use crate::output::{self, Format, written};
 
@@ -44,8 +47,8 @@ enum Imported {
 
 pub(crate) fn run(
     args: &ImportArgs,
-    client: &mut Client,
-    format: Format,
+    (kv, client): (&Kv, &mut Client),
+    (format, invocation): (Format, &Invocation),
     input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
@@ -56,18 +59,23 @@ pub(crate) fn run(
     if args.dry_run {
         return preview(source, args, format, out);
     }
-    let imported = write(source, args, client)?;
+    let mut receipt = Receipt::default();
+    let imported = write(source, args, Store::new(client, &mut receipt)).inspect_err(|_| {
+        receipt.print("the part that is known to be stored", kv, invocation);
+    })?;
     let (Imported::Lines(count) | Imported::Keys(count)) = imported;
     written(match format {
         Format::Json => output::json(out, &imported),
         Format::Text | Format::Table => writeln!(out, "{count}"),
-    })
+    })?;
+    written(out.flush())?;
+    receipt.print("this import", kv, invocation);
+    Ok(())
 }
 
-fn write(source: Source, args: &ImportArgs, client: &mut Client) -> Result<Imported, Failure> {
+fn write(source: Source, args: &ImportArgs, mut store: Store<'_>) -> Result<Imported, Failure> {
     let (total, is_document) = (source.size_bytes(), source.is_document());
     let mut progress = Progress::new(total > 0 && io::stderr().is_terminal());
-    let mut store = Store::new(client);
     // The number of lines that are certainly stored.
     let mut stored = args.skip;
     let mut keys = 0;

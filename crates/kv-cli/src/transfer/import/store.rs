@@ -3,22 +3,19 @@
 use std::collections::HashSet;
 use std::mem;
 
-use kv_client::kv_proto::{ExitCode, LeaseId, Operation, Transaction};
+use kv_client::kv_proto::{ExitCode, LeaseId, Operation, Revision, Transaction};
 use kv_client::{Client, Error};
 
 use super::entry::Entry;
 use crate::failure::{Failure, is_lease_missing};
+use crate::keys::batch::{MAX_IMPORT_BYTES, MAX_IMPORT_KEYS};
+use crate::keys::receipt::Receipt;
 use crate::{escape, output};
-
-/// The maximum number of puts in one transaction.
-const MAX_BATCH: usize = 100;
-
-/// The maximum size of the keys and values in one transaction, unless a single pair is larger.
-const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Collects entries, and stores them when a transaction is full.
 pub(super) struct Store<'a> {
     client: &'a mut Client,
+    receipt: &'a mut Receipt,
     /// The entries for the next transaction.
     batch: Vec<Entry>,
     batch_bytes: usize,
@@ -30,17 +27,17 @@ pub(super) struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    pub(super) fn new(client: &'a mut Client) -> Self {
+    pub(super) fn new(client: &'a mut Client, receipt: &'a mut Receipt) -> Self {
         let (batch, granted) = (Vec::new(), HashSet::new());
-        Self { client, batch, batch_bytes: 0, granted, leased: 0, expired: 0 }
+        Self { client, receipt, batch, batch_bytes: 0, granted, leased: 0, expired: 0 }
     }
 
     /// Adds an entry. Returns whether all earlier ones are stored now.
     pub(super) fn add(&mut self, entry: Entry) -> Result<bool, Failure> {
         let size_bytes = entry.key.len() + entry.value.len();
         let fits = self.batch.is_empty()
-            || self.batch.len() < MAX_BATCH
-                && self.batch_bytes + size_bytes <= MAX_BATCH_BYTES
+            || self.batch.len() < MAX_IMPORT_KEYS
+                && self.batch_bytes + size_bytes <= MAX_IMPORT_BYTES
                 // A transaction can put a key only once.
                 && self.batch.iter().all(|other| other.key != entry.key);
         if !fits {
@@ -71,7 +68,8 @@ impl<'a> Store<'a> {
             result = self.write(entries);
         }
         match result {
-            Ok(()) => {
+            Ok(revision) => {
+                self.receipt.add(revision, entries.iter().map(|entry| &*entry.key));
                 self.leased += entries.iter().filter(|entry| entry.lease.is_some()).count();
                 Ok(())
             }
@@ -91,7 +89,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn write(&mut self, entries: &[Entry]) -> Result<(), Error> {
+    fn write(&mut self, entries: &[Entry]) -> Result<Revision, Error> {
         for entry in entries {
             if let (Some(id), Some(grant)) = (entry.lease, entry.grant())
                 && !self.granted.contains(&id)
@@ -103,10 +101,11 @@ impl<'a> Store<'a> {
         }
         // A transaction's overhead could push the largest values over the request size limit.
         if let [entry] = entries {
-            return self.client.with_long_values(|client| client.put_with(entry.put())).map(drop);
+            let answer = self.client.with_long_values(|client| client.put_with(entry.put()))?;
+            return Ok(answer.header.revision);
         }
         let puts: Vec<Operation<'_>> = entries.iter().map(|entry| entry.put().into()).collect();
-        self.client.transaction(&Transaction::new([], puts)).map(drop)
+        Ok(self.client.transaction(&Transaction::new([], puts))?.header.revision)
     }
 
     pub(super) fn report_leases(&self) {

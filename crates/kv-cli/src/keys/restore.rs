@@ -1,0 +1,42 @@
+//! The write of `undo`: gives keys their earlier values, unless another client is faster.
+
+use kv_client::kv_proto::{self, Compare, Delete, Operation, Revision, Transaction};
+use kv_client::{Client, Error};
+
+use crate::keys::batch;
+use crate::keys::diff::Difference;
+use crate::{escape, output};
+
+/// Reverts these keys atomically. Returns the new revision, or `None` if one of them has changed
+/// since it was read.
+pub(super) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<Revision>, Error> {
+    let (mut guards, mut operations) = (Vec::new(), Vec::new());
+    for it in batch {
+        let modified = it.after.as_ref().map_or(Revision::ZERO, |pair| pair.mod_revision);
+        guards.push(Compare::unchanged_since(it.key(), modified));
+        operations.push(match &it.before {
+            Some(pair) => batch::put_as(&pair.key, pair).into(),
+            None => Delete::key(it.key()).into(),
+        });
+    }
+    let transaction = Transaction::new(guards, operations);
+    client.with_long_values(|client| match (client.transaction(&transaction), &*transaction.then) {
+        // A value that has filled the request of a plain put leaves no space for a comparison.
+        (Err(Error::Server(kv_proto::Error::TooLarge { .. })), [Operation::Put(put)]) => {
+            let checked = client.transaction(&Transaction::new(&*transaction.compare, []))?;
+            if !checked.reply.succeeded {
+                return Ok(None);
+            }
+            let revision = client.put_with(*put)?.header.revision;
+            if revision != checked.header.revision.next() {
+                output::warn(&format!(
+                    "the value of {} is too large for a guarded write: see 'history' for a change \
+                     that another client may have made at the same moment",
+                    escape::abridged(put.key)
+                ));
+            }
+            Ok(Some(revision))
+        }
+        (answer, _) => answer.map(|it| it.reply.succeeded.then_some(it.header.revision)),
+    })
+}

@@ -1,0 +1,45 @@
+//! How far back the history of the store reaches.
+
+use std::time::Duration;
+
+use kv_client::kv_proto::{self, Range, Revision};
+use kv_client::{Client, Error, Kv};
+
+use crate::failure::Failure;
+
+/// Returns the oldest revision that can be read. Unlike [`Kv::oldest_revision`], this needs no
+/// permission beyond the first key of `keys`.
+pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
+    let mut range = Range::key(keys.key.clone());
+    range.options.count_only = true;
+    range.options.revision = Some(Revision::FRESH);
+    match kv.range(&range) {
+        Ok(_) => Ok(Revision::FRESH),
+        Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the revision of `--since`. It may be compacted.
+pub(crate) fn revision_ago(ago: Duration, client: &mut Client) -> Result<Revision, Failure> {
+    let nodes = client.cluster_status()?.nodes;
+    let addresses =
+        nodes.iter().filter(|it| it.status.is_ok()).flat_map(|it| &it.member.client_address);
+    let known: Vec<_> = addresses.filter_map(|it| client.revision_ago(it, ago).ok()?).collect();
+    // A minority may have been paused or cut off at that time, and would date old writes as new.
+    known.iter().max().copied().filter(|_| known.len() > nodes.len() / 2).ok_or_else(|| {
+        Failure::Usage(
+            "most nodes have not been running for that long, so the revision is unknown: name a \
+             later time, or a revision from 'kv-cli history'"
+                .into(),
+        )
+    })
+}
+
+/// Explains why the change of revision `changed` cannot be reverted.
+pub(super) fn too_old(changed: Revision, oldest: Revision) -> Failure {
+    Failure::Usage(format!(
+        "nothing was changed: the state before revision {changed} was compacted, and only changes \
+         after revision {oldest} can be undone; a backup may still have it"
+    ))
+}

@@ -1,0 +1,119 @@
+//! `undo` works whenever it is offered, and never reverts a part of a command in silence.
+
+use std::fs;
+
+use kv_client::Kv;
+
+use crate::desk::Desk;
+
+/// Imports 250 right values under `app/`, and writes a file with wrong ones.
+fn desk() -> Desk {
+    let desk = Desk::new();
+    desk.expect(
+        "for v in right wrong; do seq 250 | sed \"s/.*/K&=$v/\" > $v.env; done; \
+         kv import right.env --prefix app/",
+        "250\n",
+    );
+    desk
+}
+
+const WRONG: &str = "kv get app/ --prefix | grep -c wrong || true";
+
+#[test]
+fn an_import_prints_the_command_that_reverts_all_of_it_and_nothing_else() {
+    let desk = desk();
+    let import = desk.sh("kv --endpoints $SERVER import wrong.env --prefix app/");
+    assert!(import.err.contains(&format!("--endpoints {} undo", desk.server.address)));
+    desk.sh("kv put app/K999 later");
+    assert_eq!(
+        desk.follow(&import, "undo").out,
+        "reverted revisions 5-7: 250 restored, 0 deleted\n"
+    );
+    desk.expect(&format!("{WRONG}; kv get app/K999"), "0\nlater\n");
+    assert_eq!(desk.follow(&import, "undo").out, "reverted revisions 5-7: 0 restored, 0 deleted\n");
+}
+
+#[test]
+fn the_undo_of_an_import_without_a_prefix_spares_what_others_have_written() {
+    let desk = Desk::new();
+    // The other client writes between the two transactions of the import.
+    let import = desk.sh(r#"record() { echo "{\"key\":\"$1\",\"value\":\"wrong!\"}"; }
+        kv put 1 old; kv put 101 old
+        { for k in $(seq 101); do record $k; done
+          until kv get 2 >&2; do :; done
+          kv put other theirs >&2; kv put 101 theirs >&2; record "it's"; } | kv import -"#);
+    desk.sh("kv put 7 later");
+    let undo = desk.follow(&import, "undo");
+    assert!(undo.code == 3 && undo.err.contains("1 of the keys stay"), "{undo:?}");
+    desk.expect("kv list --values", "1\told\n101\ttheirs\n7\tlater\nother\ttheirs\n");
+}
+
+#[test]
+fn a_bare_undo_asks_instead_of_reverting_a_part() {
+    let desk = desk();
+    desk.sh("kv import wrong.env --prefix app/");
+    // The second prefix has only a few keys of each transaction.
+    desk.fails("kv undo app/K20 --prefix", 2, "revisions 5 to 7 look like");
+    let undo = desk.sh("kv undo app/ --prefix");
+    assert!(undo.code == 2 && undo.err.contains("revisions 5 to 7 look like"), "{undo:?}");
+    desk.expect(WRONG, "250\n");
+    assert_eq!(desk.follow(&undo, "all of them").code, 0);
+    desk.fails("kv undo app/ --prefix", 2, "revisions 8 to 9 look like");
+    desk.expect(WRONG, "0\n");
+}
+
+#[test]
+fn a_second_undo_says_that_it_brings_the_change_back() {
+    let desk = desk();
+    let first = desk.sh("kv put app/K1 wrong; kv undo app/ --prefix");
+    assert!(first.code == 0 && first.err.contains("to go further back"), "{first:?}");
+    let second = desk.sh("kv undo app/ --prefix");
+    assert!(second.err.contains("warning: revision 6 had itself reverted"), "{second:?}");
+    desk.follow(&second, "to undo this undo");
+    desk.expect(WRONG, "0\n");
+}
+
+#[test]
+fn a_value_that_is_older_than_the_history_is_restored() {
+    let desk = Desk::new();
+    desk.sh("kv put k old; kv put other 1; kv put other 2; kv compact --keep 0; kv put k new");
+    desk.expect("kv history k | cut -f1,4", "2\told\n5\tnew\n");
+    desk.expect("kv undo k --revision 3", "6\tput\tk\told\n");
+    desk.fails("kv undo other", 2, "only changes after revision 4 can be undone");
+    desk.fails("kv undo other --prefix", 2, "the history begins at revision 4");
+    desk.fails("kv undo k --prefix --revision 4-5", 2, "only changes after revision 4");
+    desk.fails("kv undo k --prefix --revision 5-99", 2, "does not exist yet");
+}
+
+#[test]
+fn the_largest_value_that_can_be_stored_is_restored() {
+    let (desk, key) = (Desk::new(), "k".repeat(200));
+    let kv = Kv::new([&desk.server.address]).unwrap();
+    let put = |value: &Vec<u8>| {
+        kv.with(|it| it.with_long_values(|it| it.put(key.as_bytes(), value))).is_ok()
+    };
+    let value = (0..(3 << 19) - 200).rev().step_by(8).map(|it| vec![b'v'; it]).find(put).unwrap();
+    let record = format!("{{\"key\":\"{key}\",\"value\":\"wrong!\"}}");
+    fs::write(desk.home.path().join("wrong"), record).unwrap();
+    for undo in [&*format!("undo {key}"), "undo k --prefix", ""] {
+        let import = desk.sh("kv import wrong");
+        let run = match undo {
+            "" => desk.follow(&import, "undo"),
+            undo => desk.sh(&format!("kv {undo}")),
+        };
+        assert_eq!(run.code, 0, "{undo}: {}", run.err);
+        assert!(*kv.get(&key).unwrap().unwrap().value == *value, "{undo}");
+    }
+}
+
+#[test]
+fn a_limited_user_can_undo_what_it_may_write() {
+    let desk = desk();
+    desk.limit_to("app/");
+    let import = desk.sh("kv import wrong.env --prefix app/");
+    desk.fails("kv undo app/ --prefix", 2, "revisions 5 to 7 look like");
+    assert_eq!(desk.follow(&import, "undo").code, 0);
+    desk.expect(WRONG, "0\n");
+    desk.expect("kv del app/K1; kv undo app/K1 | cut -f4", "1\nright\n");
+    desk.expect("kv history app/K1 | wc -l; kv diff app/K1 --since 1h | wc -l", "5\n111\n");
+}
