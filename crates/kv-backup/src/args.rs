@@ -225,7 +225,7 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
     for warning in &found.warnings {
         let _ = writeln!(io::stderr(), "kv-backup: {warning}");
     }
-    args.connect.drop_inherited(&found);
+    args.connect.weigh_origins(&found);
     let out = &mut io::stdout();
     let printed = match args.configuration {
         ConfigurationFlags { generate: Some(kind), .. } => found.generate(kind, out),
@@ -251,6 +251,10 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
 pub(crate) fn complete(connect: &mut ConnectArgs) -> Result<(), String> {
     connect.open_context(Fallbacks::ALL)?;
     connect.open_credentials();
+    // A service retries for ever, so this cannot wait for a failure.
+    if let Some(ignored) = connect.ignored_variables() {
+        log::warn!("{ignored}");
+    }
     connect.endpoints().map(drop)
 }
 

@@ -30,6 +30,7 @@ use std::io::{self, IsTerminal, Write};
 use std::{env, process};
 
 use env_logger::Env;
+use kv_client::kv_proto::ExitCode;
 
 use crate::args::{Args, config};
 use crate::failure::Failure;
@@ -62,9 +63,16 @@ fn run(args: Args) -> Result<u8, Failure> {
         return config::check(&args);
     }
     let mut session = Session::new(&args)?;
-    match args.action {
-        Some(action) => session.run(action, Input::Free),
-        None if io::stdin().is_terminal() => prompt::run(&mut session),
-        None => Ok(script::run(&mut session, io::stdin().lock())),
+    let code = match args.action {
+        Some(action) => session.run(action, Input::Free).unwrap_or_else(|it| it.report()),
+        None if io::stdin().is_terminal() => prompt::run(&mut session)?,
+        None => script::run(&mut session, io::stdin().lock()),
+    };
+    // Only now, because the variables may be meant for a real etcd.
+    if [ExitCode::Unavailable, ExitCode::NotPermitted].map(ExitCode::code).contains(&code)
+        && let Some(ignored) = args.connect.ignored_variables()
+    {
+        output::note(&ignored);
     }
+    Ok(code)
 }

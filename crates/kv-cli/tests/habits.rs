@@ -134,3 +134,92 @@ fn the_last_change_under_a_prefix_is_undone_in_several_transactions() {
     desk.fails("kv undo '' --prefix", 2, "empty");
     desk.fails("kv undo none/ --prefix", 1, "not found");
 }
+
+#[test]
+fn a_variable_that_overrides_the_context_is_named() {
+    let desk = Desk::new();
+    desk.sh("kv context add here --endpoints $SERVER; kv context add away --endpoints 127.0.0.1:1");
+    desk.sh("echo \"endpoints = '$SERVER'\" > file");
+    let goes = format!("overrides the context \"away\", so commands go to {}", desk.server.address);
+    for (setting, origin) in [
+        ("KV_ENDPOINTS=$SERVER", "KV_ENDPOINTS"),
+        ("KV_CONTEXT=here", "KV_CONTEXT"),
+        ("KV_CLI_CONFIG=file", "file, line 1"),
+    ] {
+        for command in ["context use away", "context list", "context show", "put k v"] {
+            desk.fails(&format!("{setting} kv {command}"), 0, &format!("{origin} {goes}"));
+        }
+        let shown = parsed(&desk.sh(&format!("{setting} kv context show -o json")));
+        assert_eq!(shown["source"], origin);
+    }
+    let shown = "context\taway\nendpoints\t127.0.0.1:1\nsource\tthe context in use\n";
+    desk.expect("kv context show", shown);
+    // A flag is no surprise, and neither is the same cluster.
+    assert_eq!(desk.sh("kv get k --endpoints $SERVER").err, "");
+    assert_eq!(desk.sh("kv context use here; KV_ENDPOINTS=$SERVER kv get k").err, "");
+}
+
+#[test]
+fn the_credentials_of_etcdctl_count_beside_endpoints_or_are_named() {
+    let desk = Desk::new();
+    let sh = |script| format!("unset ETCDCTL_ENDPOINTS; {script}");
+    desk.fails(&sh("ETCDCTL_CACERT=gone.crt kv --endpoints https://$SERVER get k"), 2, "gone.crt");
+    desk.fails(&sh("ETCDCTL_CERT=gone.pem kv --endpoints https://$SERVER get k"), 2, "gone.pem");
+    // What has worked without TLS still does.
+    let plain = desk.sh(&sh("ETCDCTL_CACERT=gone.crt kv --endpoints $SERVER put k v"));
+    assert_eq!((plain.code, &*plain.err), (0, ""));
+
+    desk.limit_to("own/");
+    let root = "export ETCDCTL_USER=root ETCDCTL_PASSWORD=pw";
+    desk.expect(&format!("{root}; kv --endpoints $SERVER get k"), "v\n");
+    desk.expect(&format!("{root}; unset ETCDCTL_ENDPOINTS; kv --endpoints $SERVER get k"), "v\n");
+    // The password of one cluster does not go to another.
+    for other in ["ETCDCTL_ENDPOINTS=127.0.0.1:1 kv --endpoints $SERVER", "KV_ENDPOINTS=$SERVER kv"]
+    {
+        desk.fails(&format!("{root}; {other} get k"), 6, "not used: ETCDCTL_USER");
+    }
+}
+
+#[test]
+fn prefix_is_accepted_wherever_people_add_it() {
+    let desk = Desk::new();
+    desk.sh("kv put app/a 1; kv put app/b 2; kv put other 3; kv role add r");
+    for command in ["export", "tree", "du", "diff --from 1", "list"] {
+        let plain = desk.sh(&format!("kv {command} app/")).out;
+        desk.expect(&format!("kv {command} app/ --prefix"), &plain);
+        desk.expect(&format!("echo {command} app/ --prefix=true | kv"), &plain);
+    }
+    desk.expect("kv history app/ --prefix", "2\tput\tapp/a\t1\n3\tput\tapp/b\t2\n");
+    desk.expect("kv get app/ --prefix=true --keys-only=true", "app/a\napp/b\n");
+    desk.expect("kv txn then get app/ --prefix=true --keys-only", "app/a\napp/b\n");
+    desk.expect("kv del app/ --prefix=false --prev-kv=false", "0\n");
+    assert_eq!(desk.sh("kv role grant-permission r --prefix=true readwrite app/").code, 0);
+    // Here it is a value.
+    desk.expect("echo A=1 | kv import - --prefix=true --dry-run=true", "trueA\t1\n");
+    desk.expect("kv put -- k --prefix=true; kv get k", "ok\n--prefix=true\n");
+}
+
+#[test]
+fn a_hint_leads_to_the_right_command() {
+    let desk = Desk::new();
+    for (typed, right, wrong) in [
+        ("--insecure-transport=false get k", "https://", "skip-tls"),
+        ("--insecure-discovery get k", "https://", "skip-tls"),
+        ("clear", "Ctrl-L", "delete"),
+        ("members", "member", "status"),
+        ("lease delete 7", "revoke", "did you mean delete"),
+        ("user remove ann", "delete", "revoke"),
+        ("role create r", "add", "put"),
+        ("snapshot restore f", "kv-server restore", "save"),
+        ("edit k --prefix", "range of keys", "-- --prefix"),
+        ("tree a --frobnicate", "--frobnicate", "-- --frobnicate"),
+        ("put k v --ttl 5", "lease grant", "-- --ttl"),
+        ("get k --prefix=perhaps", "takes no value", "-- --"),
+    ] {
+        for script in [format!("kv {typed}"), format!("echo {typed} | kv")] {
+            let run = desk.sh(&script);
+            let is_right = run.err.contains(right) && !run.err.contains(wrong);
+            assert!(run.code == 2 && is_right, "{script}: {run:?}");
+        }
+    }
+}

@@ -255,7 +255,7 @@ fn a_damaged_file_gets_a_message_with_the_cause() {
     for (file, expected) in [
         ("A='x\ny'\nB=\"open\n", "line 3: the value of B has no closing quote"),
         ("A='it'\\''s'", "after its closing quote"),
-        ("A=\"C:\\dir\"", "unknown escape"),
+        ("A=\"my\\dir\"", "unknown escape"),
         ("A=one\\\nB=2", "backslash"),
         ("A=“x”", "typographic quotes"),
         ("A=1\nexport B", "line 2 is not of the form NAME=VALUE"),
@@ -316,4 +316,53 @@ fn a_terminal_obeys_nothing_from_a_file() {
             assert!(shown.contains("1b") && !shown.contains('\x1b'), "{shown:?}");
         }
     }
+}
+
+#[test]
+fn wrapped_base64_is_not_read_as_two_variables() {
+    for width in [60, 64, 76] {
+        let first = &"c2l4dHk/".repeat(10)[..width];
+        for last in ["ZXNzaW9ucw==", "ZXNzaW8=", "a+8=", "ZXNz", "a_8=", first] {
+            for start in ["SECRET=", "export SECRET=base64:"] {
+                let run = dry(&["-"], format!("{start}{first}\r\n{last}\r\nPORT=80\r\n"));
+                assert_rejected(&run, "line 1: the value of SECRET looks like base64");
+            }
+        }
+        assert_eq!(read(&[], format!("A={first}\nEMPTY=\n")), json!({"A": first, "EMPTY": ""}));
+        assert_eq!(read(&[], format!("A='{first}'\nTAG=\n")), json!({"A": first, "TAG": ""}));
+    }
+    assert_eq!(read(&[], format!("A={}\nFOO=\nB={0}\nSHA=\n", "0f".repeat(32)))["SHA"], "");
+}
+
+#[test]
+fn a_windows_path_in_double_quotes_gains_no_tab() {
+    for path in [
+        r"C:\temp\reports",
+        r"c:\Users\",
+        r"--log=D:\new",
+        r"\\nas\reports",
+        r".\tmp",
+        r"%APPDATA%\tool",
+    ] {
+        assert_rejected(&dry(&["-"], format!("DIR=\"{path}\"\n")), "looks like a Windows path");
+        let doubled = path.replace('\\', r"\\");
+        for file in [format!("DIR='{path}'"), format!("DIR=\"{doubled}\"")] {
+            assert_eq!(read(&[], file), json!({"DIR": path}));
+        }
+    }
+    assert_eq!(read(&[], r#"A="Note:\nnone.\ntoo""#), json!({"A": "Note:\nnone.\ntoo"}));
+}
+
+#[test]
+fn the_listing_of_the_api_of_consul_is_read() {
+    let record = |key: &str, value: Value| json!({"LockIndex": 0, "Key": key, "Flags": 0, "Value": value, "ModifyIndex": 7});
+    let (folder, port) = (record("app/", Value::Null), record("app/port", json!("NTQzMg==")));
+    let (listing, expected) = (json!([folder, port]), json!({"app/": "", "app/port": "5432"}));
+    for file in [listing.to_string(), format!("{listing:#}")] {
+        assert!(!dry(&["-"], &file).err.contains("warning"));
+        assert_eq!(read(&[], file), expected);
+    }
+    let lines = format!("{port}\n{folder}\n");
+    assert_rejected(&dry(&["-"], &lines), "--format consul");
+    assert_eq!(read(&["--format", "consul"], lines), expected);
 }

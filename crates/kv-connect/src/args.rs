@@ -8,10 +8,10 @@ use std::time::Duration;
 use flags::{Configuration, Origin, whole};
 use kv_client::{Config, Credentials};
 
-use crate::context::{self, Context};
+use crate::context::{self, Context, Saved};
 use crate::password::LoginArgs;
 use crate::tls::TlsArgs;
-use crate::{COMMON, endpoints, logins};
+use crate::{COMMON, endpoints, etcdctl, logins};
 
 /// Client address of a server that was started without flags.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:9080";
@@ -49,6 +49,14 @@ pub struct ConnectArgs {
 
     #[command(flatten)]
     pub tls: TlsArgs,
+
+    /// Where the option comes from that names the cluster.
+    #[arg(skip)]
+    named_by: Option<Origin>,
+
+    /// The variables of `etcdctl` that are set, but not used.
+    #[arg(skip)]
+    ignored: Vec<String>,
 }
 
 /// What may complete options that name no cluster.
@@ -74,8 +82,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl ConnectArgs {
-    /// Drops the credentials from variables and files if `--context` was typed.
-    pub fn drop_inherited(&mut self, found: &Configuration) {
+    /// Notes what names the cluster. Drops the credentials from variables and files if `--context`
+    /// was typed.
+    pub fn weigh_origins(&mut self, found: &Configuration) {
+        let naming = ["cluster", "endpoints", "context", "credentials"];
+        self.named_by = naming.iter().find_map(|name| found.origin(name)).cloned();
         // `kv-cli lock` exports the credentials of its own cluster, which another one must not get.
         if found.origin("context") == Some(&Origin::Flag) {
             let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
@@ -89,21 +100,76 @@ impl ConnectArgs {
         }
     }
 
-    /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
-    pub fn open_context(&mut self, fallbacks: Fallbacks) -> Result<(), String> {
-        let is_named = self.cluster.is_some() || self.endpoints.is_some();
-        if is_named || self.tls.credentials.is_some() {
-            return Ok(());
+    /// Returns the variable or the line of a file that names the cluster, if one does. It then
+    /// counts instead of the context in use.
+    pub fn inherited_from(&self) -> Option<String> {
+        self.named_by.as_ref().filter(|it| **it != Origin::Flag).map(Origin::to_string)
+    }
+
+    /// Returns a warning if commands do not go to the context in use, although no flag says so.
+    pub fn overrides(&self, saved: &Saved) -> Option<String> {
+        let (origin, name) = (self.inherited_from()?, saved.current.as_ref()?);
+        let mut own = self.clone();
+        own.open_credentials();
+        let place = match &self.context {
+            Some(other) => saved.contexts.get(other)?.endpoints.clone(),
+            None => own.urls().ok()?,
+        };
+        (saved.contexts.get(name)?.endpoints != place).then(|| {
+            format!(
+                "{origin} overrides the context {name:?}, so commands go to {place}: remove it, or \
+                 add --context"
+            )
+        })
+    }
+
+    /// Returns what names the cluster, once the options are complete.
+    pub fn source(&self) -> String {
+        match (&self.named_by, &self.context, &self.endpoints) {
+            (Some(origin), ..) => origin.to_string(),
+            (None, Some(_), _) => "the context in use".into(),
+            (None, None, Some(_)) => "ETCDCTL_ENDPOINTS".into(),
+            (None, None, None) => "the default".into(),
         }
+    }
+
+    /// Returns a possible cause for a failure to connect or to log in.
+    pub fn ignored_variables(&self) -> Option<String> {
+        (!self.ignored.is_empty()).then(|| {
+            format!(
+                "not used: {}; etcdctl's variables apply only to ETCDCTL_ENDPOINTS and to the flag \
+                 --endpoints, whose addresses need https:// for the files",
+                self.ignored.join(", ")
+            )
+        })
+    }
+
+    /// Completes the options from a context or etcdctl's variables.
+    pub fn open_context(&mut self, fallbacks: Fallbacks) -> Result<(), String> {
+        // A damaged file must not stop a command that names its cluster.
+        if fallbacks.current_context
+            && self.inherited_from().is_some()
+            && let Some(warning) = Saved::read().ok().and_then(|saved| self.overrides(&saved))
+        {
+            log::warn!("warning: {warning}");
+        }
+        let is_named =
+            self.cluster.is_some() || self.endpoints.is_some() || self.tls.credentials.is_some();
         let mut context = None;
-        if fallbacks.current_context || self.context.is_some() {
+        if !is_named && (fallbacks.current_context || self.context.is_some()) {
             (self.context, context) = context::find(self.context.as_deref())?.unzip();
         }
-        let Some(mut context) =
-            context.or_else(|| context::of_etcdctl().filter(|_| fallbacks.etcdctl))
-        else {
-            return Ok(());
-        };
+        if fallbacks.etcdctl {
+            let is_typed = self.named_by == Some(Origin::Flag) && self.tls.credentials.is_none();
+            let of_etcdctl = match &self.endpoints {
+                Some(endpoints) if is_typed => etcdctl::beside(endpoints, self.tls.cert.is_some()),
+                _ if is_named || context.is_some() => None,
+                _ => etcdctl::cluster(),
+            };
+            self.ignored = etcdctl::ignored(of_etcdctl.as_ref());
+            context = context.or(of_etcdctl);
+        }
+        let Some(mut context) = context else { return Ok(()) };
         // Its password belongs to its own user.
         if !fallbacks.user {
             context.password_file = None;
@@ -125,6 +191,9 @@ impl ConnectArgs {
         if login.user.is_none() {
             let password_file = login.password_file.take().or(context.password_file);
             (login.user, login.password_file) = (context.user, password_file);
+        }
+        if is_named {
+            return Ok(());
         }
         let source = self
             .context

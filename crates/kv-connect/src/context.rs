@@ -4,9 +4,9 @@
 //! of one cluster never go to the addresses of another.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
-use std::{env, fs};
 
 use serde::{Deserialize, Serialize};
 
@@ -74,27 +74,4 @@ pub(crate) fn find(name: Option<&str>) -> Result<Option<(String, Context)>, Stri
     let saved = Saved::read()?;
     let name = name.or(saved.current.as_deref());
     name.map(|name| Ok((name.to_owned(), saved.get(name)?.clone()))).transpose()
-}
-
-/// Returns the cluster that the variables of `etcdctl` name, if they name one.
-pub(crate) fn of_etcdctl() -> Option<Context> {
-    let text = |name: &str| env::var(format!("ETCDCTL_{name}")).ok().filter(|it| !it.is_empty());
-    let endpoints = text("ENDPOINTS")?;
-    // Like etcdctl, ignore the files for http:// addresses.
-    let file = |name| text(name).filter(|_| !endpoints.contains("http://")).map(PathBuf::from);
-    let user = text("USER").map(|user| match text("PASSWORD") {
-        Some(password) if !user.contains(':') => format!("{user}:{password}"),
-        _ => user,
-    });
-    let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
-    let insecure_skip_tls_verify = text("INSECURE_SKIP_TLS_VERIFY").is_some_and(|it| it == "true");
-    Some(Context {
-        endpoints,
-        cacert,
-        cert,
-        key,
-        insecure_skip_tls_verify,
-        user,
-        ..Context::default()
-    })
 }

@@ -10,6 +10,7 @@
 mod args;
 pub mod context;
 mod endpoints;
+mod etcdctl;
 pub mod logins;
 pub mod password;
 pub mod tls;

@@ -18,7 +18,7 @@ use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
 use crate::args::revisions::Revisions;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
-use crate::args::{habits, hints};
+use crate::args::{groups, habits, hints};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -70,6 +70,9 @@ pub(crate) enum Action {
         /// The key
         #[arg(allow_negative_numbers = true)]
         key: OsString,
+        /// Treat KEY as a prefix
+        #[arg(long)]
+        prefix: bool,
     },
     /// Revert the latest change to KEY, or to the keys with a prefix
     Undo(UndoArgs),
@@ -91,7 +94,7 @@ pub(crate) enum Action {
     Lock(LockArgs),
     /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
-    /// Control the nodes of 'kv-server demo': stop, restart, partition or write NODE, or heal
+    /// Control the demo: stop, restart, partition, write or log NODE, or heal
     #[command(hide = std::env::var_os("QUORATE_DEMO").is_none())]
     Demo {
         /// The action, and the id of a node or 'leader'. Without any, list the nodes
@@ -423,12 +426,21 @@ fn time_ago(text: &str) -> Result<Duration, String> {
     duration(text)
 }
 
+/// `--prefix` for a command whose argument is always one: other commands need it, so people add it.
+#[derive(Debug, Args)]
+struct AlwaysPrefix {
+    #[arg(long = "prefix", id = "always_prefix", hide = true)]
+    _is_typed: bool,
+}
+
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// The earlier revision
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     #[arg(required_unless_present = "since")]
@@ -468,6 +480,8 @@ pub(crate) struct TreeArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// Show N levels [default: all for tree, one for du]
     #[arg(short, long, value_name = "N", value_parser = whole(1..=usize::MAX))]
     pub(crate) depth: Option<usize>,
@@ -594,6 +608,8 @@ pub(crate) struct ExportArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// Export the keys as of revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) revision: Option<u64>,
@@ -709,11 +725,7 @@ pub(crate) enum SnapshotAction {
 
 /// A line of the prompt or of standard input.
 #[derive(Debug, Parser)]
-#[command(
-    name = "",
-    no_binary_name = true,
-    help_template = "{subcommands}\n\nType 'help COMMAND' for details."
-)]
+#[command(name = "", no_binary_name = true)]
 struct Line {
     #[command(flatten)]
     overrides: Overrides,
@@ -743,13 +755,15 @@ pub(crate) enum Parsed {
 
 pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
     let words = habits::translate(words.into_iter().map(OsString::from_vec));
-    match Line::try_parse_from(habits::translate_revocation(
-        words,
-        <Line as clap::CommandFactory>::command,
-    )) {
+    let words = habits::translate_switches(words, Line::command);
+    let words = habits::translate_revocation(words, Line::command);
+    match Line::try_parse_from(&words) {
         Ok(line) => Ok(Parsed::Action(line.action, line.overrides)),
-        Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
-        Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &names())))),
+        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
+            let line = groups::for_help(Line::command(), "", "Type 'help COMMAND' for details.");
+            Ok(Parsed::Help(line.try_get_matches_from(words).err().unwrap_or(error).to_string()))
+        }
+        Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &definition())))),
     }
 }
 
@@ -761,6 +775,7 @@ pub(crate) fn definition() -> clap::Command {
     line
 }
 
+#[cfg(test)]
 pub(crate) fn names() -> Vec<String> {
     let line = definition();
     let shown = line.get_subcommands().filter(|command| !command.is_hide_set());

@@ -6,12 +6,13 @@ use std::io::Write;
 use std::process;
 
 use clap::CommandFactory;
+use clap::error::ErrorKind;
 use flags::{Configuration, ConfigurationError, Origin};
 
 use crate::args::Args;
 use crate::args::commands::{self, Action, CertAction};
 use crate::args::invocation::Invocation;
-use crate::args::{habits, hints};
+use crate::args::{groups, habits, hints};
 use crate::failure::Failure;
 use crate::output;
 
@@ -20,14 +21,18 @@ const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 
 /// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
 pub(crate) fn load() -> Result<Args, Failure> {
-    let words = habits::translate_revocation(
-        habits::translate(env::args_os()),
-        <Args as clap::CommandFactory>::command,
-    );
-    let found = Configuration::load(Args::command(), FILE_VARIABLE, words, env::vars_os());
+    let words = habits::translate_switches(habits::translate(env::args_os()), Args::command);
+    let words = habits::translate_revocation(words, Args::command);
+    let found = Configuration::load(Args::command(), FILE_VARIABLE, words.clone(), env::vars_os());
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
     let (mut args, found) = found.map_err(|error| match error {
-        ConfigurationError::Flags(error) => hints::refuse(error, &commands::names()),
+        ConfigurationError::Flags(error) if error.kind() == ErrorKind::DisplayHelp => {
+            let program = Args::command().override_usage("kv-cli [OPTIONS] [COMMAND]");
+            let before = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+            let program = groups::for_help(program, before, "{all-args}{after-help}");
+            program.try_get_matches_from(&words).err().unwrap_or(error).exit()
+        }
+        ConfigurationError::Flags(error) => hints::refuse(error, &commands::definition()),
         ConfigurationError::Elsewhere(why) => Failure::Usage(why),
     })?;
     for warning in &found.warnings {
@@ -40,7 +45,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
     {
         args.connect.tls.cert_key = None;
     }
-    args.connect.drop_inherited(&found);
+    args.connect.weigh_origins(&found);
     args.invocation = Invocation::new(&args.connect, args.configuration.config.as_deref(), &found);
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;

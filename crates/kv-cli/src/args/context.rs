@@ -1,9 +1,11 @@
 //! `context`: saves and selects named sets of connection options.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path;
 
 use clap::Subcommand;
+use kv_connect::ConnectArgs;
 use kv_connect::context::{Context, Saved};
 use serde_json::json;
 
@@ -28,6 +30,9 @@ pub(crate) enum ContextAction {
     /// List the contexts, with a * before the one in use
     #[command(alias = "ls")]
     List,
+    /// Show the cluster that commands go to, and what names it
+    #[command(alias = "current")]
+    Show,
     /// Forget a context
     #[command(alias = "rm")]
     Remove {
@@ -39,19 +44,24 @@ pub(crate) enum ContextAction {
 /// Runs `context`. `given` has the options of this process.
 pub(crate) fn run(
     action: ContextAction,
-    given: &Context,
+    given: &ConnectArgs,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut saved = Saved::read().map_err(Failure::Usage)?;
     let done = match action {
-        ContextAction::List => return list(&saved, format, out),
+        ContextAction::List => {
+            warn_if_overridden(given, &saved);
+            return list(&saved, format, out);
+        }
+        ContextAction::Show => return show(given, format, out),
         ContextAction::Add { name } => {
-            if given.user.as_ref().is_some_and(|user| user.contains(':')) {
-                let why = "a context stores no password: use --password-file, or 'kv-cli login'";
+            let mut context = given.to_context().map_err(Failure::Usage)?;
+            if context.user.as_ref().is_some_and(|user| user.contains(':')) {
+                let why = "a context stores no password, from --user or from etcdctl's variables: \
+                           use --password-file, or 'kv-cli login'";
                 return Err(Failure::Usage(why.into()));
             }
-            let mut context = given.clone();
             let Context { cacert, cert, key, password_file, .. } = &mut context;
             // Later commands run in other directories.
             for file in [cacert, cert, key, password_file].into_iter().flatten() {
@@ -65,8 +75,12 @@ pub(crate) fn run(
             let context =
                 name.as_deref().map(|name| saved.get(name)).transpose().map_err(Failure::Usage)?;
             let place = context.map_or("no context", |it| &it.endpoints);
-            let done = format!("from its next start, kv-cli uses {place}");
+            let done = match given.inherited_from() {
+                None => format!("from its next start, kv-cli uses {place}"),
+                Some(origin) => format!("kv-cli uses {place} only where {origin} is not set"),
+            };
             saved.current = name;
+            warn_if_overridden(given, &saved);
             done
         }
         ContextAction::Remove { name } => {
@@ -83,6 +97,31 @@ pub(crate) fn run(
             written(writeln!(out, "{}", escape::visible(done.as_bytes())))
         }
     }
+}
+
+fn warn_if_overridden(given: &ConnectArgs, saved: &Saved) {
+    if let Some(warning) = given.overrides(saved) {
+        output::warn(&warning);
+    }
+}
+
+fn show(given: &ConnectArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let Context { endpoints, user, .. } = given.to_context().map_err(Failure::Usage)?;
+    // The name may come with a password.
+    let user = user.as_deref().and_then(|it| it.split(':').next());
+    let source = given.source();
+    let fields = [
+        ("context", given.context.as_deref()),
+        ("endpoints", Some(&*endpoints)),
+        ("source", Some(&*source)),
+        ("user", user),
+    ];
+    if format == Format::Json {
+        return written(output::json(out, &BTreeMap::from(fields)));
+    }
+    let row =
+        |(name, value): (&str, Option<&str>)| Some([name.into(), escape::cell(value?.as_bytes())]);
+    written(output::rows(out, format, ["field", "value"], fields.into_iter().filter_map(row)))
 }
 
 fn list(saved: &Saved, format: Format, out: &mut impl Write) -> Result<(), Failure> {

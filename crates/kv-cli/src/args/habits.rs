@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::Command;
+use clap::{ArgAction, Command};
 
 /// Rewrites `-w FORMAT` as `-o FORMAT`, and `endpoint health|status` as `status`. `-w` cannot be an
 /// alias, because `status` and `elect` have it for `--watch`.
@@ -42,6 +42,46 @@ pub(crate) fn translate(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
     }
     translated.extend(is_health.then(|| required.into()));
     translated.extend(words);
+    translated
+}
+
+/// Rewrites `--prefix=true` as `--prefix` and drops `--prefix=false`, as with Go's flags. The same
+/// goes for every flag that takes no value.
+pub(crate) fn translate_switches(
+    words: Vec<OsString>,
+    parser: impl FnOnce() -> Command,
+) -> Vec<OsString> {
+    fn switch(word: &OsString) -> Option<(&str, bool)> {
+        let (name, value) = word.to_str()?.strip_prefix("--")?.split_once('=')?;
+        Some((name, value.parse().ok()?))
+    }
+    // The definition takes a while to build.
+    if !words.iter().any(|word| switch(word).is_some()) {
+        return words;
+    }
+    let mut program = parser();
+    program.build();
+    let (mut command, mut translated) = (&program, Vec::new());
+    // The rest belongs to another program, or is data.
+    let own = words.iter().take_while(|word| *word != "--" && *word != "--exec").count();
+    for word in &words[..own] {
+        command = command.find_subcommand(word).unwrap_or(command);
+        let flag = switch(word).and_then(|(name, is_on)| {
+            let mut flags = command.get_arguments();
+            let flag = flags.find(|it| {
+                it.get_long() == Some(name)
+                    || it.get_all_aliases().is_some_and(|all| all.contains(&name))
+            })?;
+            // Without a global flag, a variable or a context could still turn it on.
+            let is_switch = matches!(flag.get_action(), ArgAction::SetTrue);
+            (is_switch && (is_on || !flag.is_global_set())).then_some((name, is_on))
+        });
+        match flag {
+            Some((name, is_on)) => translated.extend(is_on.then(|| format!("--{name}").into())),
+            None => translated.push(word.clone()),
+        }
+    }
+    translated.extend_from_slice(&words[own..]);
     translated
 }
 

@@ -3,25 +3,51 @@
 use std::io::{self, Write};
 use std::process;
 
+use clap::Command;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::escape;
 
-/// Names that other programs use for our commands.
-const OTHER_NAMES: [(&str, &[&str]); 8] = [
+/// Names that other programs use for our commands and subcommands.
+const OTHER_NAMES: [(&str, &[&str]); 15] = [
     ("put", &["add", "create", "insert", "set", "store", "update", "write"]),
     ("get", &["cat", "fetch", "print", "read", "show"]),
-    ("delete", &["clear", "drop", "erase", "remove", "unset"]),
-    ("list", &["dir", "find", "range", "scan"]),
-    ("status", &["cluster", "health", "info", "members", "nodes", "ping"]),
-    ("snapshot", &["backup", "dump", "export", "save"]),
+    ("delete", &["drop", "erase", "remove", "unset"]),
+    ("list", &["dir", "find", "range", "scan", "show", "status"]),
+    ("status", &["cluster", "health", "info", "nodes", "ping", "show"]),
+    ("member", &["members"]),
+    ("snapshot", &["backup", "save"]),
+    ("export", &["dump"]),
+    ("undo", &["revert", "rollback"]),
     ("help", &["?", "commands", "man", "usage"]),
-    ("quit", &["bye", "close", "logout", "q"]),
+    ("quit", &["bye", "close", "q"]),
+    ("add", &["create", "new"]),
+    ("grant", &["add", "create", "new"]),
+    ("remove", &["del", "delete"]),
+    ("revoke", &["del", "delete", "remove", "rm"]),
 ];
 
-/// Commands and flags of `etcdctl` that have no direct equivalent, with what to do instead.
-const OF_ETCDCTL: [(&str, &str); 14] = [
+const FOR_TLS: &str = "for TLS, write https:// in --endpoints or add --cacert; otherwise omit it";
+const FOR_PREFIX: &str = "use --prefix";
+const FOR_RESTORE: &str = "restore a backup with 'kv-server restore'; 'undo' reverts a change";
+
+/// Commands and flags of `etcdctl` and other programs that have no direct equivalent, with what to
+/// do instead. A subcommand follows its command.
+const OF_OTHERS: [(&str, &str); 27] = [
+    ("clear", "press Ctrl-L to clear the screen"),
+    ("restore", FOR_RESTORE),
+    ("snapshot restore", FOR_RESTORE),
+    ("snapshot status", "use 'kv-server snapshot verify FILE'"),
+    ("member update", "start the node at its new address, and it tells the others"),
+    ("--insecure-transport", FOR_TLS),
+    ("--insecure-discovery", FOR_TLS),
+    ("--password", "use --password-file or KV_PASSWORD, or type it when you are asked"),
+    ("--dial-timeout", "use --timeout"),
+    ("--debug", "set RUST_LOG=debug"),
+    ("--ttl", "create a lease with 'lease grant TTL', and put the key with --lease ID"),
+    ("--recursive", FOR_PREFIX),
+    ("--recurse", FOR_PREFIX),
     (
         "defrag",
         "a compaction frees the disk space by itself; to erase compacted values from the files \
@@ -42,33 +68,63 @@ const OF_ETCDCTL: [(&str, &str); 14] = [
     ("-w", "use -w or -o with json, table or simple"),
 ];
 
-/// Adds suggestions to an error of clap: the one of `commands` that the user may mean, and quotes
-/// for values of several words.
-pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
-    let words =
-        [ContextKind::InvalidSubcommand, ContextKind::InvalidArg].map(|it| text(error.get(it)));
-    if let Some((_, tip)) = OF_ETCDCTL.iter().find(|(word, _)| words.iter().any(|it| it == word)) {
-        error.remove(ContextKind::SuggestedSubcommand);
-        error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*tip).into()]));
-        return error;
+/// Adds suggestions to an error of clap, and removes those that would lead astray. `program` has
+/// the commands.
+pub(crate) fn add(mut error: clap::Error, program: &Command) -> clap::Error {
+    let [subcommand, argument, usage] =
+        [ContextKind::InvalidSubcommand, ContextKind::InvalidArg, ContextKind::Usage]
+            .map(|it| text(error.get(it)));
+    // Only the usage tells which command has rejected the word.
+    let path: Vec<_> = usage
+        .split_whitespace()
+        .scan(program, |command, word| {
+            let found = command.find_subcommand(word);
+            *command = found.unwrap_or(command);
+            Some(found)
+        })
+        .flatten()
+        .collect();
+    let names = path.iter().map(|it| it.get_name());
+    let typed = names.chain([&*subcommand]).collect::<Vec<_>>().join(" ");
+    let is_unknown = |word: &str| match error.kind() {
+        ErrorKind::InvalidSubcommand => word == typed,
+        ErrorKind::UnknownArgument => word == argument,
+        _ => false,
+    };
+    if let Some((_, tip)) = OF_OTHERS.iter().find(|(word, _)| is_unknown(word)) {
+        return with_only(error, tip);
     }
-    match (error.kind(), words[1].as_str()) {
+    match (error.kind(), argument.as_str()) {
         (ErrorKind::InvalidSubcommand, _) => {
-            let word = text(error.get(ContextKind::InvalidSubcommand));
-            // Clap's suggestion is right for the subcommands of `snapshot`. For top-level commands
-            // it would suggest `exit` for `set`.
-            if !text(error.get(ContextKind::Usage)).contains("snapshot") {
-                error.remove(ContextKind::SuggestedSubcommand);
-                let meant = meant(&word, commands);
-                if !meant.is_empty() {
-                    let meant = ContextValue::Strings(meant);
-                    error.insert(ContextKind::SuggestedSubcommand, meant);
-                }
+            // Clap would suggest `exit` for `set`.
+            error.remove(ContextKind::SuggestedSubcommand);
+            error.remove(ContextKind::Suggested);
+            let siblings = path.last().unwrap_or(&program).get_subcommands();
+            let shown = siblings.filter(|it| !it.is_hide_set()).map(|it| it.get_name().to_owned());
+            let meant = meant(&subcommand, &shown.collect::<Vec<_>>());
+            if !meant.is_empty() {
+                error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
+            }
+        }
+        (ErrorKind::TooManyValues, flag) if flag.starts_with("--") && !flag.contains(' ') => {
+            return with_only(error, &format!("{flag} takes no value: write it alone, or omit it"));
+        }
+        (ErrorKind::UnknownArgument, "--prefix") if !path.is_empty() => {
+            return with_only(error, "this command does not work on a range of keys");
+        }
+        (ErrorKind::UnknownArgument, flag) if flag.starts_with("--") => {
+            // Nobody should give up verification because of a similar spelling.
+            let similar = text(error.get(ContextKind::SuggestedArg));
+            if similar.contains("skip-tls") && !flag.contains("skip") {
+                return with_only(error, FOR_TLS);
+            }
+            // Clap's advice to put -- before it would make a key of a wrong flag. Only a value is
+            // likely to look like one.
+            if !path.is_empty() && !usage.contains("VALUE") && !usage.contains("CMD") {
+                error.remove(ContextKind::Suggested);
             }
         }
         (ErrorKind::UnknownArgument, word) if !word.starts_with('-') => {
-            let usage = text(error.get(ContextKind::Usage));
             let tip = StyledStr::from(if usage.contains("<CMD>") {
                 "put -- before the command to run"
             } else if usage.contains("watch ") {
@@ -87,9 +143,20 @@ pub(crate) fn add(mut error: clap::Error, commands: &[String]) -> clap::Error {
     error
 }
 
+/// Replaces clap's suggestions by a tip.
+fn with_only(mut error: clap::Error, tip: &str) -> clap::Error {
+    error.remove(ContextKind::SuggestedSubcommand);
+    // The usage repeats the suggested flag.
+    if error.remove(ContextKind::SuggestedArg).is_some() {
+        error.remove(ContextKind::Usage);
+    }
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.to_owned().into()]));
+    error
+}
+
 /// Prints the error, or the help that the user asked for, and exits.
-pub(crate) fn refuse(error: clap::Error, commands: &[String]) -> ! {
-    let error = add(error, commands);
+pub(crate) fn refuse(error: clap::Error, program: &Command) -> ! {
+    let error = add(error, program);
     let plain = error.to_string();
     let visible = escape::visible(plain.as_bytes());
     if visible == plain {
@@ -108,13 +175,13 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
         if let Some(blank) = word.chars().find(|char| char.is_whitespace() && !char.is_ascii()) {
             return format!("{blank:?} in {word:?} does not separate words: use regular spaces");
         }
-        if let Some((_, tip)) = OF_ETCDCTL.iter().find(|(name, _)| *name == word) {
+        if let Some(ContextValue::StyledStrs(tips)) = error.get(ContextKind::Suggested)
+            && let [tip] = &**tips
+        {
             return format!("unknown command {word:?}: {tip}");
         }
         return match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
             "" => format!("unknown command {word:?}: type 'help' for a list"),
-            // The word is a top-level command, and stands where a subcommand belongs.
-            meant if meant == word => format!("{word:?} is not valid here: add --help for details"),
             meant => format!("unknown command {word:?}: did you mean {meant}?"),
         };
     }
@@ -131,7 +198,8 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
 /// differ by one typo.
 fn meant(word: &str, commands: &[String]) -> Vec<String> {
     let word = word.to_lowercase();
-    let called = OTHER_NAMES.iter().find(|(_, others)| others.contains(&word.as_str()));
+    let mut known = OTHER_NAMES.iter().filter(|(name, _)| commands.iter().any(|it| it == name));
+    let called = known.find(|(_, others)| others.contains(&word.as_str()));
     match called {
         Some((name, _)) => vec![(*name).to_owned()],
         None => commands.iter().filter(|name| is_one_typo(name, &word)).cloned().collect(),

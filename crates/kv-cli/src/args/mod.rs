@@ -5,7 +5,8 @@ pub(crate) mod bench;
 pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod context;
-mod habits;
+mod groups;
+pub(crate) mod habits;
 pub(crate) mod hints;
 pub(crate) mod import;
 pub(crate) mod invocation;
@@ -71,10 +72,15 @@ impl Args {
     fn open_context(&mut self) -> Result<(), Failure> {
         let (current_context, etcdctl) = match &self.action {
             Some(Action::Context { action: ContextAction::Add { .. } }) => (false, true),
+            Some(Action::Context { action: ContextAction::Show }) => (true, true),
             // `context` must be able to repair a context, and `cert check` has files of its own.
-            Some(Action::Context { .. } | Action::Cert { action: CertAction::Check(_) }) => {
-                (false, false)
-            }
+            // The helpers of `lock` do not connect.
+            Some(
+                Action::Context { .. }
+                | Action::Cert { action: CertAction::Check(_) }
+                | Action::Supervise { .. }
+                | Action::RunWithParent { .. },
+            ) => (false, false),
             // Those variables name the source.
             Some(Action::Import(import)) if import.takeover.from_etcd.is_some() => (true, false),
             _ => (true, true),

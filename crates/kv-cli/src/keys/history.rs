@@ -1,5 +1,6 @@
 //! `history` and `undo`: what the store remembers of a key.
 
+use std::collections::HashMap;
 use std::io::Write;
 use std::slice;
 
@@ -17,27 +18,29 @@ use crate::output::events;
 use crate::output::{self, Format, written};
 
 pub(crate) fn history(
-    key: &[u8],
+    (key, is_prefix): (&[u8], bool),
     kv: &Kv,
     client: &Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let changes = changes(key, kv)?;
-    let authors = audit::authors(key, &changes, client);
+    let changes = changes(if is_prefix { Range::prefix(key) } else { Range::key(key) }, kv)?;
+    // The audit log finds the authors of only one key.
+    let authors = if is_prefix { HashMap::new() } else { audit::authors(key, &changes, client) };
     written(events::print(out, format, &changes, &authors))?;
     if changes.is_empty() { Err(Failure::NotFound) } else { Ok(()) }
 }
 
-/// Returns every change of a key that the store remembers. The value at the oldest revision counts
-/// as one.
-fn changes(key: &[u8], kv: &Kv) -> Result<Vec<Event>, Failure> {
-    let oldest = retained::oldest(kv, &Range::key(key))?;
-    let mut at_oldest = Range::key(key);
-    at_oldest.options.revision = Some(oldest);
-    let first = kv.range(&at_oldest)?.reply.kvs.into_iter();
-    let mut changes: Vec<_> = first.map(|pair| Event::new(EventKind::Put, pair, None)).collect();
-    for event in kv.changes(Watch::key(key).from_revision(oldest.next()))? {
+/// Returns every change of these keys that the store remembers. A value at the oldest revision
+/// counts as one.
+fn changes(mut keys: Range, kv: &Kv) -> Result<Vec<Event>, Failure> {
+    let oldest = retained::oldest(kv, &keys)?;
+    let later = Watch::new(&*keys.key, &*keys.range_end).from_revision(oldest.next());
+    keys.options.revision = Some(oldest);
+    let first = kv.pairs(keys).map(|pair| Ok(Event::new(EventKind::Put, pair?, None)));
+    let mut changes = first.collect::<Result<Vec<_>, Failure>>()?;
+    changes.sort_by_key(|event| event.kv.mod_revision);
+    for event in kv.changes(later)? {
         if interrupt::is_pending() {
             return Err(Failure::Interrupted);
         }
@@ -76,7 +79,7 @@ pub(crate) fn undo(
         }
         (None, Some(pair)) => pair.mod_revision,
         // Only the history has the revision of a deletion.
-        (None, None) => match changes(key, kv)?.last() {
+        (None, None) => match changes(Range::key(key), kv)?.last() {
             Some(deleted) => deleted.kv.mod_revision,
             None => return Err(Failure::NotFound),
         },

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use flags::{Size, whole};
 use kv_client::Client;
 use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
@@ -22,8 +22,8 @@ use log::warn;
 use serde::Serialize;
 
 use crate::args::commands::{DeleteChange, GetArgs, PutChange, TxnArgs};
-use crate::args::hints;
 use crate::args::selection::{Selection, lease_id};
+use crate::args::{habits, hints};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::input::lines::{BYTE_ORDER_MARK, Lines};
@@ -267,6 +267,7 @@ impl Script {
             self.conditions.push(condition);
             return Ok(());
         }
+        let words = habits::translate_switches(words.collect(), StepLine::command);
         let StepLine { mut args } = Parser::try_parse_from(words).map_err(wrong)?;
         if let StepArgs::Put(args) = &mut args
             && args.value.as_ref().is_some_and(|value| value == "-")

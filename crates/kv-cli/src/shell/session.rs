@@ -6,10 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 
 use kv_client::kv_proto::{Compact, Consistency, Revision};
 use kv_client::{BackupOptions, Client, Config, Kv};
-use kv_connect::Environment;
-use kv_connect::context::Context;
 use kv_connect::password::LoginArgs;
 use kv_connect::tls::TlsArgs;
+use kv_connect::{ConnectArgs, Environment};
 
 use crate::args::commands::{
     Action, CertAction, CompactArgs, CopyArgs, Overrides, SnapshotAction, UndoArgs,
@@ -38,7 +37,7 @@ pub(crate) struct Session {
     environment: Environment,
     tls: TlsArgs,
     /// The options that reach the cluster, and its name for the prompt.
-    context: Context,
+    connect: ConnectArgs,
     pub(crate) place: String,
     pub(crate) invocation: Invocation,
     /// The last output has no newline at its end.
@@ -75,7 +74,7 @@ impl Session {
             format: args.output,
             environment: connect.environment().map_err(usage)?,
             tls: connect.tls.clone(),
-            context: connect.to_context().map_err(usage)?,
+            connect: connect.clone(),
             place: connect.place().map_err(usage)?,
             invocation: args.invocation.clone(),
             is_in_line: false,
@@ -137,9 +136,13 @@ impl Session {
             Action::Du(args) => tree::usage(&args, client, format, &mut out),
             Action::Edit { key } => edit::run(key.as_bytes(), client, (format, input), &mut out),
             Action::Txn(args) => txn::run(args, client, format, input, &mut out),
-            Action::History { key } => {
-                history::history(key.as_bytes(), &self.kv()?, &self.client, format, &mut out)
-            }
+            Action::History { key, prefix } => history::history(
+                (key.as_bytes(), prefix),
+                &self.kv()?,
+                &self.client,
+                format,
+                &mut out,
+            ),
             Action::Undo(args) => self.undo(args, &mut out),
             Action::Diff(args) => {
                 diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
@@ -176,7 +179,7 @@ impl Session {
                 status::run(&mut self.client, self.format, out)
             }),
             Action::Config { action } => settings::run(&action, client, format, &mut out),
-            Action::Context { action } => context::run(action, &self.context, format, &mut out),
+            Action::Context { action } => context::run(action, &self.connect, format, &mut out),
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => leader::run(id, client, format, &mut out),
             Action::Member { action } => members::run(&action, client, format, &mut out),

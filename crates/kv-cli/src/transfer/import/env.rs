@@ -3,6 +3,9 @@
 //! The format has no specification. This reads it as Docker Compose documents it, but expands no
 //! variables, and rejects the shell syntax that other programs would interpret.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use super::entry::Entry;
 use super::text::check_unquoted;
 use crate::args::import::ImportArgs;
@@ -31,6 +34,13 @@ pub(super) fn read(mut text: &str, args: &ImportArgs) -> Result<Vec<Entry>, Stri
                 let why = shell_syntax("continues with what a shell reads as another statement");
                 let name = escape::abridged(name.as_bytes());
                 return Err(format!("line {number}: the value of {name} {why}"));
+            }
+            if is_unquoted && is_wrapped_base64(line, split_line(rest).0) {
+                return Err(format!(
+                    "line {number}: the value of {} looks like base64 that continues in the next \
+                     line: join the lines, as 'base64 -w0' does, or else put the value in quotes",
+                    escape::abridged(name.as_bytes())
+                ));
             }
             entries.push(Entry::new(number, name.as_bytes(), value.into_bytes(), args)?);
         }
@@ -63,6 +73,41 @@ fn has_second_statement(line: &str, value: &str) -> bool {
         || is_exported && value.split(BLANKS).skip(1).any(|word| assignment(word).is_some())
 }
 
+/// Finds the output of `base64`, which is wrapped. With its padding, its last line would be read as
+/// an assignment.
+fn is_wrapped_base64(line: &str, next: &str) -> bool {
+    // The widths of Ruby, OpenSSL and coreutils.
+    const WIDTHS: [usize; 3] = [60, 64, 76];
+    let is_digit = |char: char| char.is_ascii_alphanumeric() || "+/-_".contains(char);
+    let first = line.rsplit(|char| !is_digit(char)).next().unwrap_or_default();
+    // 32 random bytes in hexadecimal have such a width too.
+    WIDTHS.contains(&first.len())
+        && !first.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && (1..=first.len()).contains(&next.len())
+        && STANDARD.decode(next.replace('-', "+").replace('_', "/")).is_ok()
+}
+
+/// Returns whether a line in double quotes has a Windows path with single backslashes. Some
+/// programs read the `\t` of `C:\temp` as a tab, and others do not.
+fn has_windows_path(text: &str) -> bool {
+    let is_name =
+        |after: &str| after.chars().take(2).filter(|it| it.is_alphanumeric()).count() == 2;
+    let has_drive = text.match_indices(":\\").any(|(at, _)| {
+        let mut word = text[..at].chars().rev().take_while(|it| it.is_alphanumeric());
+        word.next().is_some_and(|it| it.is_ascii_alphabetic())
+            && word.next().is_none()
+            && is_name(&text[at + 2..])
+    });
+    let is_host = |it: &str| is_name(it) && !it.contains(BLANKS);
+    let is_root =
+        |it: &str| matches!(it, "." | ".." | "~") || it.starts_with('%') && it.ends_with('%');
+    let rooted = match text.strip_prefix(r"\\") {
+        Some(share) => share.split_once('\\').filter(|(host, _)| is_host(host)),
+        None => text.split_once('\\').filter(|(root, _)| is_root(root)),
+    };
+    has_drive || rooted.is_some_and(|(_, rest)| is_name(rest))
+}
+
 fn split_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
@@ -73,6 +118,13 @@ fn read_value(text: &str, is_literal: bool) -> Result<(String, &str), String> {
     let quoted = if let Some(inner) = start.strip_prefix('\'') {
         inner.split_once('\'').map(|(value, rest)| (value.to_owned(), rest))
     } else if let Some(inner) = start.strip_prefix('"') {
+        if has_windows_path(inner.split(['"', '\n']).next().unwrap_or_default()) {
+            return Err(
+                "looks like a Windows path, whose backslashes would be read as escapes: use \
+                        single quotes, or write \\\\ for each backslash"
+                    .into(),
+            );
+        }
         double_quoted(inner, is_literal)?
     } else {
         let (line, rest) = split_line(text);

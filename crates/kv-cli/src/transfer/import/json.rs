@@ -80,7 +80,8 @@ impl<'a> Listing<'a> {
             if first.as_ref().is_some_and(|first| !first.is_record()) {
                 return None;
             }
-            let origin = first.and_then(|first| first.get("flags")).map(|_| Origin::Consul);
+            let flags = first.and_then(|first| first.get("flags").or(first.get("Flags")));
+            let origin = flags.map(|_| Origin::Consul);
             return Some(Self { records, origin, count: 0 });
         }
         let fields = Fields::of(value);

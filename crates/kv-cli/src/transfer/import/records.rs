@@ -75,6 +75,7 @@ impl Record {
     fn parse(text: &str) -> Result<Self, String> {
         const EXPECTED: &str = r#"expected one object per line, like {"key":"a","value":"1"}"#;
         let record: Self = serde_json::from_str(text)
+            .or_else(|error| Self::of_consul_api(text).ok_or(error))
             .map_err(|error| format!("{}; {EXPECTED}", json::reason(&error)))?;
         if record.value.as_ref().is_some_and(|value| !value.is_string()) {
             return Err(format!("its value is not a string, so put it in quotes; {EXPECTED}"));
@@ -88,6 +89,18 @@ impl Record {
             return Err(format!("write the field {name} as \"encoding\" or \"key_encoding\""));
         }
         Ok(record)
+    }
+
+    /// Reads a record of Consul's HTTP API, whose fields differ from those of its export.
+    fn of_consul_api(text: &str) -> Option<Self> {
+        let fields: BTreeMap<String, Value> = serde_json::from_str(text).ok()?;
+        // Without these, the names are more likely misspelt.
+        fields.get("Flags").and(fields.get("ModifyIndex"))?;
+        let kept = fields.into_iter().filter(|(name, _)| !name.ends_with("Index"));
+        // An empty value is null.
+        let text = |value: Value| if value.is_null() { "".into() } else { value };
+        let fields = kept.map(|(name, value)| (name.to_lowercase(), text(value)));
+        serde_json::from_value(Value::Object(fields.collect())).ok()
     }
 
     fn value(&self) -> Option<&str> {
