@@ -5,6 +5,7 @@
 //! cargo xtask check     checks an edit quickly: format, lints, and the tests without processes
 //! cargo xtask ci        checks everything that must hold before a merge
 //! cargo xtask tidy      checks what no compiler does: dependencies between crates, purity, links
+//! cargo xtask demo      builds the programs, and runs `kv-server demo`
 //! cargo xtask cluster   runs a cluster of real processes on this machine
 //! cargo xtask torture   kills nodes of such a cluster during writes: no acknowledged write is lost
 //! cargo xtask upgrade   upgrades a cluster of the released version node by node during writes
@@ -31,6 +32,7 @@ pub mod ci;
 mod cli;
 pub mod cluster;
 mod console;
+pub mod demo;
 pub mod deploy;
 pub mod dist;
 pub mod etcd;

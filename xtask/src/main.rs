@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, deploy, dist, etcd, kubeadm, model, sim, tidy, torture};
+use xtask::{bench, ci, cluster, demo, deploy, dist, etcd, kubeadm, model, sim, tidy, torture};
 
 /// Development tasks for Quorate
 #[derive(Parser, Debug)]
@@ -25,6 +25,13 @@ enum Task {
     Step { name: String },
     /// Check project conventions: crate dependencies, pure code, leftovers and links
     Tidy,
+    /// Build the server and run a temporary cluster with a web console and a prompt
+    #[command(disable_help_flag = true)]
+    Demo {
+        /// See `cargo xtask demo --help`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Build the server and start a local cluster
     Cluster(cluster::Options),
     /// Run deterministic simulations, one per seed, until an invariant is violated
@@ -111,6 +118,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Ci(options) => ci::run(&options),
         Task::Step { name } => ci::run_step(&name),
         Task::Tidy => tidy::run(),
+        Task::Demo { arguments } => demo::run(&arguments),
         Task::Cluster(options) => cluster::run(&options),
         Task::Sim { arguments } => sim::run(&arguments),
         Task::Model { arguments } => model::run(&arguments),

@@ -198,13 +198,17 @@ fn print_addresses(server: &Server, settings: &Settings) {
         let ready = format_args!("kv-server: node {node} ready: raft {raft}, clients {clients}");
         return stdio::print(&format_args!("{ready}\ndata: {}", server.data()));
     }
+    let advertised = server.advertised_address();
+    // Only an address with TLS has its scheme.
+    let scheme = if advertised.contains("://") { "" } else { "http://" };
     let connection = match settings.credentials() {
         Some(dir) => format!("--credentials {}", dir.display()),
-        None => format!("--endpoints {}", server.advertised_address()),
+        None => format!("--endpoints {advertised}"),
     };
     stdio::print(&format_args!(
         "kv-server: node {node} ready: raft {}, clients {}\n\
          connect with: kv-cli {connection}\n\
+         console: {scheme}{advertised}/\n\
          data: {}",
         server.raft_address(),
         Address::from(server.client_address()),

@@ -202,6 +202,19 @@ pub struct DemoOptions {
     #[arg(long)]
     pub secure: bool,
 
+    /// The port of the console; the nodes serve clients on the next three. If they are taken, or
+    /// with 0, the demo picks free ones
+    #[arg(long, value_name = "PORT", default_value_t = 9079, value_parser = whole(0..=u16::MAX))]
+    pub port: u16,
+
+    /// Keep changing a few keys under shop/ [default: unless standard input is a file or a pipe]
+    #[arg(long, overrides_with = "no_traffic")]
+    pub traffic: bool,
+
+    /// Change no keys after the start
+    #[arg(long)]
+    pub no_traffic: bool,
+
     /// Run only one node of a demo, with these flags
     #[arg(last = true, hide = true)]
     pub node: Vec<OsString>,

@@ -19,7 +19,7 @@ const MAX_LINE_BYTES: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const USAGE: &str =
-    "expected stop, restart, partition or write, with a node's id or 'leader'; or heal";
+    "expected stop, restart, partition, write or log, with a node's id or 'leader'; or heal";
 
 /// The port for commands. Other local users can connect to it, but lack the secret.
 pub(super) struct Control {
@@ -79,7 +79,7 @@ fn execute(command: &[&str], nodes: &mut Nodes) -> Result<String, String> {
             _ => Err(USAGE.into()),
         };
     };
-    if !matches!(verb, "stop" | "start" | "restart" | "partition" | "write") {
+    if !matches!(verb, "stop" | "start" | "restart" | "partition" | "write" | "log") {
         return Err(USAGE.into());
     }
     let id = nodes.find(node)?;
@@ -92,6 +92,7 @@ fn execute(command: &[&str], nodes: &mut Nodes) -> Result<String, String> {
             nodes.partition(Some(id));
             format!("node {id} is cut off from the others")
         }
+        "log" => nodes.log(id)?,
         "write" => format!("node {id} was sent: {}", nodes.write(id)?),
         _ => {
             if verb == "restart" {

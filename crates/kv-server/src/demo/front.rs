@@ -25,9 +25,8 @@ struct State {
 }
 
 impl Front {
-    /// Listens on a free port. `nodes` has the client addresses in the order of the ids.
-    pub(super) fn start(nodes: Vec<String>) -> io::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+    /// Serves `listener`. `nodes` has the client addresses in the order of the ids.
+    pub(super) fn start(listener: TcpListener, nodes: Vec<String>) -> io::Result<Self> {
         let front = Self { address: listener.local_addr()?, state: Arc::default() };
         let own = front.clone();
         thread::spawn(move || listener.incoming().flatten().for_each(|it| own.connect(it, &nodes)));

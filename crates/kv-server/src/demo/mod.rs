@@ -2,16 +2,19 @@
 //! end.
 //!
 //! Each node is a child process (`nodes`), so that it can crash. `control` executes the commands
-//! for that, and `front` keeps the console at one address meanwhile.
+//! for that, and `front` keeps the console at one address meanwhile. `ports` chooses the addresses,
+//! and `traffic` gives the console something to show.
 
 mod control;
 mod front;
 mod nodes;
+mod ports;
+mod traffic;
 
 use std::error::Error;
 use std::ffi::OsString;
-use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpListener};
+use std::io::{self, ErrorKind, IsTerminal};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +34,7 @@ use signal_hook::iterator::Signals;
 use self::control::Control;
 use self::front::Front;
 use self::nodes::Nodes;
+use self::ports::Ports;
 use crate::config::{CREDENTIALS_DIR, DemoOptions, Options, Settings, TimingMode};
 use crate::output::stdio;
 use crate::server::Server;
@@ -87,7 +91,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     }
     // Ctrl-C belongs to the prompt. Other signals end it, and with it the demo.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
-    let folder = Folder(env::temp_dir().join(format!("kv-demo-{}", std::process::id())));
+    let folder = Folder(tempfile::Builder::new().prefix("kv-demo-").tempdir()?.keep());
     let credentials = options.secure.then(|| folder.0.join("1").join(CREDENTIALS_DIR));
     let control = Control::bind()?;
     let variable = control.variable()?;
@@ -110,6 +114,9 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
              Try: cert status, cert rotate, user list",
             dir.display()
         ));
+    }
+    if has_traffic(options) {
+        traffic::start(client, options.timing_mode);
     }
     let code = match prompt(&endpoints, credentials.as_deref(), &variable) {
         Ok(mut child) => {
@@ -142,6 +149,11 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     Ok(code)
 }
 
+/// A script expects the keys and revisions that it has made, and no others.
+fn has_traffic(options: &DemoOptions) -> bool {
+    options.traffic || !options.no_traffic && io::stdin().is_terminal()
+}
+
 /// Says where the demo is, and what to try.
 fn greeting(
     options: &DemoOptions,
@@ -160,13 +172,19 @@ fn greeting(
             TimingMode::Debug | TimingMode::Demo => "",
         },
     );
+    let traffic = if has_traffic(options) {
+        format!("A simulated shop changes the keys under {} (off: --no-traffic)\n", traffic::PREFIX)
+    } else {
+        String::new()
+    };
     format!(
         "Quorate demo: three nodes are listening at {endpoints}\n\n  \
          Console: {scheme}://{console}/\n  \
          etcdctl --endpoints {endpoints}{tls} get --prefix services/\n  \
          curl{tls} {scheme}://{console}/v3/kv/range -d '{{\"key\": \"Z3JlZXRpbmc=\"}}'\n\n\
+         {traffic}\
          Try: tree, status, trace put greeting hi\n\
-         Break it: demo stop leader, demo restart 1, demo partition 2, demo heal{hint}"
+         Break it: demo stop leader, demo restart 1, demo partition 2, demo heal, demo log 1{hint}"
     )
 }
 
@@ -208,7 +226,7 @@ fn config(credentials: Option<&Path>) -> Result<Config, Box<dyn Error>> {
     Ok(config)
 }
 
-/// Starts the nodes on free ports. Also returns their client addresses, separated by commas,
+/// Starts the nodes. Also returns their client addresses, separated by commas,
 /// and the address of the console.
 fn start(
     options: &DemoOptions,
@@ -216,14 +234,8 @@ fn start(
     credentials: Option<&Path>,
     variable: &str,
 ) -> Result<(Cluster, String, SocketAddr), Box<dyn Error>> {
-    // All are open at the same time, so that they differ.
-    let listeners = (0..2 * NODES).map(|_| TcpListener::bind("127.0.0.1:0"));
-    let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
-    let addresses = listeners.iter().map(|it| it.local_addr().map(|it| it.to_string()));
-    let addresses = addresses.collect::<io::Result<Vec<_>>>()?;
-    let (raft, clients) = addresses.split_at(NODES);
-    let front = Front::start(clients.to_vec())?;
-    drop(listeners);
+    let Ports { console, clients, raft } = Ports::choose(options.port)?;
+    let front = Front::start(console, clients.clone())?;
     let timing = options.timing_mode.to_possible_value();
     let timing = timing.map(|it| it.get_name().to_owned()).unwrap_or_default();
     let console = front.address;
@@ -253,7 +265,7 @@ fn start(
                 node.args(["--join", &raft[0]]).env(TOKEN_VARIABLE, token.expose())
             }
         };
-        cluster.nodes().add(node, address.clone())?;
+        cluster.nodes().add(node, address.clone(), folder.0.join(format!("{id}.log")))?;
     }
     cluster.nodes().config = config(credentials)?;
     Ok((cluster, clients.join(","), console))
@@ -265,5 +277,7 @@ fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Re
     let program = if beside.is_file() { beside } else { "kv-cli".into() };
     let credentials = credentials.iter().flat_map(|dir| [Path::new("--credentials"), dir]);
     let mut prompt = Command::new(program);
+    // The user of another cluster is unknown here.
+    prompt.env_remove("ETCDCTL_USER");
     prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable).spawn()
 }

@@ -4,8 +4,10 @@
 //! from. It exits when that input closes, so none can outlive the demo.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
@@ -14,6 +16,9 @@ use kv_proto::{Put, Role, Rpc};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::front::Front;
+
+/// The number of lines of a log that are shown.
+const LOG_LINES: usize = 20;
 
 /// The nodes, in the order of their ids.
 #[derive(Debug)]
@@ -32,6 +37,8 @@ struct Node {
     id: u64,
     client_address: String,
     command: Command,
+    /// The file with its standard error. On the terminal, that would overwrite the prompt.
+    log: PathBuf,
     process: Option<Child>,
 }
 
@@ -54,11 +61,14 @@ impl Nodes {
         &mut self,
         mut command: Command,
         client_address: String,
+        log: PathBuf,
     ) -> Result<(), String> {
+        let file = File::options().create(true).append(true).open(&log);
+        command.stderr(file.map_err(|why| format!("cannot create {}: {why}", log.display()))?);
         // In a process group of its own, Ctrl-C at the prompt does not reach it.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let id = self.all.len() as u64 + 1;
-        self.all.push(Node { id, client_address, command, process: None });
+        self.all.push(Node { id, client_address, command, log, process: None });
         self.start(id)
     }
 
@@ -72,7 +82,22 @@ impl Nodes {
         let process = node.command.spawn().map_err(|why| failed(format!(": {why}")))?;
         let out = node.process.insert(process).stdout.take();
         self.announce_partition();
-        out.and_then(|mut out| out.read_exact(&mut [0]).ok()).ok_or_else(|| failed(String::new()))
+        match out.and_then(|mut out| out.read_exact(&mut [0]).ok()) {
+            Some(()) => Ok(()),
+            None => Err(failed(format!(":\n{}", self.log(id)?))),
+        }
+    }
+
+    /// Returns the last lines that a node has logged.
+    pub(super) fn log(&mut self, id: u64) -> Result<String, String> {
+        let path = &self.node(id)?.log;
+        let log = fs::read(path).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
+        let log = String::from_utf8_lossy(&log);
+        let lines: Vec<_> = log.lines().collect();
+        Ok(match &lines[lines.len().saturating_sub(LOG_LINES)..] {
+            [] => format!("node {id} has logged no warning"),
+            last => last.join("\n"),
+        })
     }
 
     pub(super) fn stop(&mut self, id: u64) {

@@ -374,7 +374,7 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
 
 /// Tries a port without listening on it. A process that another test is just starting holds a copy
 /// of the socket for a moment, and a copy that listens would keep a node from its port.
-fn is_free(port: u16) -> bool {
+pub(crate) fn is_free(port: u16) -> bool {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
     socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok()

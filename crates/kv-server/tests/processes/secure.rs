@@ -438,7 +438,9 @@ fn a_secure_demo_has_three_members_and_a_prompt_for_root() {
     let script = folder.path().join("script");
     fs::write(&script, "auth status\nget greeting\n").unwrap();
     let mut demo = server();
-    demo.args(["demo", "--secure"]).env("TMPDIR", folder.path()).env("KV_TIMEOUT", "20s");
+    demo.args(["demo", "--secure", "--port", "0"])
+        .env("TMPDIR", folder.path())
+        .env("KV_TIMEOUT", "20s");
     let (code, out, said) = run(demo.stdin(fs::File::open(script).unwrap()));
     assert!(code == Some(0) && out.contains("you are root\nhello"), "{out}{said}");
 }

@@ -1,0 +1,37 @@
+//! Chooses the addresses of a demo: the same ones every time, so that a bookmark and the defaults
+//! of `kv-cli` work, unless they are taken.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+
+use super::NODES;
+
+/// The addresses of a demo, all on loopback.
+pub(super) struct Ports {
+    pub(super) console: TcpListener,
+    pub(super) clients: Vec<String>,
+    pub(super) raft: Vec<String>,
+}
+
+impl Ports {
+    /// Takes `first` for the console and the next ports for clients, or else any free ones.
+    pub(super) fn choose(first: u16) -> io::Result<Self> {
+        let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+        let any = || (0..NODES).map(|_| bind(0)).collect::<io::Result<Vec<_>>>();
+        // The console's port stays open. So no other demo takes the next ones before the nodes do,
+        // or while a node is stopped.
+        let console = Some(first).filter(|port| *port > 0).and_then(|port| bind(port).ok());
+        let next = console.as_ref().and_then(|_| {
+            let next = (1..).take(NODES).map(|offset| bind(first.checked_add(offset)?).ok());
+            next.collect::<Option<Vec<_>>>()
+        });
+        let console = console.map_or_else(|| bind(0), Ok)?;
+        // All are open at the same time, so that they differ. Nobody types a Raft address.
+        let (clients, raft) = (next.map_or_else(any, Ok)?, any()?);
+        Ok(Self { console, clients: addresses(&clients)?, raft: addresses(&raft)? })
+    }
+}
+
+fn addresses(listeners: &[TcpListener]) -> io::Result<Vec<String>> {
+    listeners.iter().map(|it| Ok(it.local_addr()?.to_string())).collect()
+}
