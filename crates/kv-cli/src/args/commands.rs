@@ -16,8 +16,9 @@ use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
+use crate::args::revisions::Revisions;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
-use crate::args::{habits, hints};
+use crate::args::{groups, habits, hints};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -37,6 +38,12 @@ pub(crate) enum Action {
     /// Delete KEY or a range of keys, and print how many were deleted
     #[command(aliases = ["del", "rm"])]
     Delete(DeleteArgs),
+    /// Copy a key, or all keys with a prefix
+    #[command(alias = "copy")]
+    Cp(CopyArgs),
+    /// Rename a key, or all keys with a prefix
+    #[command(aliases = ["move", "rename"])]
+    Mv(CopyArgs),
     /// List all keys, or those that start with PREFIX
     #[command(aliases = ["ls", "keys"])]
     List(ListArgs),
@@ -63,6 +70,9 @@ pub(crate) enum Action {
         /// The key
         #[arg(allow_negative_numbers = true)]
         key: OsString,
+        /// Treat KEY as a prefix
+        #[arg(long)]
+        prefix: bool,
     },
     /// Revert the latest change to KEY, or to the keys with a prefix
     Undo(UndoArgs),
@@ -84,7 +94,7 @@ pub(crate) enum Action {
     Lock(LockArgs),
     /// Campaign in the election NAME, or print its leader if VALUE is omitted
     Elect(ElectArgs),
-    /// Control the nodes of 'kv-server demo': stop, restart, partition or write NODE, or heal
+    /// Control the demo: stop, restart, partition, write or log NODE, or heal
     #[command(hide = std::env::var_os("QUORATE_DEMO").is_none())]
     Demo {
         /// The action, and the id of a node or 'leader'. Without any, list the nodes
@@ -356,6 +366,31 @@ pub(crate) struct DeleteArgs {
     pub(crate) if_revision: Option<u64>,
 }
 
+/// Arguments of `cp` and `mv`.
+#[derive(Debug, Args)]
+#[command(after_help = COPY_HELP)]
+pub(crate) struct CopyArgs {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) source: OsString,
+    /// The new key
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) destination: OsString,
+    /// Take all keys that start with SOURCE, and replace that part of each by DESTINATION
+    #[arg(long, short_alias = 'r', alias = "recursive")]
+    pub(crate) prefix: bool,
+    /// Overwrite keys that exist at the destination
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// If the keys do not fit into one transaction, use several without asking
+    #[arg(long)]
+    pub(crate) non_atomic: bool,
+}
+
+const COPY_HELP: &str = "\
+The new keys have the values and leases of the old ones. The command prints their number. It is
+atomic, or else says so and asks before it changes anything.";
+
 /// Arguments of `txn`.
 #[derive(Debug, Args)]
 #[command(after_help = TXN_HELP)]
@@ -396,12 +431,21 @@ fn time_ago(text: &str) -> Result<Duration, String> {
     duration(text)
 }
 
+/// `--prefix` for a command whose argument is always one: other commands need it, so people add it.
+#[derive(Debug, Args)]
+struct AlwaysPrefix {
+    #[arg(long = "prefix", id = "always_prefix", hide = true)]
+    _is_typed: bool,
+}
+
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// The earlier revision
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     #[arg(required_unless_present = "since")]
@@ -423,9 +467,10 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Restore the value that KEY had before revision N
-    #[arg(long, alias = "rev", value_name = "N", value_parser = whole(2..=u64::MAX))]
-    pub(crate) revision: Option<u64>,
+    /// Restore the value that KEY had before revision N. With --prefix, ranges such as 7-9,12-12
+    /// revert only those revisions
+    #[arg(long, alias = "rev", value_name = "N")]
+    pub(crate) revision: Option<Revisions>,
     /// Restore the value that KEY had DURATION ago, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "revision")]
     pub(crate) since: Option<Duration>,
@@ -440,6 +485,8 @@ pub(crate) struct TreeArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// Show N levels [default: all for tree, one for du]
     #[arg(short, long, value_name = "N", value_parser = whole(1..=usize::MAX))]
     pub(crate) depth: Option<usize>,
@@ -566,6 +613,8 @@ pub(crate) struct ExportArgs {
     /// Include only keys that start with this prefix
     #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
     pub(crate) prefix: OsString,
+    #[command(flatten)]
+    _always: AlwaysPrefix,
     /// Export the keys as of revision N
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     pub(crate) revision: Option<u64>,
@@ -681,11 +730,7 @@ pub(crate) enum SnapshotAction {
 
 /// A line of the prompt or of standard input.
 #[derive(Debug, Parser)]
-#[command(
-    name = "",
-    no_binary_name = true,
-    help_template = "{subcommands}\n\nType 'help COMMAND' for details."
-)]
+#[command(name = "", no_binary_name = true)]
 struct Line {
     #[command(flatten)]
     overrides: Overrides,
@@ -715,13 +760,15 @@ pub(crate) enum Parsed {
 
 pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
     let words = habits::translate(words.into_iter().map(OsString::from_vec));
-    match Line::try_parse_from(habits::translate_revocation(
-        words,
-        <Line as clap::CommandFactory>::command,
-    )) {
+    let words = habits::translate_switches(words, Line::command);
+    let words = habits::translate_revocation(words, Line::command);
+    match Line::try_parse_from(&words) {
         Ok(line) => Ok(Parsed::Action(line.action, line.overrides)),
-        Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
-        Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &names())))),
+        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
+            let line = groups::for_help(Line::command(), "", "Type 'help COMMAND' for details.");
+            Ok(Parsed::Help(line.try_get_matches_from(words).err().unwrap_or(error).to_string()))
+        }
+        Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &definition())))),
     }
 }
 
@@ -733,6 +780,7 @@ pub(crate) fn definition() -> clap::Command {
     line
 }
 
+#[cfg(test)]
 pub(crate) fn names() -> Vec<String> {
     let line = definition();
     let shown = line.get_subcommands().filter(|command| !command.is_hide_set());
