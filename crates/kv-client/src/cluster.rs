@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Returns the revision that the node at `address` had at the time `ago`, or one that is up to
-    /// a second older. It is `None` if the node has not been running for that long. A node that
+    /// a second older. It is `None` if the node has no record of that time. A node that
     /// lagged then had an older revision than its cluster, so ask a majority and take the highest.
     ///
     /// # Errors

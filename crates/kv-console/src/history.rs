@@ -10,6 +10,7 @@ use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number};
 use crate::key::read;
 use crate::node::Node;
+use crate::past::value;
 
 const PAGE_CHANGES: usize = 10;
 
@@ -73,8 +74,4 @@ fn kind(old: Option<&KeyValue>, new: Option<&KeyValue>) -> &'static str {
         (None, _) => "created",
         _ => "changed",
     }
-}
-
-fn value(pair: Option<&KeyValue>) -> Option<&[u8]> {
-    pair.map(|pair| &*pair.value)
 }

@@ -81,7 +81,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "changes" => changes::page(node, request!()),
         "compare" => changes::compare(node, request!()),
         "moment" => changes::moment(node, request!()),
-        "preview" => put_back::preview(node, request!()),
+        "plan" => put_back::preview(node, request!()),
         "put-back" => put_back::execute(node, request!()),
         "top" => top::rank(node, request!()),
         "cluster" => cluster::overview(node),

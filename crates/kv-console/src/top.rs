@@ -14,7 +14,7 @@ use crate::node::{Node, Requests};
 use crate::past::{Past, value};
 use crate::{changes, diff};
 
-const ROWS: usize = 10;
+const ROWS: usize = 30;
 
 /// The keys whose last change is examined.
 const EXAMINED_KEYS: usize = 3;

@@ -113,14 +113,14 @@ test("a put back reports how far it has come, and rejects a compacted or a vast 
   const { header } = await putMany(node, "app/", 300, "right");
   await putMany(node, "app/", 300, "wrong");
   const request = { prefix: base64("app/"), to: header.revision };
-  const { seen, transactions } = await call(node, "preview", request);
+  const { seen, transactions } = await call(node, "plan", request);
   assert.equal(transactions, 3);
   await node.put("app/99", "the last key in order");
   const { done, error } = await call(node, "put-back", { ...request, seen });
   assert.deepEqual([done, error], [256, "somebody else has changed the key"]);
 
   await putMany(node, "app/more", 5000, "v");
-  assert.match((await call(node, "preview", request)).error, /more than 5000 keys.*kv-cli undo/);
+  assert.match((await call(node, "plan", request)).error, /more than 5000 keys.*kv-cli undo/);
   await node.etcd("kv/compaction", { revision: seen });
   assert.match((await call(node, "put-back", { ...request, seen })).error, /compacted/);
   assert.equal(String(await node.get("app/98")), "wrong");
@@ -192,7 +192,7 @@ test("a limited user sees only its keys, with their authors but without addresse
     to: "2",
     reveal: true,
   };
-  for (const name of ["compare", "preview"]) {
+  for (const name of ["compare", "plan"]) {
     assert.equal((await call(node, name, hidden, await login("ann"))).status, 403);
   }
   for (const name of ["changes", "moment", "top"]) {

@@ -71,7 +71,8 @@ try {
     }
   };
   const looping = loop();
-  await sleep(10_000);
+  // Until the start of Kubernetes has left the last minute.
+  await sleep(60_000);
 
   const start = Date.now();
   await withPage(node.url, async (page) => {
@@ -89,7 +90,7 @@ try {
     await busiest.getByRole("link").click();
     console.log("after two clicks:", await page.locator(".timeline ins").first().innerText());
     await shoot("console-changes");
-  });
+  }, { viewport: { width: 1180, height: 900 } });
   console.log(await node.cli("top", "--limit", "5"));
   isLooping = false;
   await looping;

@@ -53,7 +53,7 @@ export class PutBack {
     [this.#plan, this.#error, this.#outcome, this.#pager] = [null, null, "", new Pager()];
     redraw();
     try {
-      this.#plan = await call("preview", { prefix: btoa(this.prefix), to: this.to });
+      this.#plan = await call("plan", { prefix: btoa(this.prefix), to: this.to });
     } catch (error) {
       this.#error = error;
     }

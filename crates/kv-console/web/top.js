@@ -19,6 +19,9 @@ import { button, empty, loaded, table, visible, visibleBytes } from "./widgets.j
 
 const REFRESH_MILLIS = 2500;
 
+/** So that all three tables fit on one screen. */
+const FIRST_ROWS = 4;
+
 const ORDERS = {
   requests: "Requests",
   bytes: "Bytes",
@@ -30,6 +33,9 @@ const WINDOWS = { 60: "Last minute", 3600: "Last hour" };
 
 const choice = { order: "requests", seconds: "60" };
 
+/** @type {Set<string>} The tables that show all their rows. */
+const expanded = new Set();
+
 /** @type {Resource<Ranking>} */
 let ranking = new Resource("top");
 let last = { request: "", at: 0 };
@@ -37,7 +43,8 @@ let last = { request: "", at: 0 };
 /** @param {number} value */
 function rate(value) {
   if (value === 0) return "–";
-  return value < 10 ? String(Number(value.toPrecision(2))) : count(value);
+  if (value < 0.01) return "<0.01";
+  return value < 10 ? String(Number(value.toFixed(2))) : count(value);
 }
 
 /** @param {number} value @param {(value: number) => string} format */
@@ -61,11 +68,23 @@ const CHURN = ["Changes/s", "Growth"];
 
 /** @param {string} title @param {string[]} columns @param {Parameters<typeof table>[1]} rows */
 function section(title, columns, rows) {
+  const isExpanded = expanded.has(title);
+  const toggle = () => {
+    if (!expanded.delete(title)) expanded.add(title);
+    dispatchEvent(new HashChangeEvent("hashchange"));
+  };
   return h(
     "section.card.ranks",
     { "aria-label": title, "data-id": title },
-    h("h2", {}, title),
-    rows.length === 0 ? empty("None.") : table(columns, rows),
+    h(
+      "div.headline",
+      {},
+      h("h2", {}, title),
+      rows.length > FIRST_ROWS && button(isExpanded ? "Fewer" : "More", toggle),
+    ),
+    rows.length === 0
+      ? empty("None.")
+      : table(columns, isExpanded ? rows : rows.slice(0, FIRST_ROWS)),
   );
 }
 

@@ -12,7 +12,17 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Leases and locks", &["lease", "lock", "elect"]),
     (
         "Cluster",
-        &["status", "doctor", "member", "transfer-leader", "config", "trace", "bench", "demo"],
+        &[
+            "status",
+            "doctor",
+            "top",
+            "member",
+            "transfer-leader",
+            "config",
+            "trace",
+            "bench",
+            "demo",
+        ],
     ),
     ("Security", &["auth", "user", "role", "audit", "cert", "join-token"]),
     ("Session", &["context", "login", "logout", "help", "quit"]),

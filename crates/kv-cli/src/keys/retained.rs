@@ -29,8 +29,8 @@ pub(crate) fn revision_ago(ago: Duration, client: &mut Client) -> Result<Revisio
     // A minority may have been paused or cut off at that time, and would date old writes as new.
     known.iter().max().copied().filter(|_| known.len() > nodes.len() / 2).ok_or_else(|| {
         Failure::Usage(
-            "most nodes have not been running for that long, so the revision is unknown: name a \
-             later time, or a revision from 'kv-cli history'"
+            "most nodes have no record of that time, so its revision is unknown: name a later \
+             time, or a revision from 'kv-cli history'"
                 .into(),
         )
     })

@@ -36,7 +36,7 @@ const NAMES: [&str; 20] = [
     "restoring",
     "revision-bump",
     "revision-time",
-    "revision-times",
+    "change-times",
     "superseded",
 ];
 

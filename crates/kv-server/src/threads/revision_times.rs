@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::thread::{self, JoinHandle};
 
@@ -11,7 +12,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use kv_node::apply::SavedTimes;
 use log::debug;
 
-const FILE: &str = "revision-times";
+const FILE: &str = "change-times";
 
 /// There is one a second.
 const MAX_QUEUED: usize = 64;
@@ -68,7 +69,8 @@ fn run(path: &Path, queue: &Receiver<SavedTimes>) {
 
 fn replace(path: &Path, content: &[u8]) -> io::Result<File> {
     let partial = path.with_extension("tmp");
-    let mut file = File::create(&partial)?;
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
     // On a full disk, the log needs the space more.
     file.write_all(content).inspect_err(|_| drop(fs::remove_file(&partial)))?;
     fs::rename(partial, path).map(|()| file)

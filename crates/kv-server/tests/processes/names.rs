@@ -109,8 +109,8 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
         assert!(given.contains(&data.join(file)), "{file} was made before: {given:?}");
     }
     assert!(given.contains(&data), "{given:?}");
-    // Nothing relies on these files. The last two are created in the background, perhaps just now.
-    for file in ["lock", "reserve.tmp", "reserve"] {
+    // Nothing relies on these files. All but the first are created in the background, perhaps just now.
+    for file in ["lock", "reserve.tmp", "reserve", "change-times.tmp", "change-times"] {
         unsynced.remove(&data.join(file));
     }
     assert_eq!(unsynced, BTreeSet::new(), "{calls:#?}");
