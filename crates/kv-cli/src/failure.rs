@@ -20,6 +20,8 @@ pub(crate) enum Failure {
     Comparison(String),
     /// A comparison did not hold, and the operations for this case were carried out.
     Otherwise,
+    /// A command has left some keys as they are, for these reasons.
+    Incomplete(String),
     /// A command did a part of its work. Contains how to do the rest.
     Partial(Box<Failure>, String),
     /// A migration has failed after it started, so the cluster rejects other writes.
@@ -78,7 +80,7 @@ impl Failure {
             // A read changes nothing, so its outcome is never unknown.
             Self::Client(error) if error.exit_code() == ExitCode::Unknown => ExitCode::Unavailable,
             Self::Client(error) | Self::Write(error) => error.exit_code(),
-            Self::Comparison(_) | Self::Otherwise | Self::Unhealthy(_) => {
+            Self::Comparison(_) | Self::Otherwise | Self::Incomplete(_) | Self::Unhealthy(_) => {
                 ExitCode::ComparisonFailed
             }
             Self::Bench(_, code) => *code,
@@ -123,7 +125,11 @@ impl fmt::Display for Failure {
                  was deleted; another process may hold it now",
             ),
             Self::Otherwise => f.write_str("a comparison failed"),
-            Self::Partial(failure, rest) => write!(f, "{failure}; {rest}"),
+            Self::Incomplete(why) => f.write_str(why),
+            Self::Partial(failure, rest) => match &**failure {
+                Self::Comparison(found) => write!(f, "{found}; {rest}"),
+                _ => write!(f, "{failure}; {rest}"),
+            },
             Self::Unfinished(failure) => write!(
                 f,
                 "{failure}\nThe import is unfinished, and the cluster rejects other writes. Run \

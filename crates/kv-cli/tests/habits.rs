@@ -171,11 +171,13 @@ fn the_credentials_of_etcdctl_count_beside_endpoints_or_are_named() {
 
     desk.limit_to("own/");
     let root = "export ETCDCTL_USER=root ETCDCTL_PASSWORD=pw";
-    desk.expect(&format!("{root}; kv --endpoints $SERVER get k"), "v\n");
-    desk.expect(&format!("{root}; unset ETCDCTL_ENDPOINTS; kv --endpoints $SERVER get k"), "v\n");
-    // The password of one cluster does not go to another.
-    for other in ["ETCDCTL_ENDPOINTS=127.0.0.1:1 kv --endpoints $SERVER", "KV_ENDPOINTS=$SERVER kv"]
-    {
+    desk.expect(&format!("{root}; kv get k"), "v\n");
+    // The password goes only to ETCDCTL_ENDPOINTS, and replaces no login elsewhere.
+    for other in [
+        "ETCDCTL_ENDPOINTS=https://$SERVER kv --endpoints $SERVER",
+        "unset ETCDCTL_ENDPOINTS; kv --endpoints $SERVER",
+        "KV_ENDPOINTS=$SERVER kv",
+    ] {
         desk.fails(&format!("{root}; {other} get k"), 6, "not used: ETCDCTL_USER");
     }
 }

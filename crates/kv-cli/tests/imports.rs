@@ -331,6 +331,7 @@ fn wrapped_base64_is_not_read_as_two_variables() {
         assert_eq!(read(&[], format!("A={first}\nEMPTY=\n")), json!({"A": first, "EMPTY": ""}));
         assert_eq!(read(&[], format!("A='{first}'\nTAG=\n")), json!({"A": first, "TAG": ""}));
     }
+    assert_eq!(read(&[], format!("A={}\nAPI_KEY=\n", "c2l4dHk/".repeat(8)))["API_KEY"], "");
     assert_eq!(read(&[], format!("A={}\nFOO=\nB={0}\nSHA=\n", "0f".repeat(32)))["SHA"], "");
 }
 
@@ -350,6 +351,7 @@ fn a_windows_path_in_double_quotes_gains_no_tab() {
             assert_eq!(read(&[], file), json!({"DIR": path}));
         }
     }
+    assert_eq!(read(&[], r#"A="Q:\nWhy?""#), json!({"A": "Q:\nWhy?"}));
     assert_eq!(read(&[], r#"A="Note:\nnone.\ntoo""#), json!({"A": "Note:\nnone.\ntoo"}));
 }
 

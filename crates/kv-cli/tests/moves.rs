@@ -136,8 +136,30 @@ fn a_limited_user_moves_between_its_own_prefixes() {
 }
 
 #[test]
-fn an_undo_of_half_a_move_names_the_other_half() {
-    let desk = desk("a/1 k");
-    desk.fails("kv mv a/ b/ --prefix; kv undo b/ --prefix", 0, "not reverted: 1, such as a/1");
-    desk.fails("kv mv k l; kv undo l", 0, "not reverted: 1, such as k");
+fn an_undo_never_deletes_the_only_copy_of_a_moved_value() {
+    for is_limited in [false, true] {
+        let desk = desk("a/1 a/2 k");
+        if is_limited {
+            desk.limit_to("a/ b/ k l");
+        }
+        for half in ["mv a/ b/ --prefix; kv undo b/ --prefix", "mv k l; kv undo l"] {
+            let undo = desk.sh(&format!("kv {half}"));
+            assert!(undo.code == 3 && undo.err.contains("the only copy"), "{undo:?}");
+            assert_eq!(desk.follow(&undo, "move them back").code, 0);
+            desk.expect("for p in a/ b/ k l; do kv list $p; done", "a/1\na/2\nk\n");
+        }
+        let moved = desk.sh("kv put a/2 a/1; kv mv a/ b/ --prefix; kv put a/1 new");
+        assert_eq!(desk.follow(&moved, "undo").code, 3);
+        desk.expect("kv list a/ --values; kv list b/", "a/1\tnew\na/2\ta/1\nb/1\n");
+        // Once the old key is back, the new one is a copy.
+        desk.expect("{ kv mv k l; kv undo k; kv undo l; } >&2; kv list k; kv list l", "k\n");
+    }
+}
+
+#[test]
+fn a_copy_resumes_without_overwriting_what_others_have_written() {
+    let desk = desk("a/1 a/2 a/3");
+    desk.sh("kv cp a/1 b/1; kv put b/15 other; kv put b/3 theirs");
+    desk.fails("kv cp a/ b/ --prefix", 3, ": b/3 exists");
+    desk.expect("kv del b/3; kv cp a/ b/ --prefix", "1\n3\n");
 }

@@ -117,3 +117,52 @@ fn a_limited_user_can_undo_what_it_may_write() {
     desk.expect("kv del app/K1; kv undo app/K1 | cut -f4", "1\nright\n");
     desk.expect("kv history app/K1 | wc -l; kv diff app/K1 --since 1h | wc -l", "5\n111\n");
 }
+
+#[test]
+fn a_printed_undo_goes_to_its_own_cluster() {
+    let (desk, other) = (Desk::new(), Desk::new());
+    other.sh("kv put app/db precious");
+    let import = desk.sh("echo A=1 | KV_ENDPOINTS=$SERVER kv import - --prefix app/db");
+    assert_eq!(
+        other.follow(&import, "undo").out,
+        "reverted revisions 2-2: 0 restored, 1 deleted\n"
+    );
+    other.expect("kv get app/db", "precious\n");
+    desk.expect("kv list --count-only", "0\n");
+}
+
+#[test]
+fn a_bare_undo_sees_past_the_write_of_another_client() {
+    let desk = Desk::new();
+    desk.sh("seq 100 | sed 's/.*/A&=1/' | kv import - --prefix i/; kv put i/theirs 1; \
+             seq 50 | sed 's/.*/B&=1/' | kv import - --prefix i/");
+    let undo = desk.sh("kv undo i/ --prefix");
+    assert_eq!((undo.code, desk.follow(&undo, "all of them").code), (2, 0));
+    desk.expect("kv list", "i/theirs\n");
+}
+
+#[test]
+fn an_undo_fails_if_a_wrong_value_stays_because_a_lease_has_ended() {
+    let desk = Desk::new();
+    desk.sh("kv put K old --lease $(kv lease grant 600 --id 7)");
+    let import = desk.sh("echo K=wrong | kv import -; kv lease revoke 7");
+    let undo = desk.follow(&import, "undo");
+    assert!(undo.code == 3 && undo.err.contains("such as K keep"), "{undo:?}");
+    assert_eq!(desk.sh("kv undo never --revision 2").code, 0);
+}
+
+#[test]
+fn a_limited_user_can_undo_an_import_into_two_of_its_prefixes() {
+    let desk = Desk::new();
+    desk.limit_to("app/ stg/");
+    let import = desk.sh("printf 'app/A=1\\nstg/A=1\\n' | kv import -");
+    assert_eq!(desk.follow(&import, "undo").out, "reverted revisions 2-2: 0 restored, 2 deleted\n");
+}
+
+#[test]
+fn a_lock_stays_with_its_new_holder() {
+    let desk = Desk::new();
+    desk.sh("kv put app/lock ann --lease $(kv lease grant 600); kv del app/lock; \
+             kv put app/lock bob --lease $(kv lease grant 600)");
+    desk.expect("kv undo app/ --prefix --revision 3 >&2; kv get app/lock", "bob\n");
+}

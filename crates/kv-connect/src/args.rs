@@ -137,8 +137,8 @@ impl ConnectArgs {
     pub fn ignored_variables(&self) -> Option<String> {
         (!self.ignored.is_empty()).then(|| {
             format!(
-                "not used: {}; etcdctl's variables apply only to ETCDCTL_ENDPOINTS and to the flag \
-                 --endpoints, whose addresses need https:// for the files",
+                "not used: {}; etcdctl's variables apply to ETCDCTL_ENDPOINTS, and its files \
+                 also to https:// addresses in the flag --endpoints",
                 self.ignored.join(", ")
             )
         })
@@ -162,7 +162,7 @@ impl ConnectArgs {
         if fallbacks.etcdctl {
             let is_typed = self.named_by == Some(Origin::Flag) && self.tls.credentials.is_none();
             let of_etcdctl = match &self.endpoints {
-                Some(endpoints) if is_typed => etcdctl::beside(endpoints, self.tls.cert.is_some()),
+                Some(endpoints) if is_typed => etcdctl::beside(endpoints),
                 _ if is_named || context.is_some() => None,
                 _ => etcdctl::cluster(),
             };
@@ -223,7 +223,7 @@ impl ConnectArgs {
     }
 
     /// Returns the client addresses as a value for `--endpoints`.
-    fn urls(&self) -> Result<String, String> {
+    pub fn urls(&self) -> Result<String, String> {
         let uses_tls = self.tls.is_used(self.address_list())?;
         let scheme = if uses_tls { "https://" } else { "" };
         let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();

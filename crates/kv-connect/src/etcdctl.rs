@@ -18,8 +18,8 @@ pub(crate) fn cluster() -> Option<Context> {
     Some(Context { insecure_skip_tls_verify, ..credentials(endpoints, has_files) })
 }
 
-/// Returns the credentials for the addresses of `--endpoints`, unless they are of another cluster.
-pub(crate) fn beside(typed: &str, has_certificate: bool) -> Option<Context> {
+/// Returns the files for the addresses of `--endpoints`, unless they are of another cluster.
+pub(crate) fn beside(typed: &str) -> Option<Context> {
     let addresses = |list: &str| endpoints::of_endpoints(&list.replace("https://", "http://")).ok();
     if let Some(own) = text("ENDPOINTS") {
         let own = addresses(&own)?;
@@ -28,10 +28,9 @@ pub(crate) fn beside(typed: &str, has_certificate: bool) -> Option<Context> {
         }
     }
     // An address without a scheme means plaintext here, and a variable must not change that.
-    let mut context = credentials(typed.into(), typed.contains("https://"));
-    // A certificate names its user.
-    context.user.take_if(|_| has_certificate);
-    Some(context)
+    let context = credentials(typed.into(), typed.contains("https://"));
+    // The password could then travel in clear text, and would replace a saved login.
+    Some(Context { user: None, ..context })
 }
 
 /// Returns the names of the variables with credentials that are set, but not in `used`.

@@ -46,7 +46,6 @@ pub(crate) fn load() -> Result<Args, Failure> {
         args.connect.tls.cert_key = None;
     }
     args.connect.weigh_origins(&found);
-    args.invocation = Invocation::new(&args.connect, args.configuration.config.as_deref(), &found);
     if args.configuration.print_config {
         write!(io::stdout(), "{found}").map_err(Failure::Output)?;
         if args.connect.endpoints.is_none()
@@ -68,6 +67,7 @@ pub(crate) fn load() -> Result<Args, Failure> {
     }
     args.open_context()?;
     args.connect.open_credentials();
+    args.invocation = Invocation::new(&args.connect, args.configuration.config.as_deref(), &found);
     Ok(args)
 }
 

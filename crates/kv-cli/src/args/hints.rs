@@ -106,8 +106,14 @@ pub(crate) fn add(mut error: clap::Error, program: &Command) -> clap::Error {
                 error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
             }
         }
+        (ErrorKind::TooManyValues, "--prefix") => {
+            return with_only(error, "--prefix takes no value: write the prefix as an argument");
+        }
         (ErrorKind::TooManyValues, flag) if flag.starts_with("--") && !flag.contains(' ') => {
-            return with_only(error, &format!("{flag} takes no value: write it alone, or omit it"));
+            return with_only(
+                error,
+                &format!("{flag} takes no value: omit it, or write it alone to turn it on"),
+            );
         }
         (ErrorKind::UnknownArgument, "--prefix") if !path.is_empty() => {
             return with_only(error, "this command does not work on a range of keys");

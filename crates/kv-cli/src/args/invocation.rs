@@ -9,24 +9,25 @@ use kv_connect::ConnectArgs;
 
 use crate::escape;
 
-/// `kv-cli` with the connection flags that were typed. Without them, a suggested command would go
-/// to another cluster, where the same revisions are other changes. The default is for the prompt.
+/// `kv-cli` with flags that name the cluster, however it was chosen. With other variables or
+/// another context in use, a suggested command would otherwise go to a cluster where the same
+/// revisions are other changes. The default is for the prompt.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invocation(String);
 
 impl Invocation {
+    /// Takes the options once they are complete.
     pub(super) fn new(connect: &ConnectArgs, file: Option<&Path>, found: &Configuration) -> Self {
         let ConnectArgs { tls, login, .. } = connect;
-        let offset = Some(connect.client_port_offset.to_string());
         // A password must not appear in the output.
         let user = login.user.as_ref().and_then(|it| it.split(':').next()).map(str::to_owned);
-        let texts = [
-            ("cluster", &connect.cluster),
-            ("client-port-offset", &offset),
-            ("endpoints", &connect.endpoints),
-            ("context", &connect.context),
-            ("user", &user),
-        ];
+        // Beside any other name of a cluster, a context is only left over from a variable.
+        let is_context =
+            ["cluster", "endpoints", "credentials"].iter().all(|it| found.origin(it).is_none());
+        let place = match connect.context.clone().filter(|_| is_context) {
+            Some(name) => ("context", name),
+            None => ("endpoints", connect.urls().unwrap_or_default()),
+        };
         let files = [
             ("password-file", &login.password_file),
             ("credentials", &tls.credentials),
@@ -34,15 +35,19 @@ impl Invocation {
             ("cert", &tls.cert),
             ("cert-key", &tls.cert_key),
         ];
-        let texts = texts.map(|(name, it)| (name, it.as_ref().map(String::as_bytes)));
         let files = files.map(|(name, it)| (name, it.as_ref().map(|it| it.as_os_str().as_bytes())));
-        let is_typed = |name: &str| found.origin(name) == Some(&Origin::Flag);
-        let typed = texts.into_iter().chain(files).filter(|(name, _)| is_typed(name));
-        let mut words = vec!["kv-cli".to_owned()];
+        // Variables and files still count later, except beside `--context`.
+        let is_needed = |name: &str| {
+            found.origin(name).is_some_and(|it| *it == Origin::Flag || place.0 == "context")
+        };
+        let user = ("user", user.as_ref().map(String::as_bytes));
+        let typed = [user].into_iter().chain(files).filter(|(name, _)| is_needed(name));
+        let mut words =
+            vec![format!("kv-cli --{} {}", place.0, escape::for_shell(place.1.as_bytes()))];
         for (name, value) in typed.chain([("config", file.map(|it| it.as_os_str().as_bytes()))]) {
             words.extend(value.map(|value| format!("--{name} {}", escape::for_shell(value))));
         }
-        if is_typed("insecure-skip-tls-verify") {
+        if tls.insecure_skip_tls_verify {
             words.push("--insecure-skip-tls-verify".into());
         }
         Self(words.join(" ") + " ")

@@ -29,10 +29,10 @@ impl Revisions {
 }
 
 impl Spans {
-    /// Adds a revision after all others.
+    /// Adds a revision that is not before any other.
     pub(crate) fn push(&mut self, revision: Revision) {
         match self.0.last_mut() {
-            Some((_, last)) if last.next() == revision => *last = revision,
+            Some((_, last)) if last.next() >= revision => *last = revision,
             _ => self.0.push((revision, revision)),
         }
     }
@@ -47,9 +47,17 @@ impl Spans {
         Some((self.0.first()?.0, self.0.last()?.1))
     }
 
-    /// Returns the number of ranges.
-    pub(crate) fn count(&self) -> usize {
-        self.0.len()
+    /// Divides them into parts of at most `size` ranges.
+    pub(crate) fn chunks(&self, size: usize) -> impl DoubleEndedIterator<Item = Self> {
+        self.0.chunks(size).map(|it| Self(it.into()))
+    }
+}
+
+impl FromIterator<Revision> for Spans {
+    fn from_iter<T: IntoIterator<Item = Revision>>(ascending: T) -> Self {
+        let mut spans = Self::default();
+        ascending.into_iter().for_each(|it| spans.push(it));
+        spans
     }
 }
 

@@ -64,9 +64,7 @@ struct Done {
     keys: usize,
     transactions: usize,
     revision: Revision,
-    /// These are apart, because a user may have no permission for a prefix that has both.
-    source: Receipt,
-    destination: Receipt,
+    receipt: Receipt,
 }
 
 pub(crate) fn run(
@@ -106,18 +104,17 @@ pub(crate) fn run(
         })?;
         written(out.flush())?;
     }
+    let (noun, past) = match verb {
+        Verb::Copy => ("this copy", "copied"),
+        Verb::Move => ("this move", "moved"),
+    };
     if args.prefix {
-        done.source.print("the deletions at the source", kv, invocation);
-        done.destination.print("the changes at the destination", kv, invocation);
+        done.receipt.print(noun, kv, invocation);
     }
     match outcome {
         Err(failure) if done.keys > 0 => {
-            let (past, how) = match verb {
-                Verb::Copy => ("copied", "again with --force"),
-                Verb::Move => ("moved", "again"),
-            };
             let rest = format!(
-                "earlier transactions have {past} {} keys: for the rest, run the command {how}",
+                "earlier transactions have {past} {} keys: for the rest, run the command again",
                 done.keys
             );
             Err(Failure::Partial(Box::new(failure), rest))
@@ -155,8 +152,8 @@ impl Transfer<'_> {
                         .any(|it| it.last().is_some_and(u8::is_ascii_alphanumeric)) =>
             {
                 Err(Failure::Usage(format!(
-                    "{source} would be replaced by {destination} in each key, which adds or removes \
-                     a slash: end both with a slash, or neither"
+                    "{source} would be replaced by {destination} in each key, which adds or \
+                     removes a slash: end both with a slash, or neither"
                 )))
             }
             _ => Ok(()),
@@ -250,11 +247,39 @@ impl Transfer<'_> {
         taken.retain(|key| is_source(&[self.source, &key[self.destination.len()..]].concat()));
         // A key that moves away makes space for another.
         taken.retain(|key| self.verb == Verb::Copy || !is_source(key));
+        // So an interrupted copy can be run again without overwriting what others have written.
+        if self.verb == Verb::Copy && self.args.prefix && !taken.is_empty() {
+            let copied =
+                self.copied(span(first, last), span(&taken[0], &self.target(last)), revision)?;
+            taken.retain(|key| !copied.contains(key));
+        }
         let Some(example) = taken.first().map(|key| escape::abridged(key)) else { return Ok(()) };
         Err(Failure::Comparison(match taken.len() {
             1 => format!("{example} exists: add --force to overwrite it"),
             all => format!("{all} keys exist, such as {example}: add --force to overwrite them"),
         }))
+    }
+
+    /// Returns the keys in `targets` that already have the value and the lease of their source.
+    fn copied(
+        &self,
+        mut sources: Range,
+        mut targets: Range,
+        revision: Revision,
+    ) -> Result<BTreeSet<Bytes>, Failure> {
+        (sources.options.revision, targets.options.revision) = (Some(revision), Some(revision));
+        let (mut targets, mut copied) = (self.kv.pairs(targets).peekable(), BTreeSet::new());
+        for source in self.kv.pairs(sources) {
+            let source = source?;
+            let key = self.target(&source.key);
+            let is_due = |it: &Result<KeyValue, _>| !it.as_ref().is_ok_and(|it| *it.key > *key);
+            while let Some(it) = targets.next_if(is_due).transpose()? {
+                if (&*it.key, &it.value, it.lease) == (&*key, &source.value, source.lease) {
+                    copied.insert(it.key);
+                }
+            }
+        }
+        Ok(copied)
     }
 
     /// Fails unless the transfer can take several transactions, and the user accepts that.
@@ -316,9 +341,9 @@ impl Transfer<'_> {
         done.keys += batch.pairs.len();
         done.transactions += 1;
         done.revision = revision;
-        done.destination.add(revision, batch.targets.iter().map(Vec::as_slice));
+        done.receipt.add(revision, batch.targets.iter().map(Vec::as_slice));
         if self.verb == Verb::Move {
-            done.source.add(revision, batch.pairs.iter().map(|pair| &*pair.key));
+            done.receipt.add(revision, batch.pairs.iter().map(|pair| &*pair.key));
         }
     }
 }

@@ -7,13 +7,14 @@ use std::slice;
 use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, Watch};
 use kv_client::{Client, Kv};
 
+use crate::args::invocation::Invocation;
 use crate::args::revisions::Revisions;
 use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
 use crate::interrupt;
 use crate::keys::diff::Difference;
 use crate::keys::write::found;
-use crate::keys::{latest, restore, retained};
+use crate::keys::{latest, moved, restore, retained};
 use crate::output::events;
 use crate::output::{self, Format, written};
 
@@ -67,7 +68,7 @@ pub(crate) fn undo(
     key: &[u8],
     chosen: Option<&Revisions>,
     kv: &Kv,
-    format: Format,
+    (format, invocation): (Format, &Invocation),
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let now = kv.get(key)?;
@@ -84,11 +85,16 @@ pub(crate) fn undo(
             None => return Err(Failure::NotFound),
         },
     };
-    let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
-    if difference.key().is_empty() {
-        return Err(Failure::NotFound);
+    let mut all = vec![Difference { before: value_before(key, changed, kv)?, after: now }];
+    if let Some(why) = moved::spare(&mut all, |_| false, kv, invocation)? {
+        return Err(Failure::Comparison(why));
     }
-    let write = |it: &Difference| kv.with(|client| restore::write(slice::from_ref(it), client));
+    let mut difference = all.remove(0);
+    let write = |it: &Difference| match it.key() {
+        // The key exists neither then nor now.
+        [] => kv.revision().map(Some),
+        _ => kv.with(|client| restore::write(slice::from_ref(it), client)),
+    };
     let had_lease = difference.before.as_ref().and_then(|pair| pair.lease);
     let (revision, lease) = match write(&difference) {
         Err(error) if is_lease_missing(&error) => {

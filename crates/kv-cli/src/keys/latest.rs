@@ -2,7 +2,7 @@
 //!
 //! The store does not record which revisions belong to one command. But `import`, `undo`, `cp` and
 //! `mv` begin another transaction only when one is full, and change each key once. So a revision
-//! may continue the one before it if that was full, and has changed other keys.
+//! may continue an earlier one if that was full, and has changed other keys.
 //!
 //! That is only evidence. It decides whether `undo` asks, and never what it reverts.
 
@@ -18,12 +18,15 @@ use crate::{escape, interrupt, output};
 /// The number of revisions that are read first, and the factor by which it grows.
 const WINDOW: u64 = 16;
 
+/// Other clients may have written this many single keys between two transactions of a command.
+const MAX_BETWEEN: usize = 8;
+
 /// The latest change under a prefix.
 pub(super) struct Latest {
     pub(super) revision: Revision,
-    /// The first revision of the command that may have made it.
-    pub(super) first: Revision,
-    /// The same for the change before that, if it is retained.
+    /// The revisions of the command that may have made it, in ascending order.
+    pub(super) parts: Vec<Revision>,
+    /// The first revision of the command before that, if it is retained.
     pub(super) previous: Option<Revision>,
 }
 
@@ -46,13 +49,14 @@ pub(super) fn find(
     loop {
         let after = Revision::new(now.saturating_sub(window)).max(oldest);
         let changes = changes(kv.changes(Watch::prefix(prefix).from_revision(after.next()))?)?;
-        let first = beginning(&changes, kv, max_operations);
-        let previous = first.and_then(|first| beginning(&changes[..first], kv, max_operations));
-        // A command that begins with the first change of the window may begin before it.
-        if after == oldest || previous.is_some_and(|at| at > 0) {
-            return Ok(changes.last().zip(first).map(|(last, first)| Latest {
+        let own = parts(&changes, kv, max_operations);
+        let earlier = &changes[..own.first().copied().unwrap_or_default()];
+        let previous = parts(earlier, kv, max_operations).first().copied();
+        // A command that begins among the first changes of the window may begin before it.
+        if after == oldest || previous.is_some_and(|at| at > MAX_BETWEEN) {
+            return Ok(changes.last().map(|last| Latest {
                 revision: last.revision,
-                first: changes[first].revision,
+                parts: own.iter().map(|at| changes[*at].revision).collect(),
                 previous: previous.map(|at| changes[at].revision),
             }));
         }
@@ -81,19 +85,29 @@ fn changes(
     Ok(changes)
 }
 
-/// Returns the position at which the command may have begun that has made the last change.
-fn beginning(changes: &[Change], kv: &Kv, max_operations: usize) -> Option<usize> {
+/// Returns the positions of the command that may have made the last change, in ascending order.
+fn parts(changes: &[Change], kv: &Kv, max_operations: usize) -> Vec<usize> {
+    let Some((last, earlier)) = changes.split_last() else { return Vec::new() };
     let is_full = |it: &Change, next: &Change| {
         batch::may_be_full(it.keys.len(), it.bytes + next.bytes, max_operations)
     };
-    let mut keys: HashSet<_> = changes.last()?.keys.iter().collect();
-    let continued = changes.windows(2).rev().take_while(|pair| {
-        let (it, next) = (&pair[0], &pair[1]);
+    let mut keys: HashSet<_> = last.keys.iter().collect();
+    let mut parts = vec![earlier.len()];
+    for (at, it) in earlier.iter().enumerate().rev() {
+        let next_at = parts[parts.len() - 1];
+        let next = &changes[next_at];
         // The prefix may have only a part of the transaction's keys.
-        it.keys.iter().all(|key| keys.insert(key))
+        if !it.keys.iter().any(|key| keys.contains(key))
             && (is_full(it, next) || whole(kv, it.revision).is_some_and(|it| is_full(&it, next)))
-    });
-    Some(changes.len() - 1 - continued.count())
+        {
+            keys.extend(&it.keys);
+            parts.push(at);
+        } else if it.keys.len() > 1 || last.keys.len() == 1 || next_at - at > MAX_BETWEEN {
+            break;
+        }
+    }
+    parts.reverse();
+    parts
 }
 
 /// Warns if a revision has also changed keys that were not reverted, as `mv` does.

@@ -1,15 +1,15 @@
 //! [`Receipt`]: tells the user how to undo a command that has changed many keys.
 
 use kv_client::Kv;
-use kv_client::kv_proto::{Range, Revision};
+use kv_client::kv_proto::Revision;
 
 use crate::args::invocation::Invocation;
 use crate::args::revisions::Spans;
-use crate::keys::retained;
-use crate::{escape, output};
+use crate::keys::{readable, retained};
+use crate::output;
 
-/// More ranges of revisions than this are too long for a command.
-const MAX_SPANS: usize = 100;
+/// The ranges of revisions in one command. Linux limits an argument to 128 KiB.
+const MAX_SPANS: usize = 4000;
 
 /// The revisions that a command has written, and where.
 #[derive(Debug, Default)]
@@ -31,28 +31,30 @@ impl Receipt {
 
     /// Prints the command that reverts `what`, unless nothing was changed.
     pub(crate) fn print(&self, what: &str, kv: &Kv, invocation: &Invocation) {
-        let (Some((first, last)), Some(prefix)) = (self.revisions.bounds(), &self.prefix) else {
+        let (Some((first, _)), Some(prefix)) = (self.revisions.bounds(), &self.prefix) else {
             return;
         };
+        match readable::parts(kv, prefix).and_then(|parts| retained::oldest(kv, &parts[0])) {
+            // A large command can push its own beginning out of the history.
+            Ok(oldest) if oldest >= first => output::warn(&format!(
+                "{what} cannot be undone: the state before it has been compacted already"
+            )),
+            _ => {
+                for command in self.commands(invocation) {
+                    output::note(&format!("to undo {what}, run: {command}"));
+                }
+            }
+        }
+    }
+
+    /// Returns the commands that revert exactly these revisions. It is nearly always one.
+    pub(super) fn commands(&self, invocation: &Invocation) -> Vec<String> {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
         // Half a character would have to be escaped.
         let prefix = match str::from_utf8(prefix) {
             Err(cut) if cut.error_len().is_none() => &prefix[..cut.valid_up_to()],
             _ => prefix,
         };
-        // A large command can push its own beginning out of the history.
-        if retained::oldest(kv, &Range::prefix(prefix)).is_ok_and(|oldest| oldest >= first) {
-            return output::warn(&format!(
-                "{what} cannot be undone: the state before it has been compacted already"
-            ));
-        }
-        output::note(&if self.revisions.count() <= MAX_SPANS {
-            format!("to undo {what}, run: {}", invocation.undo(prefix, &self.revisions))
-        } else {
-            format!(
-                "to undo {what}, and all that others have changed under {} meanwhile, run: {}",
-                escape::for_shell(prefix),
-                invocation.undo(prefix, format_args!("{first}-{last}"))
-            )
-        });
+        self.revisions.chunks(MAX_SPANS).rev().map(|it| invocation.undo(prefix, it)).collect()
     }
 }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::keys::diff::{Difference, differences};
 use crate::keys::latest::{self, Latest};
 use crate::keys::receipt::Receipt;
-use crate::keys::{batch, restore, retained};
+use crate::keys::{batch, moved, readable, restore, retained};
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
@@ -31,7 +31,15 @@ pub(crate) fn run(
     if prefix.is_empty() && !matches!(chosen, Some(Revisions::Only(_))) {
         return Err(Failure::Usage("the prefix is empty, so this could change every key".into()));
     }
-    let oldest = retained::oldest(kv, &Range::prefix(prefix))?;
+    // The keys of one command may have no common prefix that its user may read.
+    let parts = match chosen {
+        Some(Revisions::Only(_)) => readable::parts(kv, prefix)?,
+        _ => vec![Range::prefix(prefix)],
+    };
+    if parts != [Range::prefix(prefix)] {
+        output::note("this covers only the keys that you may read");
+    }
+    let oldest = retained::oldest(kv, &parts[0])?;
     let max_operations = batch::max_operations(client)?;
     let (revisions, latest) = if let Some(chosen) = chosen {
         (chosen, None)
@@ -45,10 +53,14 @@ pub(crate) fn run(
     }
     let (before, now) = (Revision::new(revisions.first().get() - 1), kv.revision()?);
     let (mut all, overwritten) = match &revisions {
-        Revisions::From(_) => (since(kv, prefix, before, now)?, Vec::new()),
-        Revisions::Only(spans) => only(kv, prefix, spans, now)?,
+        Revisions::From(_) => (since(kv, prefix, before, now)?, BTreeSet::new()),
+        Revisions::Only(spans) => only(kv, &parts, spans, now)?,
     };
-    skip_expired(&mut all, kv)?;
+    let stranded = skip_expired(&mut all, kv)?;
+    let is_reverted = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
+    let spared = moved::spare(&mut all, is_reverted, kv, invocation)?;
+    // Between two transactions, a moved value is in both places rather than in neither.
+    all.sort_by_key(|it| it.before.is_none());
 
     let mut receipt = Receipt::default();
     if let Err((done, failure)) = revert(&all, max_operations, client, &mut receipt) {
@@ -68,18 +80,25 @@ pub(crate) fn run(
         (_, Revisions::Only(spans)) => writeln!(out, "reverted revisions {spans}: {counts}"),
     })?;
     written(out.flush())?;
-    if let Some(latest) = latest {
+    if let Some(latest) = latest.filter(|_| spared.is_none()) {
         latest::warn_of_others(kv, latest.revision, |key| key.starts_with(prefix));
         explain(&latest, prefix, kv, invocation);
     }
     receipt.print("this undo", kv, invocation);
-    let Some(example) = overwritten.first() else { return Ok(()) };
-    let (count, example) = (overwritten.len(), escape::abridged(example));
-    let rest = format!(
-        "{count} of the keys stay as they are, because later revisions have changed them: see \
-         'history' for {example} and the others"
-    );
-    Err(Failure::Partial(Box::new(Failure::Otherwise), rest))
+    let mut reasons = Vec::from_iter(overwritten.first().map(|example| {
+        format!(
+            "{} of the keys stay as they are, because later revisions have changed them: see \
+             'history' for {} and the others",
+            overwritten.len(),
+            escape::abridged(example)
+        )
+    }));
+    if let (Revisions::Only(_), Some(example)) = (&revisions, stranded.first()) {
+        let example = escape::abridged(example);
+        reasons.push(format!("keys such as {example} keep their new values, without a lease"));
+    }
+    reasons.extend(spared);
+    if reasons.is_empty() { Ok(()) } else { Err(Failure::Incomplete(reasons.join("\n"))) }
 }
 
 /// Fails unless there is a latest change, and it is all that its command has done.
@@ -96,13 +115,14 @@ fn expect_whole(
             "nothing was changed: the history begins at revision {oldest}, and no key with this \
              prefix has changed since; a backup may still have earlier values"
         ))),
-        Some(Latest { revision, first, .. }) if first < revision => Err(Failure::Usage(format!(
-            "nothing was changed: revisions {first} to {revision} look like the parts of one \
-             import, undo, copy or move\n\
+        Some(Latest { revision, parts, .. }) if parts.len() > 1 => Err(Failure::Usage(format!(
+            "nothing was changed: revisions {} to {revision} look like the parts of one import, \
+             undo, copy or move\n\
              to revert all of them, run: {}\n\
              to revert only the last, run: {}",
-            invocation.undo(prefix, first),
-            invocation.undo(prefix, revision),
+            parts[0],
+            invocation.undo(prefix, parts.iter().copied().collect::<Spans>()),
+            invocation.undo(prefix, Spans::from_iter([revision])),
         ))),
         Some(latest) => Ok(latest),
     }
@@ -137,11 +157,12 @@ fn since(
     let mut all = all.collect::<Result<Vec<_>, _>>()?;
     // A lock must not be taken from its holder.
     let is_held = |it: &mut Difference| {
-        it.before.is_none() && it.after.as_ref().is_some_and(|pair| pair.lease.is_some())
+        let Some(holder) = it.after.as_ref().and_then(|pair| pair.lease) else { return false };
+        it.before.as_ref().is_none_or(|pair| pair.lease.is_some_and(|earlier| earlier != holder))
     };
     let held = all.extract_if(.., is_held).count();
     if held > 0 {
-        output::warn(&format!("{held} of the new keys stay, because they have a lease"));
+        output::warn(&format!("{held} of the keys stay, because they have a new lease"));
     }
     Ok(all)
 }
@@ -150,41 +171,44 @@ fn since(
 /// revisions have overwritten since.
 fn only(
     kv: &Kv,
-    prefix: &[u8],
+    parts: &[Range],
     spans: &Spans,
     now: Revision,
-) -> Result<(Vec<Difference>, Vec<Bytes>), Failure> {
+) -> Result<(Vec<Difference>, BTreeSet<Bytes>), Failure> {
     let (first, last) = spans.bounds().unwrap_or_default();
     if last > now {
         let why = format!("revision {last} does not exist yet: the current one is {now}");
         return Err(Failure::Usage(why));
     }
     let mut changed = BTreeMap::<Bytes, Difference>::new();
-    for event in kv.changes(Watch::prefix(prefix).from_revision(first).with_previous())? {
-        let event = event?;
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        } else if event.kv.mod_revision > last {
-            break;
-        } else if spans.contains(event.kv.mod_revision) {
-            let unchanged = Difference { before: event.prev, after: None };
-            let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
-            difference.after = (event.kind == EventKind::Put).then_some(event.kv);
+    for part in parts {
+        let watch = Watch::new(&*part.key, &*part.range_end).from_revision(first).with_previous();
+        for event in kv.changes(watch)? {
+            let event = event?;
+            if interrupt::is_pending() {
+                return Err(Failure::Interrupted);
+            } else if event.kv.mod_revision > last {
+                break;
+            } else if spans.contains(event.kv.mod_revision) {
+                let unchanged = Difference { before: event.prev, after: None };
+                let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
+                difference.after = (event.kind == EventKind::Put).then_some(event.kv);
+            }
         }
     }
     // An event lacks its previous value after a compaction, as if the key had been new.
-    let oldest = retained::oldest(kv, &Range::prefix(prefix))?;
+    let oldest = retained::oldest(kv, &parts[0])?;
     if first <= oldest {
         return Err(retained::too_old(first, oldest));
     }
     let mut current = BTreeMap::new();
-    for pair in kv.list(prefix) {
+    for pair in parts.iter().flat_map(|it| kv.pairs(it.clone())) {
         let pair = pair?;
         if changed.contains_key(&pair.key) {
             current.insert(pair.key.clone(), pair);
         }
     }
-    let (mut all, mut overwritten) = (Vec::new(), Vec::new());
+    let (mut all, mut overwritten) = (Vec::new(), BTreeSet::new());
     let content = |pair: &Option<KeyValue>| pair.as_ref().map(|it| (it.value.clone(), it.lease));
     for (key, Difference { before, after }) in changed {
         let current = current.remove(&key);
@@ -195,15 +219,15 @@ fn only(
         if content(&current) == content(&after) {
             all.push(Difference { before, after: current });
         } else {
-            overwritten.push(key);
+            overwritten.insert(key);
         }
     }
     Ok((all, overwritten))
 }
 
 /// Leaves out the keys whose lease has ended: a lock must not return without a lease, and be held
-/// for ever.
-fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
+/// for ever. Returns those that keep a later value without a lease.
+fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<Vec<Bytes>, Failure> {
     let lease_of = |it: &Difference| it.before.as_ref()?.lease;
     let mut expired = BTreeSet::new();
     for id in all.iter().filter_map(lease_of).collect::<BTreeSet<_>>() {
@@ -213,13 +237,12 @@ fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<(), Failure> {
         }
     }
     let skipped = all.extract_if(.., |it| lease_of(it).is_some_and(|id| expired.contains(&id)));
-    match skipped.count() {
-        0 => {}
-        count => {
-            output::warn(&format!("{count} of the keys stay as they are: their leases have ended"));
-        }
+    let skipped: Vec<_> = skipped.map(|it| it.after).collect();
+    if !skipped.is_empty() {
+        let count = skipped.len();
+        output::warn(&format!("{count} of the keys stay as they are: their leases have ended"));
     }
-    Ok(())
+    Ok(skipped.into_iter().flatten().filter(|it| it.lease.is_none()).map(|it| it.key).collect())
 }
 
 /// Reverts the keys in as few transactions as possible. A failure comes with the number of keys

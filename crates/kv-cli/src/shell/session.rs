@@ -217,11 +217,11 @@ impl Session {
         let (kv, key) = (self.kv()?, args.key.as_bytes());
         let since = args.since.map(|ago| retained::revision_ago(ago, &mut self.client));
         let chosen = since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision);
+        let style = (self.format, &self.invocation);
         if args.prefix {
-            let style = (self.format, &self.invocation);
             rollback::run(key, chosen, (&kv, &mut self.client), style, out)
         } else {
-            history::undo(key, chosen.as_ref(), &kv, self.format, out)
+            history::undo(key, chosen.as_ref(), &kv, style, out)
         }
     }
 

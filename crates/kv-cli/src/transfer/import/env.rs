@@ -38,7 +38,7 @@ pub(super) fn read(mut text: &str, args: &ImportArgs) -> Result<Vec<Entry>, Stri
             if is_unquoted && is_wrapped_base64(line, split_line(rest).0) {
                 return Err(format!(
                     "line {number}: the value of {} looks like base64 that continues in the next \
-                     line: join the lines, as 'base64 -w0' does, or else put the value in quotes",
+                     line: if so, join the lines, as 'base64 -w0' does; otherwise put it in quotes",
                     escape::abridged(name.as_bytes())
                 ));
             }
@@ -84,6 +84,8 @@ fn is_wrapped_base64(line: &str, next: &str) -> bool {
     WIDTHS.contains(&first.len())
         && !first.bytes().all(|byte| byte.is_ascii_hexdigit())
         && (1..=first.len()).contains(&next.len())
+        // `API_KEY=` is valid base64, but more likely a name.
+        && (next.len() <= 4 || next.contains(char::is_lowercase))
         && STANDARD.decode(next.replace('-', "+").replace('_', "/")).is_ok()
 }
 
@@ -92,11 +94,14 @@ fn is_wrapped_base64(line: &str, next: &str) -> bool {
 fn has_windows_path(text: &str) -> bool {
     let is_name =
         |after: &str| after.chars().take(2).filter(|it| it.is_alphanumeric()).count() == 2;
+    let is_capitalised = |it: &str| it.starts_with(char::is_uppercase);
     let has_drive = text.match_indices(":\\").any(|(at, _)| {
         let mut word = text[..at].chars().rev().take_while(|it| it.is_alphanumeric());
         word.next().is_some_and(|it| it.is_ascii_alphabetic())
             && word.next().is_none()
             && is_name(&text[at + 2..])
+            // `Q:\nWhat` begins a line.
+            && !text[at..].strip_prefix(r":\n").is_some_and(is_capitalised)
     });
     let is_host = |it: &str| is_name(it) && !it.contains(BLANKS);
     let is_root =

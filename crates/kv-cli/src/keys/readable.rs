@@ -1,0 +1,45 @@
+//! The parts of a prefix that the user may read.
+
+use kv_client::kv_proto::auth::{Permission, Right};
+use kv_client::kv_proto::{ExitCode, Range, Span};
+use kv_client::{Client, Error, Kv};
+
+use crate::failure::Failure;
+
+/// Returns the prefix itself, or else those of the user's permissions that lie within it. They may
+/// overlap. Fails if there are none.
+pub(super) fn parts(kv: &Kv, prefix: &[u8]) -> Result<Vec<Range>, Failure> {
+    let whole = Range::prefix(prefix);
+    let mut probe = whole.clone();
+    probe.options.count_only = true;
+    let denial = match kv.range(&probe) {
+        Err(error) if error.exit_code() == ExitCode::NotPermitted => error,
+        answer => return Ok(answer.map(|_| vec![whole])?),
+    };
+    let mut parts = kv.with(own_permissions).unwrap_or_default();
+    parts.retain(|it| it.right != Right::Write);
+    let parts: Vec<_> = parts.into_iter().filter_map(|it| within(&whole, it)).collect();
+    if parts.is_empty() { Err(denial.into()) } else { Ok(parts) }
+}
+
+fn own_permissions(client: &mut Client) -> Result<Vec<Permission>, Error> {
+    let (user, mut all) = (client.auth_status()?.user.unwrap_or_default(), Vec::new());
+    for role in client.roles_of(&user)? {
+        all.extend(client.permissions_of(&role)?);
+    }
+    Ok(all)
+}
+
+/// Returns the keys that are in both.
+fn within(whole: &Range, Permission { key, range_end, .. }: Permission) -> Option<Range> {
+    let outer = Span::parse(&whole.key, &whole.range_end).ok()?;
+    let inner = Span::parse(&key, &range_end).ok()?;
+    let start = key.as_slice().max(&whole.key);
+    let end = match (inner, outer) {
+        (Span::One(_), _) => &[],
+        (Span::Between(_, end), Span::Between(_, limit)) => end.min(limit),
+        (Span::Between(_, end), _) => end,
+        (Span::From(_), _) => &whole.range_end,
+    };
+    (inner.contains(start) && outer.contains(start)).then(|| Range::new(start.into(), end.into()))
+}
