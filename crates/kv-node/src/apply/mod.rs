@@ -81,6 +81,8 @@ pub struct Parts<H> {
     /// The members of the cluster while the state has none.
     pub bootstrap_members: ClusterConfig,
     pub completeness: Completeness,
+    /// The end of the log at the start.
+    pub logged: Index,
     pub policy: Policy,
     pub thresholds: Thresholds,
     pub shared: Shared,
@@ -118,6 +120,8 @@ pub struct Applier<H> {
     /// The index after which the event loop retains the log for a backup.
     retained_after: Option<u64>,
     revision_times: RevisionTimes,
+    /// The end of the log at the start, until it is applied.
+    logged: Option<Index>,
     /// Counts the requests for the sample of the activity, whose period ends at `period_ends_at`.
     requests: u64,
     period_ends_at: Time,
@@ -147,6 +151,7 @@ impl<H: Host> Applier<H> {
             archive: ArchiveProgress::default(),
             retained_after: None,
             revision_times: RevisionTimes::new(parts.host.saved_times()),
+            logged: Some(parts.logged),
             requests: 0,
             period_ends_at: Time::ZERO,
             commits: Arc::default(),
@@ -400,6 +405,11 @@ impl<H: Host> Applier<H> {
 
     /// Records when the revision was reached, unless the node is replaying the past.
     fn note_revision(&mut self, now: Time) {
+        // After a crash, entries that were acknowledged long ago may be committed only now.
+        if let Some(logged) = self.logged {
+            self.revision_times.interrupt();
+            self.logged = (self.applied() < logged).then_some(logged);
+        }
         let (revision, timeline) = (self.store().revision(), self.store().cluster().timeline.id());
         if self.completeness.is_complete() && self.revision_times.is_new(timeline, revision) {
             let now = Moment { time: now, unix_millis: self.shared.clock.unix_millis() };

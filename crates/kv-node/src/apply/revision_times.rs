@@ -20,6 +20,9 @@ const RESOLUTION: Duration = Duration::from_secs(1);
 /// Above this number, the older half of the samples is thinned out.
 const MAX_SAMPLES: usize = 16_384;
 
+/// That dates no change later than by this fraction of its age.
+const AGE_PER_ERROR: u32 = 300;
+
 const MAX_FRAME_BYTES: usize = 64;
 
 /// The record, for the host to save.
@@ -92,7 +95,9 @@ impl RevisionTimes {
         if std::mem::replace(&mut self.timeline, timeline) != timeline {
             let unread = std::mem::take(&mut self.unread);
             if self.samples.is_empty() {
-                read(&unread, timeline, now).into_iter().for_each(|sample| self.push(sample));
+                for sample in read(&unread, timeline, now) {
+                    self.push(now, sample);
+                }
             }
         }
         let follows_gap = !std::mem::replace(&mut self.is_continuous, true);
@@ -108,7 +113,7 @@ impl RevisionTimes {
             self.open_until = Some(now.time + RESOLUTION);
         }
         let Moment { time, unix_millis } = now;
-        self.push(Sample { revision, unix_millis, follows_gap, time: Some(time) });
+        self.push(now, Sample { revision, unix_millis, follows_gap, time: Some(time) });
     }
 
     /// Must be called when the state has skipped entries.
@@ -116,18 +121,27 @@ impl RevisionTimes {
         self.is_continuous = false;
     }
 
-    fn push(&mut self, sample: Sample) {
+    fn push(&mut self, now: Moment, sample: Sample) {
         self.samples.push(sample);
         if self.samples.len() > MAX_SAMPLES {
-            let (mut place, mut has_lost_gap) = (0, false);
-            self.samples.retain_mut(|sample| {
-                let stays = place % 2 == 0 || place > MAX_SAMPLES / 2;
-                place += 1;
-                sample.follows_gap |= has_lost_gap;
-                has_lost_gap = sample.follows_gap && !stays;
-                stays
-            });
+            self.thin_out(now);
         }
+    }
+
+    /// The revisions of a dropped sample get the time of the next one, so that must be near.
+    fn thin_out(&mut self, now: Moment) {
+        let mut kept = vec![self.samples[0]];
+        for pair in self.samples[1..=MAX_SAMPLES / 2].windows(2) {
+            let (it, next, age) = (pair[0], pair[1], now.since(&pair[1]));
+            let width = now.since(&kept[kept.len() - 1]).saturating_sub(age);
+            if it.follows_gap || next.follows_gap || width > age / AGE_PER_ERROR {
+                kept.push(it);
+            }
+        }
+        // Only thousands of restarts leave that many.
+        kept.drain(..kept.len().saturating_sub(MAX_SAMPLES * 7 / 16));
+        kept[0].follows_gap = true;
+        self.samples.splice(..MAX_SAMPLES / 2, kept);
     }
 
     fn last_revision(&self) -> Revision {
@@ -244,11 +258,24 @@ mod tests {
         for (times, now) in [(times, moment(0, 36_000_000)), (restarted, moment(36_000_000, 0))] {
             let at = |ago| times.at(now, millis(ago)).map(Revision::get);
             assert!((353_995..=354_005).contains(&at(600_000).unwrap()));
-            assert!((17_800..=18_005).contains(&at(34_200_000).unwrap()));
+            assert!((16_860..=18_005).contains(&at(34_200_000).unwrap()));
             let age = |revision| times.age(now, Revision::new(revision));
             assert!((millis(599_000)..=millis(600_000)).contains(&age(354_005).unwrap()));
             assert_eq!((age(5), age(400_000)), (None, None));
             assert_eq!((at(36_000_000), at(36_000_001)), (Some(5), None));
+        }
+    }
+
+    #[test]
+    fn rare_changes_keep_their_times_when_frequent_ones_follow() {
+        let (mut times, mut file) = (RevisionTimes::default(), Vec::new());
+        for revision in 1..20_000_u64 {
+            let seconds = 800 * revision.min(7) + revision.saturating_sub(7);
+            note(&mut times, &mut file, moment(0, 1000 * seconds), revision);
+        }
+        for revision in 2..7 {
+            let age = times.age(moment(0, 30_000_000), Revision::new(revision));
+            assert_eq!(age, Some(Duration::from_secs(30_000 - 800 * revision)));
         }
     }
 

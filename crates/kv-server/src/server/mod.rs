@@ -155,6 +155,7 @@ impl Server {
             ..Shared::new(Arc::new(SystemClock(clock)), in_force, memory)
         };
         let completeness = completeness(&settings.data_dir, &store, &mut replica);
+        let logged = replica.raft().status().last.index;
         let watch_thread = WatchThread::start(
             &store,
             identity,
@@ -201,6 +202,7 @@ impl Server {
             file,
             identity,
             completeness,
+            logged,
             policy: policy(settings),
             shared: shared.clone(),
             events,

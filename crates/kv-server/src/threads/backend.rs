@@ -63,6 +63,8 @@ pub(crate) struct BackendParts {
     pub(crate) file: StateFile,
     pub(crate) identity: Header,
     pub(crate) completeness: Completeness,
+    /// The end of the log at the start.
+    pub(crate) logged: Index,
     pub(crate) policy: Policy,
     pub(crate) shared: Shared,
     pub(crate) events: Sender<Event>,
@@ -111,6 +113,7 @@ impl BackendParts {
             identity,
             bootstrap_members: file.bootstrap_members.clone(),
             completeness: self.completeness,
+            logged: self.logged,
             policy: self.policy,
             thresholds: Thresholds::default(),
             events: self.events,

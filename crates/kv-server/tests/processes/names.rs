@@ -109,7 +109,7 @@ fn every_file_name_is_durable_before_a_new_node_is_ready() {
         assert!(given.contains(&data.join(file)), "{file} was made before: {given:?}");
     }
     assert!(given.contains(&data), "{given:?}");
-    // Nothing relies on these files. All but the first are created in the background, perhaps just now.
+    // Nothing relies on these files. All but the first may just have been created by a thread.
     for file in ["lock", "reserve.tmp", "reserve", "change-times.tmp", "change-times"] {
         unsynced.remove(&data.join(file));
     }

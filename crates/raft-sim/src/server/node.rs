@@ -363,6 +363,7 @@ impl Node {
             identity,
             bootstrap_members: founders,
             completeness,
+            logged: replica.raft().status().last.index,
             policy: plan.policy,
             thresholds: plan.sizes.thresholds,
             shared: shared.clone(),
