@@ -204,7 +204,7 @@ pub struct DemoOptions {
 
     /// The port of the console; the nodes serve clients on the next three. If they are taken, or
     /// with 0, the demo picks free ones
-    #[arg(long, value_name = "PORT", default_value_t = 9079, value_parser = whole(0..=u16::MAX))]
+    #[arg(long, value_name = "PORT", default_value_t = 7080, value_parser = whole(0..=u16::MAX))]
     pub port: u16,
 
     /// Keep changing a few keys under shop/ [default: unless standard input is a file or a pipe]

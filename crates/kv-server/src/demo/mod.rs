@@ -58,6 +58,17 @@ const SAMPLE: [(&str, &str); 5] = [
     ("settings/colour", "blue"),
 ];
 
+/// They are of another cluster, and the prompt must not use them.
+const CREDENTIAL_VARIABLES: [&str; 7] = [
+    "KV_CACERT",
+    "KV_CERT",
+    "KV_CERT_KEY",
+    "KV_CREDENTIALS",
+    "KV_INSECURE_SKIP_TLS_VERIFY",
+    "KV_PASSWORD_FILE",
+    "KV_USER",
+];
+
 /// The folder of the demo, which is removed when this is dropped.
 struct Folder(PathBuf);
 
@@ -97,6 +108,10 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     let variable = control.variable()?;
     let (cluster, endpoints, console) = start(options, &folder, credentials.as_deref(), &variable)?;
     control.serve(Arc::clone(&cluster.0));
+    if options.port > 0 && !endpoints.ends_with(&format!(":{}", usize::from(options.port) + NODES))
+    {
+        stdio::print_error(&format_args!("the demo's usual ports are taken, so it uses others"));
+    }
     // Before the first write, so that the first election can be watched.
     stdio::print(&greeting(options, &endpoints, console, credentials.as_deref()));
     let mut client = Client::with_config(endpoints.split(','), config(credentials.as_deref())?)?;
@@ -277,7 +292,8 @@ fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Re
     let program = if beside.is_file() { beside } else { "kv-cli".into() };
     let credentials = credentials.iter().flat_map(|dir| [Path::new("--credentials"), dir]);
     let mut prompt = Command::new(program);
-    // The user of another cluster is unknown here.
-    prompt.env_remove("ETCDCTL_USER");
+    for name in CREDENTIAL_VARIABLES {
+        prompt.env_remove(name);
+    }
     prompt.args(["--endpoints", endpoints]).args(credentials).env(DEMO_VARIABLE, variable).spawn()
 }

@@ -1,5 +1,8 @@
-//! Chooses the addresses of a demo: the same ones every time, so that a bookmark and the defaults
-//! of `kv-cli` work, unless they are taken.
+//! Chooses the addresses of a demo: the same ones every time, so that a bookmark works, unless
+//! they are taken.
+//!
+//! They are not the defaults of a real node. That could take the port of a stopped demo node, and
+//! then get the demo's commands, while its own clients could write to the demo.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
