@@ -41,15 +41,7 @@ pub(crate) struct Transfer {
 pub(crate) fn overview(node: &impl Node) -> Result {
     let seen = observe(node)?;
     let verdict = Verdict::of(&seen);
-    // A node whose state has diverged rejects both, but must still show the cluster.
-    let learners = if let Ok((_, RpcReply::Admin(reply))) =
-        node.send(&Rpc::Admin(AdminCall::Membership))
-        && let AdminReply::Membership(membership) = *reply
-    {
-        membership.learners
-    } else {
-        Vec::new()
-    };
+    // A node whose state has diverged rejects this, but must still show the cluster.
     let profiles = node.inspect(kv_store::Store::member_profiles).unwrap_or_default();
     let rows = seen.cluster.nodes.iter().map(|NodeRow { member, status, .. }| {
         let details = seen.details.iter().find(|it| it.id == member.id);
@@ -62,7 +54,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
             "name": profiles.0.get(&member.id).map(|profile| &profile.name),
             "raftAddress": member.raft_address,
             "clientAddress": member.client_address,
-            "isLearner": learners.contains(&member.id),
+            "isLearner": seen.learners.contains(&member.id),
             "isCutOff": seen.cut_off.contains(&member.id),
             "error": status.as_ref().err(),
             "status": status.as_ref().ok().map(|status| json!({
@@ -153,8 +145,10 @@ fn observe(node: &impl Node) -> Result<Observation> {
     if seen.needs_read() {
         // This is linearizable, and unlike a range needs no permission for a key. One attempt is
         // enough, because the page asks again.
-        let own = node.status()?.1.node.member;
-        seen.has_read = node.with_member(&own, settings_in_force).is_ok();
+        // This node may be the only one that is cut off from the leader.
+        let led = seen.voters().filter(|it| it.leader.is_some()).max_by_key(|it| it.term);
+        seen.has_read =
+            led.is_some_and(|it| node.with_member(&it.member, settings_in_force).is_ok());
     }
     if seen.needs_settings() {
         add_settings(node, &mut seen);
@@ -169,6 +163,11 @@ fn ask_members(node: &impl Node) -> Result<Observation> {
     let survey = Survey { cluster_id: header.cluster_id, ..Survey::default() };
     let mut seen = Observation::new(cluster, survey, Vec::new());
     seen.cut_off = demo::partitioned(node);
+    if let Ok((_, RpcReply::Admin(reply))) = node.send(&Rpc::Admin(AdminCall::Membership))
+        && let AdminReply::Membership(membership) = *reply
+    {
+        seen.learners = membership.learners;
+    }
     for (member, report) in own.members.into_iter().zip(reports) {
         seen.cluster.nodes.push(match report {
             Ok((endpoint, difference, details)) => {

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 /// The events that a node keeps, and that the page shows.
 const MAX_EVENTS: usize = 100;
 
+/// The samples are a second apart, unless the node was paused.
+const PAUSE_MILLIS: u64 = 1300;
+
 /// What a node knows at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Situation {
@@ -67,13 +70,14 @@ pub(crate) struct Event {
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     last: Option<Situation>,
+    last_at: u64,
     /// The latest term whose leader has been recorded.
     led_term: u64,
     list: VecDeque<Event>,
 }
 
 impl Events {
-    pub(crate) fn record(&mut self, at: u64, now: Situation) {
+    pub(crate) fn record(&mut self, at: u64, mut now: Situation) {
         let (id, leads) = (now.id, now.leader == Some(now.id));
         let mut add = |kind, text, is_exact, indexes| {
             if self.list.len() == MAX_EVENTS {
@@ -86,6 +90,10 @@ impl Events {
             add(Kind::Member, format!("node {id} started"), true, any_index);
             Situation::default()
         });
+        // After a pause of this node, all others seem to have been silent.
+        if at.saturating_sub(std::mem::replace(&mut self.last_at, at)) > PAUSE_MILLIS {
+            now.silent.retain(|peer| before.silent.contains(peer));
+        }
         if let Some(leader) = now.leader.filter(|_| now.term > self.led_term) {
             let text = format!("node {leader} became the leader of term {}", now.term);
             add(Kind::Election, text, leads, any_index);
@@ -221,6 +229,14 @@ mod tests {
             format!("{} {}: {}", ["by", "at"][usize::from(it.is_exact)], it.at, it.text)
         };
         events.map(line).collect()
+    }
+
+    #[test]
+    fn a_paused_leader_blames_nobody_else() {
+        let mut leader = Node::start(1, 0);
+        leader.sees(5000, |it| it.silent = [2, 3].into());
+        leader.sees(6000, |it| it.silent = [3].into());
+        assert_eq!(story(1, &[&leader]), ["at 6000: node 3 does not respond to node 1"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! [`Observation`]: what the nodes have reported at one moment, and who leads according to that.
 
 use kv_client::ClusterStatus;
-use kv_client::kv_proto::{ClusterSettings, Limits, NodeStatus, Role};
+use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, NodeStatus, Role};
 
 use crate::metrics::{Metrics, Offset};
 use crate::survey::Survey;
@@ -26,6 +26,8 @@ pub struct Observation {
     pub details: Vec<Details>,
     /// The nodes that respond here, but whose Raft messages a demo drops.
     pub cut_off: Vec<u64>,
+    /// The learners according to any node. One that is down cannot say so itself.
+    pub learners: Vec<u64>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
 }
@@ -39,13 +41,28 @@ pub struct Leader {
 
 impl Observation {
     pub fn new(cluster: ClusterStatus, survey: Survey, details: Vec<Details>) -> Self {
-        Self { cluster, survey, details, cut_off: Vec::new(), has_read: false }
+        Self {
+            cluster,
+            survey,
+            details,
+            cut_off: Vec::new(),
+            learners: Vec::new(),
+            has_read: false,
+        }
     }
 
     /// Returns true if only a read can tell whether there is a quorum. A leader that has just lost
     /// its followers still reports that it leads, and nodes may be unreachable only from here.
     pub fn needs_read(&self) -> bool {
-        self.latest_leader().is_some_and(|leader| !self.has_followers(leader))
+        // Without a leader, a majority is probably about to elect one.
+        let may_elect = self.voters().count() >= self.majority();
+        self.latest_leader().map_or(may_elect, |leader| !self.has_followers(leader))
+    }
+
+    /// Returns true if writes wait for disks that do not respond. That may be over in a moment.
+    pub fn has_stalled(&self) -> bool {
+        let count = |state| self.voters().filter(|node| node.disk == state).count();
+        count(DiskState::Slow) > 0 && count(DiskState::Fine) < self.majority()
     }
 
     /// Returns the leader, if it has a quorum.
@@ -59,8 +76,7 @@ impl Observation {
         self.leader().is_some() && self.survey.reference().is_some_and(|it| !it.alarms.is_empty())
     }
 
-    /// Returns the number of voters that make a quorum. A learner that is down counts as a voter,
-    /// because only its own metrics say what it is.
+    /// Returns the number of voters that make a quorum.
     pub fn majority(&self) -> usize {
         self.cluster.nodes.iter().filter(|row| !self.is_learner(row.member.id)).count() / 2 + 1
     }
@@ -92,7 +108,7 @@ impl Observation {
     }
 
     fn is_learner(&self, id: u64) -> bool {
-        self.metric(id, "kv_raft_is_learner") > Some(0.0)
+        self.learners.contains(&id) || self.metric(id, "kv_raft_is_learner") > Some(0.0)
     }
 
     /// Returns the leader of the latest term in which any node knows one.

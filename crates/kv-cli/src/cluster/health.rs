@@ -14,12 +14,23 @@ use wire::transport::Transport;
 /// How long to wait for each response of a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often the nodes are asked again, and after which pause, before their disks count as stalled.
+const STALL_CHECKS: usize = 4;
+const STALL_PAUSE: Duration = Duration::from_millis(500);
+
 /// Far more than the metrics of a node take.
 const MAX_METRICS_BYTES: u64 = 4 << 20;
 
 /// Collects what the verdict needs.
 pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
     let mut seen = ask_nodes(client)?;
+    // One slow sync must not fail a script.
+    for _ in 0..STALL_CHECKS {
+        if seen.has_stalled() {
+            thread::sleep(STALL_PAUSE);
+            seen = ask_nodes(client)?;
+        }
+    }
     if seen.needs_read() && serves_reads(client) {
         // The read may have waited for an election, so the reports may name a former leader.
         seen = ask_nodes(client)?;
@@ -63,7 +74,14 @@ fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
         let survey = survey(client, &cluster);
         (survey, askers.into_iter().filter_map(|asker| asker.join().ok()).collect())
     });
-    Ok(Observation::new(cluster, survey, details))
+    let is_complete = cluster.nodes.iter().all(|row| row.status.is_ok());
+    let learners = running(&cluster).filter(|_| !is_complete).find_map(|(_, address)| {
+        let mut client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
+        Some(client.membership().ok()?.reply.learners)
+    });
+    let mut seen = Observation::new(cluster, survey, details);
+    seen.learners = learners.unwrap_or_default();
+    Ok(seen)
 }
 
 /// Returns the ids and client addresses of the nodes that have responded.

@@ -5,8 +5,8 @@
 //! 1. Every state but [`Available`](State::Available) has a finding, with a reason and a remedy.
 //! 2. It needs nothing that only root may ask for.
 //!
-//! It does not cover risks for the future, which are in `checks`, or the limits that reject a single
-//! request, such as its size or `max-leases`.
+//! It does not cover risks for the future, which are in `checks`, or the limits that reject a
+//! single request, such as its size or `max-leases`.
 
 use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
@@ -41,6 +41,7 @@ impl Verdict {
         let mut findings = Vec::from_iter(leader.is_none().then(|| no_quorum(seen)));
         findings.extend(seen.survey.findings(&seen.cluster));
         findings.extend(full_disks(seen, leader));
+        findings.extend(leader.filter(|_| seen.has_stalled()).map(|_| stalled_disks()));
         let alarms = seen.survey.reference().into_iter().flat_map(|it| &it.alarms);
         findings.extend(alarms.map(|alarm| raised(*alarm, seen, leader)));
         for row in &seen.cluster.nodes {
@@ -63,8 +64,9 @@ fn no_quorum(seen: &Observation) -> Finding {
     let (up, needed) = (seen.voters().count(), seen.majority());
     let remedy = if up < needed {
         format!(
-            "start or reconnect the other nodes: a quorum needs {needed} voters; if they are lost \
-             for good, see 'Disaster recovery' in the manual"
+            "start or reconnect the other nodes: a quorum needs {needed} voters; they may be \
+             cut off only from here, so ask one of them too; if they are lost for good, see \
+             'Disaster recovery' in the manual"
         )
     } else {
         "wait for the election; if no node wins it, check that the nodes can reach each other"
@@ -88,6 +90,15 @@ fn full_disks(seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
         )
         .causing(State::RejectsWrites)
     })
+}
+
+fn stalled_disks() -> Finding {
+    Finding::new(
+        None,
+        "writes hang because the disks that a majority needs do not respond",
+        "look for a frozen file system or a failing volume: writes resume automatically",
+    )
+    .causing(State::RejectsWrites)
 }
 
 fn raised(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {

@@ -204,6 +204,26 @@ fn imports_and_full_disks_reject_writes() {
 }
 
 #[test]
+fn writes_hang_if_a_majority_needs_a_stalled_disk() {
+    let hangs = |change: fn(&mut Cluster)| expect(State::RejectsWrites, "writes hang", change);
+    hangs(|it| (2..=3).for_each(|id| it.status(id).disk = DiskState::Slow));
+    hangs(|it| {
+        *it = Cluster::healthy(1);
+        it.status(1).disk = DiskState::Slow;
+    });
+}
+
+#[test]
+fn learners_that_are_down_are_not_missed() {
+    let mut cluster = Cluster::healthy(5);
+    cluster.nodes.truncate(3);
+    cluster.status(3).disk = DiskState::Full;
+    let mut seen = cluster.observe();
+    seen.learners = vec![4, 5];
+    assert_eq!(Verdict::of(&seen).state, State::Degraded);
+}
+
+#[test]
 fn an_alarm_is_explained_by_its_cause() {
     let no_space = |text, quota_bytes: u64, memory_bytes: u64| {
         expect(State::RejectsWrites, text, |it| {

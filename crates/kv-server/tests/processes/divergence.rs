@@ -111,7 +111,7 @@ fn one_corrupt_node_of_three_stops_serving_and_the_others_continue() {
         let (_, page) = console::call(&cluster.client_address(id), None, "cluster", &json!({}));
         let findings = page["findings"].as_array().unwrap_or_else(|| panic!("{page}"));
         let blamed = findings.iter().filter(|it| it["problem"].to_string().contains("differs"));
-        assert_eq!(Vec::from_iter(blamed.map(|it| &it["place"])), [&format!("node {odd}")]);
+        assert_eq!(blamed.map(|it| &it["place"]).collect::<Vec<_>>(), [&format!("node {odd}")]);
     }
 
     // The node gets a correct state from the others, and serves again.
