@@ -30,7 +30,7 @@ pub(crate) struct Author {
     pub(crate) time: Option<String>,
     /// If there is no `time`.
     pub(crate) age_millis: Option<u64>,
-    /// Only a minority knows the age. It may have been cut off, and have learned of the change late.
+    /// Only a minority knows the age. It may have been cut off, and have seen the change late.
     may_be_older: bool,
 }
 

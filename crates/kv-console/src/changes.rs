@@ -1,6 +1,7 @@
 //! The timeline: the changes of the whole store or of a prefix, newest first.
 //!
-//! The store's feed reads only forwards, so a page is found in growing windows, each before the last.
+//! The store's feed reads only forwards, so a page is found in growing windows, each before the
+//! last.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,5 +1,7 @@
 //! The retained changes of a key, each with its author, its time and its diff.
 
+use std::time::{Duration, Instant};
+
 use kv_proto::{KeyValue, Revision, RpcError};
 use serde::Deserialize;
 use serde_json::json;
@@ -13,6 +15,9 @@ use crate::node::Node;
 use crate::past::value;
 
 const PAGE_CHANGES: usize = 10;
+
+/// After this time, a page ends early. Large values can take long to compare.
+const PAGE_TIME: Duration = Duration::from_secs(5);
 
 /// Pages reach this many changes back. The apply thread walks through all that lie before one.
 const MAX_CHANGES: usize = 20_000;
@@ -41,7 +46,12 @@ pub(crate) fn page(node: &impl Node, history: &History) -> Result {
     let mut authors = authors::of(node, revisions);
     let at = |revision| read(node, key, Some(revision), false);
     let (mut changes, mut replaced) = (Vec::new(), None);
+    let deadline = Instant::now() + PAGE_TIME;
     for &revision in revisions {
+        if !changes.is_empty() && Instant::now() > deadline {
+            has_more = true;
+            break;
+        }
         // What one change has replaced is the result of the change before it.
         let new = replaced.take().map_or_else(|| at(revision), Ok);
         match new.and_then(|new| Ok((at(Revision::new(revision.get() - 1))?, new))) {

@@ -119,7 +119,14 @@ pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
         Some(pair) => pair.as_ref().map(|pair| &*pair.value),
         None => value.as_ref().map(|value| &*value.0),
     };
+    let restored = past.as_ref().and_then(Option::as_ref);
+    let lease = match restored.map(|old| restored_lease(old, current.is_some())) {
+        Some(LeaseChange::Attach(_)) => Some("regains"),
+        Some(LeaseChange::Detach) => current.as_ref().and_then(|it| it.lease).map(|_| "loses"),
+        _ => None,
+    };
     Ok(json!({
+        "lease": lease,
         "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *reveal),
         "deletes": new.is_none(),
         "expected": current.map(|pair| pair.mod_revision).unwrap_or_default().to_string(),
@@ -158,15 +165,23 @@ pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
         Some(seen) => Compare::untouched_since(key, seen.revision()),
         None => Compare::unchanged_since(key, expected.revision()),
     };
-    let lease = match old.as_ref().and_then(|pair| pair.lease) {
-        // As for an edit: the current lease belongs to the current holder of the key.
-        _ if expected.0 != 0 => LeaseChange::Keep,
-        Some(lease) if !may_lose_lease => LeaseChange::Attach(lease),
-        _ => LeaseChange::Detach,
-    };
-    match replace(node, key, old.as_ref().map(|pair| (&*pair.value, lease)), guard) {
+    let restored = old.as_ref().map(|old| match restored_lease(old, expected.0 != 0) {
+        LeaseChange::Attach(_) if *may_lose_lease => (&*old.value, LeaseChange::Detach),
+        lease => (&*old.value, lease),
+    });
+    match replace(node, key, restored, guard) {
         Err(Failure::Write(RpcError::LeaseNotFound { .. })) => Ok(json!({ "hasLeaseEnded": true })),
         result => result.map(|()| json!({})),
+    }
+}
+
+fn restored_lease(old: &KeyValue, exists: bool) -> LeaseChange {
+    match old.lease {
+        // A permanent value must not expire with the lease of the mistake that has replaced it.
+        None => LeaseChange::Detach,
+        // As for an edit: the current lease belongs to the current holder of the key.
+        Some(_) if exists => LeaseChange::Keep,
+        Some(lease) => LeaseChange::Attach(lease),
     }
 }
 

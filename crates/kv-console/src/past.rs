@@ -1,6 +1,6 @@
 //! [`Past`]: the retained changes of the store, as far as the caller may read them.
 //!
-//! They come from the store's feed, as for a watch, so reading them takes no time of the apply thread.
+//! They come from the store's feed, as for a watch, so the apply thread does not read them.
 
 use kv_proto::{KeyValue, Principal, Revision, RpcError};
 use kv_store::{Change, Feed, FeedError, FeedPosition, Need, Previous};

@@ -1,21 +1,21 @@
 //! Puts the keys with a prefix back to an earlier revision, after a preview.
 //!
-//! The preview names the revision that it has seen. The request to execute it names that again, so it
-//! does no more than was shown, and every key is guarded against a later change.
+//! The preview names the revision that it has seen. The request to execute it names that again, so
+//! it does no more than was shown, and every key is guarded against a later change.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_proto::{
-    AdminCall, AdminReply, Compare, Delete, KeyValue, LeaseChange, LeaseId, LeaseQuery, LeaseReply,
-    Put, Range, Revision, Rpc, RpcReply, Setting, Transaction, Write,
+    AdminCall, AdminReply, Compare, Delete, KeyValue, LeaseChange, LeaseId, Put, Range, Revision,
+    RpcReply, Setting, Transaction, Write,
 };
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::changes::describe_key;
 use crate::failure::{Failure, Result};
-use crate::json::{Bytes, Number};
+use crate::json::{Bytes, Number, base64};
 use crate::node::{Node, Requests};
 use crate::past::{Past, Place, value};
 
@@ -46,8 +46,8 @@ pub(crate) struct PutBack {
 struct Plan {
     /// One for each transaction.
     batches: Vec<Vec<Step>>,
-    /// The keys that stay, because they belong to a lease.
-    leased: usize,
+    /// The keys that stay, because they have gained, lost or changed a lease.
+    leased: Vec<Vec<u8>>,
 }
 
 /// A key that differs. Its values are read when they are needed.
@@ -74,9 +74,12 @@ pub(crate) fn preview(node: &impl Node, Preview { prefix, to }: &Preview) -> Res
             describe_key(&step.key, (some(step.exists), some(step.has_existed)), false)
         });
     }
-    Ok(
-        json!({ "seen": seen.to_string(), "keys": keys, "transactions": batches.len(), "leased": leased }),
-    )
+    Ok(json!({
+        "seen": seen.to_string(),
+        "keys": keys,
+        "transactions": batches.len(),
+        "leased": leased.iter().map(|key| base64(key)).collect::<Vec<_>>(),
+    }))
 }
 
 pub(crate) fn execute(node: &impl Node, PutBack { prefix, to, seen }: &PutBack) -> Result {
@@ -87,7 +90,7 @@ pub(crate) fn execute(node: &impl Node, PutBack { prefix, to, seen }: &PutBack) 
     }
     let (plan, mut done) = (plan(node, &past, &prefix.0, (to.revision(), seen.revision()))?, 0);
     for batch in &plan.batches {
-        match write(node, &past, batch) {
+        match write(node, &past, batch, seen.revision()) {
             Ok(()) => done += batch.len(),
             Err(failure) if done == 0 => return Err(failure),
             Err(failure) => return Ok(json!({ "done": done, "error": failure.describe().1 })),
@@ -128,18 +131,16 @@ fn plan(node: &impl Node, past: &Past, prefix: &[u8], span: (Revision, Revision)
         return Err(Failure::unexpected());
     };
     let max_keys = usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-    let (mut plan, mut batch_bytes, mut leases) = (Plan::default(), 0, HashMap::new());
+    let (mut plan, mut batch_bytes) = (Plan::default(), 0);
     for (key, (first, last)) in changed {
         in_time()?;
         let (then, now) = (past.before(first)?, past.after(last)?);
         if content(then.as_ref()) == content(now.as_ref()) {
             continue;
         }
-        // A lock must neither be taken from its holder, nor return without its lease.
-        let is_held = now.as_ref().and_then(|it| it.lease).is_some() && then.is_none();
-        let old_lease = then.as_ref().and_then(|it| it.lease);
-        if is_held || !old_lease.map_or(Ok(true), |id| is_alive(node, id, &mut leases))? {
-            plan.leased += 1;
+        // A lock must neither change hands nor return, and no key must begin to expire unseen.
+        if then.as_ref().and_then(|it| it.lease) != now.as_ref().and_then(|it| it.lease) {
+            plan.leased.push(key);
             continue;
         }
         let bytes = 2 * key.len() + then.as_ref().map_or(0, |it| it.value.len());
@@ -161,22 +162,16 @@ fn content(pair: Option<&KeyValue>) -> Option<(&[u8], Option<LeaseId>)> {
     pair.map(|it| (&*it.value, it.lease))
 }
 
-fn is_alive(node: &impl Node, id: LeaseId, known: &mut HashMap<LeaseId, bool>) -> Result<bool> {
-    if let Some(is_alive) = known.get(&id) {
-        return Ok(*is_alive);
-    }
-    let (_, reply) = node.retry(&Rpc::Lease(LeaseQuery::TimeToLive { id, keys: false }))?;
-    Ok(*known.entry(id).or_insert(reply != RpcReply::Lease(LeaseReply::Unknown)))
-}
-
-fn write(node: &impl Node, past: &Past, batch: &[Step]) -> Result<()> {
+fn write(node: &impl Node, past: &Past, batch: &[Step], seen: Revision) -> Result<()> {
     let pairs = batch.iter().map(|step| past.before(step.first)).collect::<Result<Vec<_>>>()?;
     let (mut guards, mut operations) = (Vec::new(), Vec::new());
     for (Step { key, last, exists, .. }, pair) in batch.iter().zip(&pairs) {
-        guards.push(Compare::unchanged_since(
-            key,
-            if *exists { last.revision } else { Revision::ZERO },
-        ));
+        // A key that is absent may have come and gone since the preview.
+        guards.push(if *exists {
+            Compare::unchanged_since(key, last.revision)
+        } else {
+            Compare::untouched_since(key, seen)
+        });
         operations.push(match pair {
             Some(pair) => {
                 let lease = pair.lease.map_or(LeaseChange::Detach, LeaseChange::Attach);

@@ -1,6 +1,6 @@
 //! Who is doing this: the busiest clients, prefixes and keys of all members.
 
-use kv_activity::{Counts, KeysRank, Order, Ranking, Report};
+use kv_activity::{ClientRank, Counts, KeysRank, Order, Ranking, Report};
 use kv_proto::admin::ReportTopic;
 use kv_proto::{ACTIVITY_SINCE_VERSION, Revision};
 use kv_store::Need;
@@ -69,10 +69,13 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
             "grownBytes": it.grown_bytes.significant(),
         })
     };
-    let clients = ranking.clients.iter().map(
-        |it| json!({ "user": it.user, "host": it.host, "port": it.port, "counts": counts(&it.counts) }),
-    );
-    let row = |it: &KeysRank, fields: Vec<String>| json!({ "key": base64(&it.key), "counts": counts(&it.counts), "fields": fields });
+    let clients = ranking.clients.iter().map(|ClientRank { user, host, port, counts: all }| {
+        json!({ "user": user, "host": host, "port": port, "counts": counts(all) })
+    });
+    let row = |it: &KeysRank, fields: Vec<String>| {
+        let key = base64(&it.key);
+        json!({ "key": key, "counts": counts(&it.counts), "fields": fields })
+    };
     let keys = ranking.keys.iter().enumerate().map(|(at, it)| {
         let is_examined = at < EXAMINED_KEYS && it.counts.changes > 0.0;
         row(it, is_examined.then(|| changed_fields(&past, &it.key)).flatten().unwrap_or_default())

@@ -202,3 +202,35 @@ test("a limited user sees only its keys, with their authors but without addresse
   const { entries } = await call(node, "changes", { prefix: "" }, await login("root"));
   assert.match(entries[0].author.address, /^127\.0\.0\.1:/);
 });
+
+test("a put back leaves alone what has changed its lease, and sees a key come and go", async () => {
+  const node = await startNode();
+  for (const ID of [7, 8]) await node.etcd("lease/grant", { ID, TTL: 3600 });
+  const leased = ["app/handed-over", "app/permanent", "app/released"];
+  for (const key of leased) await node.put(key, "ann", 7);
+  const { header } = await node.put("app/job", "old");
+  await node.put(leased[0], "bob", 8);
+  await node.put(leased[1], "ann");
+  for (const key of [leased[2], "app/job"]) await remove(node, key);
+  const request = { prefix: base64("app/"), to: header.revision };
+  const plan = await call(node, "plan", request);
+  assert.deepEqual([plan.keys.length, plan.leased.map(atob)], [1, leased]);
+  await node.put("app/job", "new");
+  await remove(node, "app/job");
+  assert.equal((await call(node, "put-back", { ...request, seen: plan.seen })).status, 409);
+});
+
+test("the last write before a crash is not dated at the restart", async () => {
+  const node = await startNode();
+  await node.cli("put", "app/a", "1");
+  for (const value of "234") await node.put("app/a", value);
+  node.child.kill("SIGKILL");
+  await once(node.child, "exit");
+  const downAt = Date.now();
+  await sleep(2000);
+  await node.start();
+  await node.cli("get", "app/a");
+  const downFor = Date.now() - downAt;
+  const { ageMillis } = (await call(node, "changes", { prefix: "" })).entries[0].author;
+  assert(ageMillis === null || ageMillis >= downFor, `${ageMillis}`);
+});

@@ -75,22 +75,26 @@ try {
   await sleep(60_000);
 
   const start = Date.now();
-  await withPage(node.url, async (page) => {
-    const shoot = (name) =>
-      screenshots && page.screenshot({ path: join(screenshots, `${name}.png`) });
-    await page.getByRole("link", { name: "Top" }).click();
-    const busiest = page.getByRole("region", { name: "Keys" }).locator("tbody tr").first();
-    await sees(busiest, "service-137");
-    await sees(busiest, "example.com/synced-at");
-    console.log(
-      `after one click and ${Date.now() - start} ms:`,
-      await busiest.locator("td").first().innerText(),
-    );
-    await shoot("console-top");
-    await busiest.getByRole("link").click();
-    console.log("after two clicks:", await page.locator(".timeline ins").first().innerText());
-    await shoot("console-changes");
-  }, { viewport: { width: 1180, height: 900 } });
+  await withPage(
+    node.url,
+    async (page) => {
+      const shoot = (name) =>
+        screenshots && page.screenshot({ path: join(screenshots, `${name}.png`) });
+      await page.getByRole("link", { name: "Top" }).click();
+      const busiest = page.getByRole("region", { name: "Keys" }).locator("tbody tr").first();
+      await sees(busiest, "service-137");
+      await sees(busiest, "example.com/synced-at");
+      console.log(
+        `after one click and ${Date.now() - start} ms:`,
+        await busiest.locator("td").first().innerText(),
+      );
+      await shoot("console-top");
+      await busiest.getByRole("link").click();
+      console.log("after two clicks:", await page.locator(".timeline ins").first().innerText());
+      await shoot("console-changes");
+    },
+    { viewport: { width: 1180, height: 900 } },
+  );
   console.log(await node.cli("top", "--limit", "5"));
   isLooping = false;
   await looping;

@@ -263,6 +263,8 @@ test("no page is wider than a phone", async () => {
   await node.put(`wide/${"k".repeat(300)}`, "v".repeat(3000));
   const pages = {
     cluster: "Term",
+    changes: "created",
+    top: "Clients",
     "operations/settings": "quota",
     [`keys/wide/${"k".repeat(300)}`]: "created",
   };

@@ -57,7 +57,7 @@ test("the busiest keys of all nodes are counted once, and lead to their changes"
       await press(page, order);
       await sees(firstRow(page, "Prefixes"), prefix);
     }
-    await sees(firstRow(page, "Keys"), "Last change: counter");
+    await sees(firstRow(page, "Keys"), "Last changed: counter");
     await reader.cancel();
     nodes[2].child.kill();
     await once(nodes[2].child, "exit");

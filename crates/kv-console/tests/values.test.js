@@ -187,3 +187,39 @@ test("a limited user sees a key's remaining TTL, and no button that cannot work"
       assert(await page.getByRole("button", { name, exact: true }).isDisabled(), name);
   });
 });
+
+test("undo says that a permanent value loses the lease of the mistake", async () => {
+  await node.etcd("lease/grant", { ID: 71, TTL: 3600 });
+  await node.put("permanent", "good");
+  await node.put("permanent", "oops", 71);
+  await openKey("permanent", async (page) => {
+    await press(page, "Undo");
+    await sees(page, "The key loses its lease");
+    await press(page.getByRole("dialog"), "Yes");
+    await sees(page, "again.");
+  });
+  await node.etcd("lease/revoke", { ID: 71 });
+  assert.equal(String(await node.get("permanent")), "good");
+});
+
+test("secrets are hidden again on the timeline and in the editor", async () => {
+  const key = "/registry/secrets/default/again";
+  await node.put(key, '{"kind": "Secret", "data": {"password": "hunter2"}}');
+  await withPage(`${node.url}#changes/${key}`, async (page) => {
+    const leaveAndReturn = async () => {
+      await page.getByRole("link", { name: "Top", exact: true }).click();
+      await sees(page, "Clients");
+      await page.goBack();
+      await sees(page, "Show secrets");
+      assert.doesNotMatch(await page.locator("main").innerText(), /hunter2/);
+    };
+    await press(page, "Show secrets");
+    await sees(page, "hunter2");
+    await leaveAndReturn();
+    await page.goto(`${node.url}#keys/${key}`);
+    await press(page, "Show secrets");
+    await press(page, "Edit");
+    await leaveAndReturn();
+    assert.equal(await page.getByRole("button", { name: "Save" }).count(), 0);
+  });
+});

@@ -69,9 +69,11 @@ export async function call(name, request = {}, timeoutMillis = 40_000) {
   if (response.ok) return JSON.parse(text);
   const type = response.headers.get("Content-Type") ?? "";
   if (type === "application/json") throw new CallError(response.status, JSON.parse(text).error);
-  // The node sends no HTML here.
-  if (type.startsWith("text/html"))
+  // The node sends no HTML here, and neither status.
+  const hasGivenUp = [502, 504].includes(response.status);
+  if (hasGivenUp || type.startsWith("text/html"))
     text = `a proxy responded ${response.status} ${response.statusText}`;
+  if (hasGivenUp) throw new CallError(Status.lost, text);
   throw new CallError(response.status, text.slice(0, 300).trim());
 }
 

@@ -14,6 +14,10 @@ import { badge, button, explain, keyLink, notify } from "./widgets.js";
 
 const TONES = { created: "good", changed: "accent", deleted: "bad" };
 
+/** The diffs with secrets, until the user navigates. @type {Map<KeyChange, KeyChange["diff"]>} */
+const revealed = new Map();
+addEventListener("hashchange", () => revealed.clear());
+
 /**
  * @param {KeyChange} change
  * @param {{ from: string, to: string }} revisions
@@ -22,7 +26,9 @@ const TONES = { created: "good", changed: "accent", deleted: "bad" };
 export function renderKeyChange(change, revisions, label = change.kind) {
   const compare = (/** @type {boolean} */ reveal) => async () => {
     try {
-      change.diff = await call("compare", { key: change.key, ...revisions, reveal });
+      const diff = await call("compare", { key: change.key, ...revisions, reveal });
+      if (reveal) revealed.set(change, diff);
+      else change.diff = diff;
       redraw();
     } catch (error) {
       notify(explain(error), true);
@@ -38,6 +44,6 @@ export function renderKeyChange(change, revisions, label = change.kind) {
       keyLink(atob(change.key)),
       !change.diff && button("Compare", compare(false), { class: "quiet" }),
     ),
-    change.diff && renderDiff(change.diff, compare(true)),
+    change.diff && renderDiff(revealed.get(change) ?? change.diff, compare(true)),
   );
 }

@@ -32,7 +32,8 @@ import {
  *   time: string | null, ageMillis: number | null, diff: import("./diff.js").Diff }} Change
  * @typedef {{ isUnchanged: boolean, pair: Pair | null, mayWrite: boolean, compacted: string,
  *   ttl: { grantedMillis: number, remainingMillis: number } | null }} Latest
- * @typedef {{ diff: Diff, deletes: boolean, expected: string, seen: string }} Preview
+ * @typedef {{ diff: Diff, deletes: boolean, expected: string, seen: string,
+ *   lease: "loses" | "regains" | null }} Preview
  */
 
 /** Comparing large values costs the node much, so their history follows more slowly. */
@@ -275,10 +276,12 @@ async function remove(open) {
  */
 async function restore(open, question, revision, undone = null) {
   const change = { revision: String(revision) };
-  const ask = (/** @type {Preview} */ { expected, deletes }) => [
+  const ask = (/** @type {Preview} */ { expected, deletes, lease }) => [
     visible(question),
     undone !== null && BigInt(expected) > undone && " This also undoes later changes.",
     deletes && " The key will be deleted.",
+    lease === "loses" && " The key loses its lease, and stays until it is deleted.",
+    lease === "regains" && " The key regains its lease, and expires with it.",
   ];
   const preview = await review(open, change, ask, "Yes");
   if (!preview) return;
@@ -472,7 +475,8 @@ export function renderKey(key) {
             open.isReadOnly && "read-only",
           ].map((fact) => fact && h("span", {}, fact)),
         ),
-      draft
+      // An edit of a secret waits until the user asks for the secrets again.
+      draft && !open.value.isHidden
         ? editor(open, draft)
         : pair
           ? viewer(open, pair)

@@ -9,6 +9,7 @@ import {
   button,
   confirm,
   empty,
+  keyLink,
   notify,
   problem,
   visible,
@@ -18,10 +19,11 @@ import {
 /**
  * @typedef {import("./bytes.js").Bytes} Bytes
  * @typedef {{ seen: string, keys: import("./change.js").KeyChange[], transactions: number,
- *   leased: number }} Plan
+ *   leased: string[] }} Plan
  */
 
 const PAGE_KEYS = 50;
+const NAMED_KEYS = 10;
 
 const LABELS = { created: "bring back", changed: "restore", deleted: "delete" };
 
@@ -103,9 +105,15 @@ export class PutBack {
         keys.length === 0 ? "There is nothing to put back." : `This will ${list(parts)}`,
         transactions === 1 && ", in one transaction.",
         transactions > 1 && ".",
-        leased > 0 &&
-          ` It leaves out ${counted(leased, "key")} whose lease has ended or is newer, as for a lock.`,
       ),
+      leased.length > 0 &&
+        h(
+          "p.notice.plain",
+          {},
+          `It leaves out ${counted(leased.length, "key")} whose lease has changed, as a lock's does: `,
+          leased.slice(0, NAMED_KEYS).map((key, at) => [at > 0 && ", ", keyLink(atob(key))]),
+          leased.length > NAMED_KEYS ? " and others." : ".",
+        ),
       transactions > 1 &&
         h(
           "p.notice.warn",

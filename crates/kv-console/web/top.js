@@ -92,8 +92,13 @@ function section(title, columns, rows) {
 function keyRow({ key, counts, fields }, page) {
   const bytes = atob(key);
   const name = [
-    h("a.mono", { href: prefixUrl(page, bytes) }, bytes ? visibleBytes(bytes) : "(all keys)"),
-    fields.length > 0 && h("p.muted", {}, "Last change: ", visible(fields.join(", "))),
+    h(
+      "a.mono",
+      { href: prefixUrl(page, bytes) },
+      bytes ? visibleBytes(bytes) : "(across prefixes)",
+    ),
+    fields.length > 0 &&
+      h("p.muted", {}, "Last changed: ", h("code", {}, visible(fields.join(", ")))),
   ];
   return { id: key, cells: [name, ...traffic(counts), ...churn(counts)] };
 }

@@ -149,7 +149,7 @@ fn print(ranking: &Ranking, out: &mut impl Write) -> io::Result<()> {
             "growth",
         ]);
         for KeysRank { key, counts } in rows {
-            let key = if key.is_empty() { "(all keys)".into() } else { escape::cell(key) };
+            let key = if key.is_empty() { "(across prefixes)".into() } else { escape::cell(key) };
             let growth = match counts.grown_bytes.significant() {
                 grown if grown >= 0.5 => format!("+{}", size(grown)),
                 shrunk if shrunk <= -0.5 => format!("-{}", size(shrunk)),
