@@ -357,7 +357,11 @@ fn a_windows_path_in_double_quotes_gains_no_tab() {
 
 #[test]
 fn the_listing_of_the_api_of_consul_is_read() {
-    let record = |key: &str, value: Value| json!({"LockIndex": 0, "Key": key, "Flags": 0, "Value": value, "ModifyIndex": 7});
+    let record = |key: &str, value: Value| {
+        json!({
+            "LockIndex": 0, "Key": key, "Flags": 0, "Value": value, "ModifyIndex": 7,
+        })
+    };
     let (folder, port) = (record("app/", Value::Null), record("app/port", json!("NTQzMg==")));
     let (listing, expected) = (json!([folder, port]), json!({"app/": "", "app/port": "5432"}));
     for file in [listing.to_string(), format!("{listing:#}")] {

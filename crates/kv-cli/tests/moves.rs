@@ -136,24 +136,41 @@ fn a_limited_user_moves_between_its_own_prefixes() {
 }
 
 #[test]
-fn an_undo_never_deletes_the_only_copy_of_a_moved_value() {
+fn an_undo_of_half_a_move_changes_nothing_and_offers_the_whole() {
+    const LIST: &str = "for p in a/ b/ k l; do kv list $p --values; done";
     for is_limited in [false, true] {
-        let desk = desk("a/1 a/2 k");
+        let desk = desk("a/x a/v/x k");
+        desk.sh("kv put a/on true; kv put a/tls/on true");
         if is_limited {
             desk.limit_to("a/ b/ k l");
         }
-        for half in ["mv a/ b/ --prefix; kv undo b/ --prefix", "mv k l; kv undo l"] {
+        let before = desk.sh(LIST).out;
+        for half in [
+            "mv a/ b/ --prefix; kv undo b/ --prefix",
+            "mv k l; kv undo l",
+            "mv a/ a/v/ --prefix; kv undo a/v/ --prefix",
+            "mv a/ a/v/ --prefix; kv undo a/v/v/x",
+        ] {
             let undo = desk.sh(&format!("kv {half}"));
-            assert!(undo.code == 3 && undo.err.contains("the only copy"), "{undo:?}");
-            assert_eq!(desk.follow(&undo, "move them back").code, 0);
-            desk.expect("for p in a/ b/ k l; do kv list $p; done", "a/1\na/2\nk\n");
+            assert!(undo.code == 3 && undo.err.contains("nothing was changed"), "{undo:?}");
+            assert_eq!(desk.follow(&undo, "move it back").code, 0);
+            desk.expect(LIST, &before);
         }
-        let moved = desk.sh("kv put a/2 a/1; kv mv a/ b/ --prefix; kv put a/1 new");
-        assert_eq!(desk.follow(&moved, "undo").code, 3);
-        desk.expect("kv list a/ --values; kv list b/", "a/1\tnew\na/2\ta/1\nb/1\n");
         // Once the old key is back, the new one is a copy.
         desk.expect("{ kv mv k l; kv undo k; kv undo l; } >&2; kv list k; kv list l", "k\n");
     }
+}
+
+#[test]
+fn later_writes_do_not_hide_a_move_from_undo() {
+    let desk = desk("a/1 a/2");
+    let moved = desk.sh("kv mv a/ b/ --prefix; kv put b/1 edited; kv put b/2 edited");
+    for undo in ["b/1", "b/ --prefix"] {
+        desk.fails(&format!("kv undo {undo} --revision 4"), 3, "moved the value of a/1 to b/1");
+    }
+    desk.sh("kv put a/2 new");
+    assert_eq!(desk.follow(&moved, "undo").code, 3);
+    desk.expect("kv undo b/ --prefix --revision 4 --force >&2; kv list b/", "");
 }
 
 #[test]

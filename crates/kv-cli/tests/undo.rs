@@ -166,3 +166,23 @@ fn a_lock_stays_with_its_new_holder() {
              kv put app/lock bob --lease $(kv lease grant 600)");
     desk.expect("kv undo app/ --prefix --revision 3 >&2; kv get app/lock", "bob\n");
 }
+
+#[test]
+fn an_undo_names_a_key_that_regains_a_lease() {
+    let desk = Desk::new();
+    desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");
+    for undo in ["app/lock", "app/ --prefix", "app/ --prefix --revision 3"] {
+        desk.fails(
+            &format!("kv del app/lock; kv undo {undo}"),
+            0,
+            "app/lock has its earlier lease",
+        );
+    }
+}
+
+#[test]
+fn a_printed_undo_names_the_user_of_etcdctl() {
+    let desk = Desk::new();
+    desk.limit_to("app/");
+    desk.fails("echo A=1 | ETCDCTL_USER=root:pw kv import -", 0, " --user root undo ");
+}

@@ -120,11 +120,14 @@ pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
         None => value.as_ref().map(|value| &*value.0),
     };
     let restored = past.as_ref().and_then(Option::as_ref);
-    let lease = match restored.map(|old| restored_lease(old, current.is_some())) {
-        Some(LeaseChange::Attach(_)) => Some("regains"),
-        Some(LeaseChange::Detach) => current.as_ref().and_then(|it| it.lease).map(|_| "loses"),
-        _ => None,
-    };
+    let held = current.as_ref().and_then(|it| it.lease);
+    let lease = restored.filter(|old| old.lease != held).map(|old| {
+        match restored_lease(old, current.is_some()) {
+            LeaseChange::Attach(_) => "regains",
+            LeaseChange::Detach => "loses",
+            LeaseChange::Keep => "differs",
+        }
+    });
     Ok(json!({
         "lease": lease,
         "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *reveal),

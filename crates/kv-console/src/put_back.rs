@@ -131,7 +131,7 @@ fn plan(node: &impl Node, past: &Past, prefix: &[u8], span: (Revision, Revision)
         return Err(Failure::unexpected());
     };
     let max_keys = usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
-    let (mut plan, mut batch_bytes) = (Plan::default(), 0);
+    let (mut plan, mut steps, mut batch_bytes) = (Plan::default(), Vec::new(), 0);
     for (key, (first, last)) in changed {
         in_time()?;
         let (then, now) = (past.before(first)?, past.after(last)?);
@@ -145,6 +145,11 @@ fn plan(node: &impl Node, past: &Past, prefix: &[u8], span: (Revision, Revision)
         }
         let bytes = 2 * key.len() + then.as_ref().map_or(0, |it| it.value.len());
         let step = Step { key, first, last, has_existed: then.is_some(), exists: now.is_some() };
+        steps.push((step, bytes));
+    }
+    // If it stops half way, a value that was moved is in both places rather than in neither.
+    steps.sort_by_key(|(step, _)| !step.has_existed);
+    for (step, bytes) in steps {
         batch_bytes += bytes;
         if let Some(batch) =
             plan.batches.last_mut().filter(|it| it.len() < max_keys && batch_bytes <= BATCH_BYTES)

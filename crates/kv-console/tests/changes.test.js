@@ -92,7 +92,7 @@ test("a prefix is put back, but never over a change that the preview has not sho
     await sees(page, "It leaves out 1 key");
     await sees(page, "This is not atomic");
     await sees(page.locator(".put-back"), SHOWN);
-    await node.put(HOSTILE, "unseen");
+    await node.put("app/gone", "unseen");
     await confirmPutBack(page, "3 keys");
     await sees(page, "Nothing was changed");
     assert.equal(String(await node.get("app/kept")), "wrong");
@@ -218,6 +218,18 @@ test("a put back leaves alone what has changed its lease, and sees a key come an
   await node.put("app/job", "new");
   await remove(node, "app/job");
   assert.equal((await call(node, "put-back", { ...request, seen: plan.seen })).status, 409);
+});
+
+test("a put back that stops half way has deleted no moved value", async () => {
+  const node = await startNode();
+  const { header } = await putMany(node, "app/old/", 200, "v");
+  await remove(node, "app/old/", "app/old0");
+  await putMany(node, "app/new/", 200, "v");
+  const request = { prefix: base64("app/"), to: header.revision };
+  const { seen } = await call(node, "plan", request);
+  await node.put("app/new/99", "edited");
+  assert((await call(node, "put-back", { ...request, seen })).error);
+  assert.equal(String(await node.get("app/old/99")), "v");
 });
 
 test("the last write before a crash is not dated at the restart", async () => {

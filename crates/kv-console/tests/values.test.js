@@ -197,6 +197,8 @@ test("undo says that a permanent value loses the lease of the mistake", async ()
     await sees(page, "The key loses its lease");
     await press(page.getByRole("dialog"), "Yes");
     await sees(page, "again.");
+    await press(page, "Undo");
+    await sees(page, "does not regain the lease");
   });
   await node.etcd("lease/revoke", { ID: 71 });
   assert.equal(String(await node.get("permanent")), "good");

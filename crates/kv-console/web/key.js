@@ -33,11 +33,17 @@ import {
  * @typedef {{ isUnchanged: boolean, pair: Pair | null, mayWrite: boolean, compacted: string,
  *   ttl: { grantedMillis: number, remainingMillis: number } | null }} Latest
  * @typedef {{ diff: Diff, deletes: boolean, expected: string, seen: string,
- *   lease: "loses" | "regains" | null }} Preview
+ *   lease: keyof typeof LEASE_NOTES | null }} Preview
  */
 
 /** Comparing large values costs the node much, so their history follows more slowly. */
 const [HISTORY_MILLIS_PER_BYTE, MAX_HISTORY_MILLIS] = [0.1, 30_000];
+
+const LEASE_NOTES = {
+  loses: "The key loses its lease, and stays until it is deleted.",
+  regains: "The key regains its lease, and expires with it.",
+  differs: "The key does not regain the lease that this value had. Do not do this to a lock.",
+};
 
 /** Unsaved edits, which survive navigation and a new login. @type {Map<Bytes, Draft>} */
 const drafts = new Map();
@@ -280,8 +286,7 @@ async function restore(open, question, revision, undone = null) {
     visible(question),
     undone !== null && BigInt(expected) > undone && " This also undoes later changes.",
     deletes && " The key will be deleted.",
-    lease === "loses" && " The key loses its lease, and stays until it is deleted.",
-    lease === "regains" && " The key regains its lease, and expires with it.",
+    lease && ` ${LEASE_NOTES[lease]}`,
   ];
   const preview = await review(open, change, ask, "Yes");
   if (!preview) return;

@@ -477,6 +477,9 @@ pub(crate) struct UndoArgs {
     /// Treat KEY as a prefix: revert the latest revision that has changed any such key
     #[arg(long)]
     pub(crate) prefix: bool,
+    /// Also discard a value that was moved here from a key that is not restored
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 /// Arguments of `tree` and `du`.

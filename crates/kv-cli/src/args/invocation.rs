@@ -37,8 +37,10 @@ impl Invocation {
         ];
         let files = files.map(|(name, it)| (name, it.as_ref().map(|it| it.as_os_str().as_bytes())));
         // Variables and files still count later, except beside `--context`.
-        let is_needed = |name: &str| {
-            found.origin(name).is_some_and(|it| *it == Origin::Flag || place.0 == "context")
+        let is_needed = |name: &str| match found.origin(name) {
+            Some(origin) => *origin == Origin::Flag || place.0 == "context",
+            // ETCDCTL_USER does not count beside `--endpoints`.
+            None => name == "user" && place.0 == "endpoints",
         };
         let user = ("user", user.as_ref().map(String::as_bytes));
         let typed = [user].into_iter().chain(files).filter(|(name, _)| is_needed(name));

@@ -26,6 +26,20 @@ impl Revisions {
             Self::Only(spans) => spans.bounds().unwrap_or_default().0,
         }
     }
+
+    pub(crate) fn last(&self) -> Revision {
+        match self {
+            Self::From(_) => Revision::new(u64::MAX),
+            Self::Only(spans) => spans.bounds().unwrap_or_default().1,
+        }
+    }
+
+    pub(crate) fn contains(&self, revision: Revision) -> bool {
+        match self {
+            Self::From(first) => *first <= revision,
+            Self::Only(spans) => spans.contains(revision),
+        }
+    }
 }
 
 impl Spans {

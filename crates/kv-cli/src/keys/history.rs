@@ -66,7 +66,7 @@ fn value_before(key: &[u8], changed: Revision, kv: &Kv) -> Result<Option<KeyValu
 /// Runs `undo` for one key. Without `chosen` revisions, it reverts the latest change.
 pub(crate) fn undo(
     key: &[u8],
-    chosen: Option<&Revisions>,
+    (chosen, is_forced): (Option<&Revisions>, bool),
     kv: &Kv,
     (format, invocation): (Format, &Invocation),
     out: &mut impl Write,
@@ -85,11 +85,11 @@ pub(crate) fn undo(
             None => return Err(Failure::NotFound),
         },
     };
-    let mut all = vec![Difference { before: value_before(key, changed, kv)?, after: now }];
-    if let Some(why) = moved::spare(&mut all, |_| false, kv, invocation)? {
-        return Err(Failure::Comparison(why));
+    let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
+    if !is_forced && difference.after.is_some() {
+        let reverted = (&[Range::key(key)][..], &Revisions::From(changed));
+        moved::expect_whole(reverted, |other| other == key, kv, invocation)?;
     }
-    let mut difference = all.remove(0);
     let write = |it: &Difference| match it.key() {
         // The key exists neither then nor now.
         [] => kv.revision().map(Some),
@@ -109,6 +109,7 @@ pub(crate) fn undo(
     if chosen.is_none() {
         latest::warn_of_others(kv, changed, |other| other == key);
     }
+    restore::warn_of_leases(slice::from_ref(&difference));
     let Difference { before, after: now } = difference;
     if let (Some(expired), None) = (had_lease, lease) {
         output::warn(&format!(

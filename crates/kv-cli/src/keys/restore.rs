@@ -40,3 +40,23 @@ pub(super) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<
         (answer, _) => answer.map(|it| it.reply.succeeded.then_some(it.header.revision)),
     })
 }
+
+/// Says which of these keys have regained a lease. A lock that was released looks like a key that
+/// was deleted by mistake, so only the user can tell whether that is right.
+pub(super) fn warn_of_leases(reverted: &[Difference]) {
+    let mut leased = reverted.iter().filter(|it| {
+        let [then, now] = [&it.before, &it.after].map(|pair| pair.as_ref()?.lease);
+        then.is_some() && then != now
+    });
+    if let Some(example) = leased.next() {
+        let others = match leased.count() {
+            0 => String::new(),
+            count => format!(" (and {count} more)"),
+        };
+        output::warn(&format!(
+            "{} has its earlier lease again{others}: it expires with that, and if it is a lock, \
+             its earlier holder has it",
+            escape::abridged(example.key())
+        ));
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use kv_client::kv_proto::{
-    Bytes, EventKind, KeyValue, LeaseQuery, LeaseReply, Range, Revision, Watch,
+    Bytes, EventKind, KeyValue, LeaseQuery, LeaseReply, Range, Revision, WatchOptions,
 };
 use kv_client::{Client, Kv};
 use serde_json::json;
@@ -22,7 +22,7 @@ use crate::{escape, interrupt};
 /// Runs `undo --prefix`. Without `chosen` revisions, it reverts the latest one.
 pub(crate) fn run(
     prefix: &[u8],
-    chosen: Option<Revisions>,
+    (chosen, is_forced): (Option<Revisions>, bool),
     (kv, client): (&Kv, &mut Client),
     (format, invocation): (Format, &Invocation),
     out: &mut impl Write,
@@ -57,8 +57,10 @@ pub(crate) fn run(
         Revisions::Only(spans) => only(kv, &parts, spans, now)?,
     };
     let stranded = skip_expired(&mut all, kv)?;
-    let is_reverted = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
-    let spared = moved::spare(&mut all, is_reverted, kv, invocation)?;
+    if !is_forced && all.iter().any(|it| it.after.is_some()) {
+        let is_restored = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
+        moved::expect_whole((&parts, &revisions), is_restored, kv, invocation)?;
+    }
     // Between two transactions, a moved value is in both places rather than in neither.
     all.sort_by_key(|it| it.before.is_none());
 
@@ -80,7 +82,8 @@ pub(crate) fn run(
         (_, Revisions::Only(spans)) => writeln!(out, "reverted revisions {spans}: {counts}"),
     })?;
     written(out.flush())?;
-    if let Some(latest) = latest.filter(|_| spared.is_none()) {
+    restore::warn_of_leases(&all);
+    if let Some(latest) = latest {
         latest::warn_of_others(kv, latest.revision, |key| key.starts_with(prefix));
         explain(&latest, prefix, kv, invocation);
     }
@@ -97,7 +100,6 @@ pub(crate) fn run(
         let example = escape::abridged(example);
         reasons.push(format!("keys such as {example} keep their new values, without a lease"));
     }
-    reasons.extend(spared);
     if reasons.is_empty() { Ok(()) } else { Err(Failure::Incomplete(reasons.join("\n"))) }
 }
 
@@ -181,21 +183,15 @@ fn only(
         return Err(Failure::Usage(why));
     }
     let mut changed = BTreeMap::<Bytes, Difference>::new();
-    for part in parts {
-        let watch = Watch::new(&*part.key, &*part.range_end).from_revision(first).with_previous();
-        for event in kv.changes(watch)? {
-            let event = event?;
-            if interrupt::is_pending() {
-                return Err(Failure::Interrupted);
-            } else if event.kv.mod_revision > last {
-                break;
-            } else if spans.contains(event.kv.mod_revision) {
-                let unchanged = Difference { before: event.prev, after: None };
-                let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
-                difference.after = (event.kind == EventKind::Put).then_some(event.kv);
-            }
+    let mut options = WatchOptions::default();
+    options.prev = true;
+    retained::scan(kv, parts, first..=last, options, |event| {
+        if spans.contains(event.kv.mod_revision) {
+            let unchanged = Difference { before: event.prev, after: None };
+            let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
+            difference.after = (event.kind == EventKind::Put).then_some(event.kv);
         }
-    }
+    })?;
     // An event lacks its previous value after a compaction, as if the key had been new.
     let oldest = retained::oldest(kv, &parts[0])?;
     if first <= oldest {

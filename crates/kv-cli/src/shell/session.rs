@@ -219,9 +219,9 @@ impl Session {
         let chosen = since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision);
         let style = (self.format, &self.invocation);
         if args.prefix {
-            rollback::run(key, chosen, (&kv, &mut self.client), style, out)
+            rollback::run(key, (chosen, args.force), (&kv, &mut self.client), style, out)
         } else {
-            history::undo(key, chosen.as_ref(), &kv, style, out)
+            history::undo(key, (chosen.as_ref(), args.force), &kv, style, out)
         }
     }
 
