@@ -78,8 +78,8 @@ try {
   await withPage(
     node.url,
     async (page) => {
-      const shoot = (name) =>
-        screenshots && page.screenshot({ path: join(screenshots, `${name}.png`) });
+      const shoot = (name, fullPage = false) =>
+        screenshots && page.screenshot({ path: join(screenshots, `${name}.png`), fullPage });
       await page.getByRole("link", { name: "Top" }).click();
       const busiest = page.getByRole("region", { name: "Keys" }).locator("tbody tr").first();
       await sees(busiest, "service-137");
@@ -88,12 +88,12 @@ try {
         `after one click and ${Date.now() - start} ms:`,
         await busiest.locator("td").first().innerText(),
       );
-      await shoot("console-top");
+      await shoot("console-top", true);
       await busiest.getByRole("link").click();
       console.log("after two clicks:", await page.locator(".timeline ins").first().innerText());
       await shoot("console-changes");
     },
-    { viewport: { width: 1180, height: 900 } },
+    { viewport: { width: 1180, height: 640 } },
   );
   console.log(await node.cli("top", "--limit", "5"));
   isLooping = false;
