@@ -174,6 +174,23 @@ fn later_writes_do_not_hide_a_move_from_undo() {
 }
 
 #[test]
+fn a_value_that_has_moved_out_and_back_does_not_stop_an_undo() {
+    let desk = desk("app/db app/cfg");
+    desk.sh("kv mv app/db tmp; kv mv tmp app/db; kv put app/cfg wrong");
+    desk.expect(
+        "kv undo app/ --prefix --revision 4",
+        "back at revision 3: 1 restored, 0 deleted\n",
+    );
+}
+
+#[test]
+fn the_undo_of_a_large_move_is_a_move_too() {
+    let desk = desk("$(seq -f a/%03g 300)");
+    desk.follow(&desk.sh("kv mv a/ b/ --prefix --non-atomic"), "undo");
+    desk.fails("kv undo a/ --prefix --revision 305-309", 3, "has moved the value of b/");
+}
+
+#[test]
 fn a_copy_resumes_without_overwriting_what_others_have_written() {
     let desk = desk("a/1 a/2 a/3");
     desk.sh("kv cp a/1 b/1; kv put b/15 other; kv put b/3 theirs");

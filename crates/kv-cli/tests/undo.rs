@@ -186,3 +186,10 @@ fn a_printed_undo_names_the_user_of_etcdctl() {
     desk.limit_to("app/");
     desk.fails("echo A=1 | ETCDCTL_USER=root:pw kv import -", 0, " --user root undo ");
 }
+
+#[test]
+fn a_write_between_two_reverted_revisions_stays() {
+    let desk = Desk::new();
+    desk.sh("for v in 2 3 4 5; do kv put k $v; done; kv undo k --prefix --revision 3-3,5-5");
+    desk.expect("kv get k", "4\n");
+}

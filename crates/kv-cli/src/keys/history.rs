@@ -86,9 +86,15 @@ pub(crate) fn undo(
         },
     };
     let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
-    if !is_forced && difference.after.is_some() {
+    if !is_forced {
         let reverted = (&[Range::key(key)][..], &Revisions::From(changed));
-        moved::expect_whole(reverted, |other| other == key, kv, invocation)?;
+        moved::expect_whole(
+            reverted,
+            slice::from_ref(&difference),
+            |other| other == key,
+            kv,
+            invocation,
+        )?;
     }
     let write = |it: &Difference| match it.key() {
         // The key exists neither then nor now.

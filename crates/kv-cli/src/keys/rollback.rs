@@ -57,12 +57,18 @@ pub(crate) fn run(
         Revisions::Only(spans) => only(kv, &parts, spans, now)?,
     };
     let stranded = skip_expired(&mut all, kv)?;
-    if !is_forced && all.iter().any(|it| it.after.is_some()) {
+    if !is_forced {
         let is_restored = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
-        moved::expect_whole((&parts, &revisions), is_restored, kv, invocation)?;
+        moved::expect_whole((&parts, &revisions), &all, is_restored, kv, invocation)?;
     }
-    // Between two transactions, a moved value is in both places rather than in neither.
-    all.sort_by_key(|it| it.before.is_none());
+    // Between two transactions, a moved value is in both places rather than in neither. Within
+    // one, it is a move again, which a later undo can recognise.
+    all.sort_by_cached_key(|it| {
+        (
+            it.before.as_ref().or(it.after.as_ref()).map(|pair| pair.value.clone()),
+            it.before.is_none(),
+        )
+    });
 
     let mut receipt = Receipt::default();
     if let Err((done, failure)) = revert(&all, max_operations, client, &mut receipt) {
@@ -183,12 +189,17 @@ fn only(
         return Err(Failure::Usage(why));
     }
     let mut changed = BTreeMap::<Bytes, Difference>::new();
+    let content = |pair: &Option<KeyValue>| pair.as_ref().map(|it| (it.value.clone(), it.lease));
     let mut options = WatchOptions::default();
     options.prev = true;
     retained::scan(kv, parts, first..=last, options, |event| {
         if spans.contains(event.kv.mod_revision) {
-            let unchanged = Difference { before: event.prev, after: None };
+            let unchanged = Difference { before: event.prev.clone(), after: event.prev.clone() };
             let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
+            // Another revision has written the key in between, and that stays.
+            if content(&difference.after) != content(&event.prev) {
+                difference.before = event.prev;
+            }
             difference.after = (event.kind == EventKind::Put).then_some(event.kv);
         }
     })?;
@@ -205,7 +216,6 @@ fn only(
         }
     }
     let (mut all, mut overwritten) = (Vec::new(), BTreeSet::new());
-    let content = |pair: &Option<KeyValue>| pair.as_ref().map(|it| (it.value.clone(), it.lease));
     for (key, Difference { before, after }) in changed {
         let current = current.remove(&key);
         // So the same command can resume an interrupted undo, and does no harm after it.
