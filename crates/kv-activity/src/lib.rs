@@ -12,5 +12,5 @@ mod report;
 mod sampler;
 
 pub use ranking::{ClientRank, KeysRank, Order, Ranking};
-pub use report::{Client, Counts, Growth, Keys, Report, Row};
+pub use report::{Client, Counts, Growth, Keys, Report, Row, Variances};
 pub use sampler::Sampler;

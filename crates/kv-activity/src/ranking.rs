@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-use crate::report::{Counts, Report, Row};
+use crate::report::{Counts, Report, Row, significant};
 
 /// A prefix ends in one of the first slashes of a key.
 const MAX_DEPTH: usize = 8;
@@ -53,12 +53,14 @@ pub struct KeysRank {
 }
 
 impl Order {
+    /// Of many equally busy keys, a sample hits a few by chance, and inflates their counts. They
+    /// must not look like the busiest.
     fn of_keys(self, counts: &Counts) -> f64 {
         match self {
-            Self::Requests => counts.requests(),
-            Self::Bytes => counts.bytes,
+            Self::Requests => significant(counts.requests(), counts.variances.requests),
+            Self::Bytes => significant(counts.bytes, counts.variances.bytes),
             Self::Watches => counts.watches,
-            Self::Changes => counts.changes,
+            Self::Changes => significant(counts.changes, counts.variances.changes),
             Self::Growth => counts.grown_bytes.significant(),
         }
     }
@@ -211,6 +213,21 @@ mod tests {
         assert_eq!(
             (pods.clients.len(), names(&pods.keys)),
             (1, vec!["/r/pods/a/p", "/r/pods/b/p"])
+        );
+    }
+
+    #[test]
+    fn keys_that_a_sample_has_hit_by_chance_are_not_ranked() {
+        let sampler = crate::Sampler::new(std::time::Duration::ZERO);
+        for at in 0..100_000 {
+            let key = if at % 10 == 0 { "a/hot".into() } else { format!("b/{at}") };
+            sampler.offer(at, 0, || Some(reads("10.0.0.1:1", &key, 1.0)));
+        }
+        let second = std::time::Duration::from_secs(1);
+        let ranking = Ranking::new(&[sampler.report(second, second)], b"", Order::Requests, 4);
+        assert_eq!(
+            (names(&ranking.keys), names(&ranking.prefixes)),
+            (vec!["a/hot"], vec!["b/", "a/"])
         );
     }
 

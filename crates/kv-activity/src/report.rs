@@ -63,6 +63,16 @@ pub struct Counts {
     pub grown_keys: Growth,
     #[serde(skip_serializing_if = "is_default")]
     pub grown_bytes: Growth,
+    #[serde(skip_serializing_if = "is_default")]
+    pub variances: Variances,
+}
+
+/// The sampling errors of the counts by which rows are ranked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Variances {
+    pub(crate) requests: f64,
+    pub(crate) bytes: f64,
+    pub(crate) changes: f64,
 }
 
 /// A sum of positive and negative parts. They may cancel each other while their sampling errors do
@@ -160,6 +170,9 @@ impl Counts {
         self.changes += other.changes;
         self.grown_keys.add(other.grown_keys);
         self.grown_bytes.add(other.grown_bytes);
+        self.variances.requests += other.variances.requests;
+        self.variances.bytes += other.variances.bytes;
+        self.variances.changes += other.variances.changes;
     }
 
     /// Extrapolates from one event that stands for `weight` events.
@@ -172,6 +185,11 @@ impl Counts {
             changes: self.changes * weight,
             grown_keys: self.grown_keys.times(weight),
             grown_bytes: self.grown_bytes.times(weight),
+            variances: Variances {
+                requests: variance(self.requests(), weight),
+                bytes: variance(self.bytes, weight),
+                changes: variance(self.changes, weight),
+            },
         }
     }
 }
@@ -183,7 +201,7 @@ impl Growth {
 
     /// Returns the sum, or zero if it is within three standard errors of that.
     pub fn significant(self) -> f64 {
-        if self.sum * self.sum > 9.0 * self.variance { self.sum } else { 0.0 }
+        significant(self.sum, self.variance)
     }
 
     fn add(&mut self, other: Self) {
@@ -191,10 +209,18 @@ impl Growth {
         self.variance += other.variance;
     }
 
-    /// The Horvitz-Thompson estimates for one event.
     fn times(self, weight: f64) -> Self {
-        Self { sum: self.sum * weight, variance: weight * (weight - 1.0) * self.sum * self.sum }
+        Self { sum: self.sum * weight, variance: variance(self.sum, weight) }
     }
+}
+
+/// Returns the Horvitz-Thompson estimate for one event.
+fn variance(count: f64, weight: f64) -> f64 {
+    weight * (weight - 1.0) * count * count
+}
+
+pub(crate) fn significant(sum: f64, variance: f64) -> f64 {
+    if sum * sum > 9.0 * variance { sum } else { 0.0 }
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -83,7 +83,7 @@ function section(title, columns, rows) {
       rows.length > FIRST_ROWS && button(isExpanded ? "Fewer" : "More", toggle),
     ),
     rows.length === 0
-      ? empty("None.")
+      ? empty("None stands out.")
       : table(columns, isExpanded ? rows : rows.slice(0, FIRST_ROWS)),
   );
 }
