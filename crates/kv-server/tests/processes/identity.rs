@@ -4,10 +4,12 @@
 use std::fs;
 use std::process::Command;
 
+use kv_gateway::etcd::messages::{MemberListRequest, MemberListResponse};
+
 use crate::http::get;
 use crate::life_cycle::{
-    PRECIOUS, assert_is_back, found_second_cluster, founded_by_three, grown_to_three, has_key,
-    timeline,
+    PRECIOUS, assert_is_back, etcd_client, found_second_cluster, founded_by_three, grown_to_three,
+    has_key, timeline,
 };
 use crate::machines::{Machines, free_address};
 use crate::node::{run, server, wait_for};
@@ -30,7 +32,17 @@ fn install(machines: &mut Machines, count: usize) {
     (1..=count).for_each(|at| machines.start(at));
     machines.wait_for_voters(&(1..=count as u64).collect::<Vec<_>>());
     machines.client_of(1).put(PRECIOUS, b"").unwrap();
-    (1..=count).for_each(|at| machines.assert_follows(at));
+    // A member's name is recorded shortly after it has joined, and tells it from a stranger.
+    for at in 1..=count {
+        machines.assert_follows(at);
+        let mut client = etcd_client(machines, at);
+        wait_for("the names of the members", || {
+            let request = MemberListRequest { linearizable: true };
+            let list: MemberListResponse =
+                client.call("/etcdserverpb.Cluster/MemberList", &request).ok()?;
+            list.members.iter().all(|it| it.name.starts_with("kv-")).then_some(())
+        });
+    }
 }
 
 /// Waits until a machine is live, is not ready, and gives this reason.

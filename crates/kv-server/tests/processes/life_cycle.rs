@@ -54,7 +54,7 @@ pub(crate) fn timeline(machines: &Machines, at: usize) -> Option<u64> {
     machines.client().health(machines.client_address(at)).ok()?.reply?.timeline
 }
 
-fn etcd_client(machines: &Machines, at: usize) -> crate::etcd::client::Client {
+pub(crate) fn etcd_client(machines: &Machines, at: usize) -> crate::etcd::client::Client {
     crate::etcd::client::Client::connect(machines.client_address(at)).unwrap()
 }
 
