@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use kv_gateway::etcd::messages::{MemberListRequest, MemberListResponse};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::http::get;
 use crate::life_cycle::{
@@ -420,9 +421,10 @@ fn a_waiting_node_resumes_from_a_directory_that_is_moved_back_but_not_from_one_b
 
     machines.empty(2);
     machines.start(2);
-    wait_for("its mark", || data.join("identity").exists().then_some(()));
-    fs::remove_dir_all(&data).unwrap();
-    fs::rename(&aside, &data).unwrap();
+    assert_waits(&mut machines, 2, "is waiting to rejoin");
+    assert!(data.join("identity").exists());
+    // As atomic as a mount: the node may create a missing directory at any moment.
+    renameat_with(CWD, &aside, CWD, &data, RenameFlags::EXCHANGE).unwrap();
     machines.assert_follows(2);
 }
 
