@@ -29,13 +29,15 @@ pub(crate) struct Pruner {
     keep_millis: u64,
     /// Whether that also replaces the longer `--keep` of another series.
     is_forced: bool,
+    /// The series that the operator has named. Nobody expects that one to go entirely.
+    named: Option<SeriesId>,
     /// Full backups that need not be read again.
     damaged: BTreeSet<(SeriesId, u64)>,
 }
 
 impl Pruner {
     pub(crate) fn new(archive: Archive, keep_millis: u64) -> Self {
-        Self { archive, keep_millis, is_forced: false, damaged: BTreeSet::new() }
+        Self { archive, keep_millis, is_forced: false, named: None, damaged: BTreeSet::new() }
     }
 
     /// Prunes the series that this archiver writes, and the others of its timeline.
@@ -56,7 +58,8 @@ impl Pruner {
             let idle_millis = own.newest.millis.saturating_sub(tip.newest.millis);
             let now = own.watched_millis.min(tip.watched_millis.saturating_add(idle_millis));
             let cutoff = now.checked_sub(keep_millis);
-            let base = current.base_of_tip().filter(|_| Some(tip.watched_millis) < cutoff);
+            let is_due = Some(tip.watched_millis) < cutoff && Some(id) != self.named;
+            let base = current.base_of_tip().filter(|_| is_due);
             if base.map_or(Ok(false), |base| self.is_intact(current.id, base))? {
                 self.discard(id, None)?;
                 info!("pruned series {id}");
@@ -161,11 +164,12 @@ pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure>
         ));
     }
     let size = |all: &[Series]| size_text(all.iter().map(Series::size_bytes).sum());
-    let newest = all.iter().rfind(|it| it.id.timeline == timeline && it.base_of_tip().is_some());
+    let newest = all.iter().rfind(|it| it.id.timeline == timeline && it.base_of_log().is_some());
     let newest =
         newest.ok_or_else(|| Failure::damage("no series is complete: see 'kv-backup verify'"))?;
     let keep_millis = args.keep.as_millis().try_into().unwrap_or(u64::MAX);
-    Pruner { is_forced: true, ..Pruner::new(archive.clone(), keep_millis) }.prune(newest)?;
+    let named = args.series.as_ref().map(|_| selected[0].id);
+    Pruner { is_forced: true, named, ..Pruner::new(archive.clone(), keep_millis) }.prune(newest)?;
     let (before, after) = (size(&all), size(&Series::load_all(&archive)?));
     written(writeln!(out, "the archive had {before}, and has {after} now"))
 }

@@ -109,6 +109,15 @@ fn a_cluster_that_runs_from_an_old_copy_of_its_disk_gets_a_series_of_its_own() {
     let second = archive.series()[1]["series"].as_str().unwrap().to_owned();
     assert_eq!(keys(&archive, &["--series", &second]), ["copy", "shared"]);
     archive.assert_intact();
+    let first = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    let archiver = archive.follow(&cluster, &[]);
+    for _ in 0..2 {
+        archive.wait_for(put(&mut cluster.client(), "later"));
+    }
+    archiver.stop();
+    let prune = archive.command("prune", &["--keep", "1ms", "--series", &first]).output();
+    assert!(prune.unwrap().status.success());
+    assert_eq!(keys(&archive, &["--series", &first]), ["original", "shared"]);
     for dir in ["log", "index"] {
         fs::remove_dir_all(archive.path(&format!("{second}/{dir}"))).unwrap();
     }
@@ -152,6 +161,8 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     drop(archiver);
     fs::remove_file(&fulls).unwrap();
     fs::rename(aside, fulls).unwrap();
+    // If a full storage is the cause, this is the remedy.
+    assert!(archive.command("prune", &["--keep", "1d"]).output().unwrap().status.success());
     let archiver = archive.start(&cluster.client_address(1), &[]);
     archiver.wait_until_it_says("is complete");
     archiver.stop();
