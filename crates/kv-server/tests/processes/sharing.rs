@@ -18,6 +18,7 @@ use crate::users::{PASSWORD, config, secured};
 struct Network {
     delay_millis: AtomicU64,
     is_cut: AtomicBool,
+    has_dropped: AtomicBool,
     connections: AtomicU64,
     bytes: AtomicU64,
 }
@@ -28,7 +29,11 @@ impl Network {
         while let Ok(length @ 1..) = from.read(&mut bytes) {
             self.bytes.fetch_add(length as u64, SeqCst);
             thread::sleep(Duration::from_millis(self.delay_millis.load(SeqCst)));
-            if self.is_cut.load(SeqCst) || to.write_all(&bytes[..length]).is_err() {
+            if self.is_cut.load(SeqCst) {
+                self.has_dropped.store(true, SeqCst);
+                break;
+            }
+            if to.write_all(&bytes[..length]).is_err() {
                 break;
             }
         }
@@ -174,6 +179,8 @@ fn a_follower_of_keys_lists_them_again_after_a_compaction() {
     direct.delete("c/a").unwrap();
     direct.put("c/b", "").unwrap();
     direct.compact(Compact::Revision(direct.put("c/c", "").unwrap())).unwrap();
+    // The events may be sent after the responses.
+    wait_for("the loss of an event", || network.has_dropped.load(SeqCst).then_some(()));
     network.is_cut.store(false, SeqCst);
     assert_eq!(next(), Ok(b"bc".into()));
     kv.put("c/d", "").unwrap();
