@@ -123,7 +123,11 @@ impl Pruner {
         match mark() {
             // Freeing space must not need space.
             Err(failure) if storage::is_full(&failure) => {
-                self.delete_before(base, &[series.log(), series.fulls()]).and_then(|()| mark())?;
+                self.delete_before(base, &[series.log(), series.fulls()])?;
+                // Something else may take that space. If nothing stays, no marker is needed.
+                if base.is_some() {
+                    mark()?;
+                }
             }
             result => result?,
         }

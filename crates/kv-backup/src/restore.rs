@@ -149,10 +149,9 @@ fn find<'a>(
         let is_left = |later: &&Series| {
             let start = later.spans.first().map(|it| it.start.index);
             let overlaps =
-                series.tip.zip(start).is_some_and(|(tip, start)| tip.1.newest.index > start);
-            later.id > series.id
-                && later.id <= id
-                && (overlaps || later.tip.is_some_and(|it| it.1.is_fork))
+                series.last_readable.zip(start).is_some_and(|(it, start)| it.newest.index > start);
+            let has_forked = later.last_readable.is_some_and(|it| it.fork > series.id.number);
+            later.id > series.id && later.id <= id && (overlaps || has_forked)
         };
         if all.iter().any(is_left) {
             return Err(Failure::usage(format!(
@@ -171,7 +170,27 @@ fn find<'a>(
         }
         warn!("series {} has later writes, but no full backup to apply them to yet", series.id);
     }
+    warn_of_doubt(all, id, zone);
     Ok((id, span))
+}
+
+/// Says so if the archive may have writes that the newest moment of series `id` lacks. Usually, a
+/// node has only restarted, so this must not stop a restore.
+fn warn_of_doubt(all: &[&Series], id: SeriesId, zone: &Zone) {
+    let chosen = all.iter().find(|it| it.id == id).and_then(|it| it.last_readable);
+    let Some(doubt) = chosen.and_then(|it| it.doubt) else { return };
+    let has_it = |it: &&&Series| it.spans.iter().any(|span| span.start.index <= doubt.index);
+    if let Some(series) = all.iter().rfind(has_it) {
+        warn!(
+            "after {} (revision {}), the cluster could not prove that it still had the archived \
+             history. If it was started from old copies of its disks then, it has lost writes: for \
+             the state before, restore with --series {} --at {}",
+            zone.text(doubt.millis),
+            doubt.revision,
+            series.id,
+            rfc_3339(doubt.millis),
+        );
+    }
 }
 
 fn instead(series: SeriesId, intact: Moment, zone: &Zone) -> String {

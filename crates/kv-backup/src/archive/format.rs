@@ -165,8 +165,11 @@ pub(crate) struct SegmentHeader {
     /// The last segment that continues the one before without a proof, or 0. Only a full backup
     /// from there on is certain to fit the later entries.
     pub(crate) unproven: u64,
-    /// The series has begun because the cluster had another history than the one before.
-    pub(crate) is_fork: bool,
+    /// The last archived moment that the cluster could not prove to be its past. Later series
+    /// inherit this and `fork`, because the one that has noticed it may be pruned first.
+    pub(crate) doubt: Option<Moment>,
+    /// The number of the last series that has begun because the cluster had another history, or 0.
+    pub(crate) fork: u32,
 }
 
 /// The index entry of a full backup. It is written after all parts.
@@ -317,7 +320,8 @@ mod tests {
             after: u64::MAX,
             watched_millis: u64::MAX,
             unproven: u64::MAX,
-            is_fork: false,
+            doubt: Some(moment),
+            fork: u32::MAX,
         };
         let name = SeriesId { timeline: 1, number: 2 }.segment(u64::MAX);
         let line = header_line(&name, Some(u32::MAX), header, b"");

@@ -39,6 +39,8 @@ pub(crate) struct Series {
     pub(crate) segments: BTreeMap<u64, u64>,
     /// The last segment, unless it is unreadable.
     pub(crate) tip: Option<(u64, SegmentHeader)>,
+    /// The header of the last segment that is readable.
+    pub(crate) last_readable: Option<SegmentHeader>,
     /// The fingerprint of its recipients.
     pub(crate) key: Option<u32>,
     pub(crate) spans: Vec<Span>,
@@ -97,6 +99,7 @@ impl Series {
             fulls: Vec::new(),
             segments: BTreeMap::new(),
             tip: None,
+            last_readable: None,
             listed_fulls: BTreeSet::new(),
             key: None,
             spans: Vec::new(),
@@ -232,6 +235,7 @@ impl Series {
         }
         let last = self.segments.last_key_value().map(|(number, _)| *number);
         let tip = runs.last().map(|run| (*run.segments.end(), run.end));
+        self.last_readable = tip.map(|(_, header)| header);
         self.tip = tip.filter(|(number, _)| Some(*number) == last);
         self.find_missing_fulls(archive, scope, tip.map_or(0, |(_, header)| header.full))?;
         // Parts are written only after the first segment.

@@ -3,6 +3,7 @@
 //! A *round* asks a node for its current state, which is linearizable, and then fetches the entries
 //! up to there. Time, revision and digest of that state are the goal of all its batches.
 
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kv_client::kv_proto::log_feed::{LogCall, LogEntry, LogReply};
 use kv_client::{Connection, Consistency};
-use log::info;
+use log::{info, warn};
 
 use super::Retries;
 use super::cluster::Cluster;
@@ -181,8 +182,15 @@ impl<'a> Follower<'a> {
         let (applied, term) = (reply.applied, reply.applied_term);
         let goal_end = LogEnd { index: applied.index, term, check: Some(check_of(applied.digest)) };
         let mut end = self.end.unwrap_or(goal_end);
+        let history = self.end.map_or(History::Same, |end| history_of(end, &reply));
+        if history == History::Different {
+            return Err(Break::Discontinued(
+                "the cluster has another history: it was started from old or copied data \
+                 directories",
+            ));
+        }
         // On one connection, the history cannot change.
-        let is_unproven = !continues(end, &reply)? && is_first;
+        let mut is_unproven = history == History::Unknown && is_first;
         self.millis = self.millis.max(now);
         let revision = header.revision.get();
         let goal = Moment { millis: self.millis, revision, index: applied.index };
@@ -197,7 +205,10 @@ impl<'a> Follower<'a> {
                 );
             }
             let batch = Batch { goal, digest: applied.digest, after, entries: reply.entries };
-            self.send(Received { batch, end, at, is_unproven })?;
+            if is_unproven {
+                warn_of_doubt(address);
+            }
+            self.send(Received { batch, end, at, is_unproven: mem::take(&mut is_unproven) })?;
             self.end = Some(end);
             if end == goal_end {
                 return Ok(());
@@ -220,31 +231,51 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Returns true if the cluster's history does not include `end`, as far as a member can tell.
-pub(super) fn has_forked(cluster: &Cluster, end: LogEnd) -> Result<bool, Failure> {
+/// Whether the history of a node includes the end of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum History {
+    Same,
+    Different,
+    /// The node has forgotten its digest there, as it does at a restart.
+    Unknown,
+}
+
+/// Asks the first member that responds whether its history includes `end`.
+pub(super) fn compare(cluster: &Cluster, end: LogEnd) -> Result<History, Failure> {
     let mut call = LogCall::default();
     call.after = Some(end.index);
-    let (_, reply) = cluster.first(|it| cluster.read(it, &mut cluster.connect(it)?, call))?;
-    Ok(continues(end, &reply).is_err())
+    cluster.first(|address| {
+        let (_, reply) = cluster.read(address, &mut cluster.connect(address)?, call)?;
+        let history = history_of(end, &reply);
+        if history == History::Unknown {
+            warn_of_doubt(address);
+        }
+        Ok(history)
+    })
+}
+
+fn warn_of_doubt(address: &str) {
+    warn!(
+        "{address} cannot prove that it has the archived history, so a full backup follows; this \
+         is harmless unless the cluster was started from old or copied data directories"
+    );
 }
 
 fn check_of(digest: u64) -> u32 {
     crc32c::crc32c(&digest.to_le_bytes())
 }
 
-/// Checks that a node's current history includes `end`. Returns false if that is only probable.
-///
-/// A timeline does not prove it: a cluster that runs from copies of its disks has the same one.
-fn continues(end: LogEnd, reply: &LogReply) -> Result<bool, Break> {
-    let checks = end.check.zip(reply.digest_before.map(check_of));
-    let is_behind = reply.applied.index < end.index || reply.applied_term < end.term;
-    if is_behind || checks.is_some_and(|(own, other)| own != other) {
-        return Err(Break::Discontinued(
-            "the cluster has another history: it was started from old or copied data directories",
-        ));
+/// Only a digest is a proof. A cluster that runs from copies of its disks has the same timeline,
+/// and often the same term.
+fn history_of(end: LogEnd, reply: &LogReply) -> History {
+    if reply.applied.index < end.index || reply.applied_term < end.term {
+        return History::Different;
     }
-    // A copy cannot start without an election.
-    Ok(checks.is_some() || reply.applied_term == end.term)
+    match end.check.zip(reply.digest_before.map(check_of)) {
+        Some((own, other)) if own == other => History::Same,
+        Some(_) => History::Different,
+        None => History::Unknown,
+    }
 }
 
 /// Returns the end of the log after the entries of a reply.
@@ -270,13 +301,13 @@ mod tests {
             let mut reply = LogReply::default();
             (reply.applied.index, reply.applied_term) = (index, term);
             reply.digest_before = digest_before;
-            continues(end, &reply).ok()
+            history_of(end, &reply)
         };
-        assert_eq!(verdict(20, 3, Some(77)), Some(true));
-        assert_eq!(verdict(20, 2, None), Some(true));
-        assert_eq!(verdict(20, 3, None), Some(false));
+        assert_eq!(verdict(20, 3, Some(77)), History::Same);
+        assert_eq!(verdict(20, 2, None), History::Unknown);
+        assert_eq!(verdict(20, 3, None), History::Unknown);
         for (index, term, digest) in [(20, 2, Some(78)), (9, 3, None), (20, 1, None)] {
-            assert_eq!(verdict(index, term, digest), None);
+            assert_eq!(verdict(index, term, digest), History::Different);
         }
     }
 }

@@ -30,7 +30,7 @@ use log::{info, warn};
 use pacing::{Backoff, LogThrottle};
 
 use self::cluster::Cluster;
-use self::follower::{End, Follower, has_forked, queue};
+use self::follower::{End, Follower, History, compare, queue};
 use self::full::Fulls;
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
 use self::status::Status;
@@ -192,12 +192,22 @@ impl Archiver<'_> {
         let highest = all.iter().map(|it| it.id).chain(closed).max().map_or(0, |id| id.number);
         let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
         let id = SeriesId { timeline, number: highest.saturating_add(step) };
-        let watched = all.iter().filter_map(|it| Some(it.tip?.1.watched_millis)).max();
-        let previous = all.iter().rev().find_map(|it| it.tip);
-        let is_fork = previous.map_or(Ok(false), |(_, it)| has_forked(&self.cluster, it.end))?;
-        let watched_millis = watched.unwrap_or(0);
-        let header = SegmentHeader { watched_millis, is_fork, ..Default::default() };
-        Ok(Start { id, series: None, tip: (0, header) })
+        Ok(Start { id, series: None, tip: (0, self.inherit(id, &all)?) })
+    }
+
+    /// Returns what a new series must know of the earlier ones of its timeline.
+    fn inherit(&self, id: SeriesId, earlier: &[Series]) -> Result<SegmentHeader, Failure> {
+        let mut header = SegmentHeader::default();
+        let headers = || earlier.iter().filter_map(|it| it.last_readable);
+        let Some(previous) = headers().next_back() else { return Ok(header) };
+        header.watched_millis = headers().map(|it| it.watched_millis).max().unwrap_or(0);
+        (header.doubt, header.fork) = (previous.doubt, previous.fork);
+        match compare(&self.cluster, previous.end)? {
+            History::Same => {}
+            History::Unknown => header.doubt = Some(previous.newest),
+            History::Different => header.fork = id.number,
+        }
+        Ok(header)
     }
 
     /// Looks for signs that the operator has another archive in mind.

@@ -43,7 +43,7 @@ pub(super) struct OpenSegment {
 
 impl OpenSegment {
     /// Begins the segment after `number`, which has this header. Before the first segment of a
-    /// series, only the options of the archiver and the watched time are set.
+    /// series, only the options of the archiver and what it inherits are set.
     pub(super) fn after(number: u64, header: SegmentHeader) -> Self {
         Self {
             number: number + 1,
@@ -63,6 +63,7 @@ impl OpenSegment {
         self.header.end = end;
         if is_unproven {
             self.header.unproven = self.number;
+            self.header.doubt = Some(from);
         }
         if end.index == to.index {
             let pause_millis = to.millis.saturating_sub(from.millis);

@@ -15,6 +15,10 @@ use crate::state_machine::StateMachine;
 /// The number of connections whose reads are known to be in the audit log.
 const MAX_AUDITED: usize = 16;
 
+/// The number of states that were sent to archivers, and are remembered. That is a quarter of an
+/// hour, for which an archiver may have been unable to upload before it stopped.
+const MAX_SERVED: usize = 4096;
+
 /// What archivers have reported to this node.
 #[derive(Debug, Default)]
 pub(super) struct ArchiveProgress {
@@ -26,6 +30,9 @@ pub(super) struct ArchiveProgress {
     /// The free disk space since the archive has last advanced, at its highest.
     most_free_bytes: u64,
     audited: VecDeque<u64>,
+    /// An archive ends at one of these states. However long its archiver was away, it can then see
+    /// that the history is the same.
+    served: VecDeque<StateDigest>,
 }
 
 impl ArchiveProgress {
@@ -77,24 +84,37 @@ impl ArchiveProgress {
         }
         is_new
     }
+
+    /// Must be called when the state was replaced: the earlier one may have been wrong.
+    pub(super) fn forget_states(&mut self) {
+        self.served.clear();
+    }
+
+    /// Returns the reply without entries, and the first and the last index to read, if there are
+    /// any.
+    pub(super) fn plan_read(
+        &mut self,
+        state: &StateMachine,
+        call: &LogCall,
+    ) -> (LogReply, Option<(Index, Index)>) {
+        let (index, digest) = state.store().digest();
+        let (after, last) = (call.after.unwrap_or(index), call.last.min(index));
+        let mut reply = LogReply::default();
+        reply.applied = StateDigest { index, digest };
+        reply.applied_term = state.store().position().term;
+        let served = || self.served.iter().find(|it| it.index == after).map(|it| it.digest);
+        reply.digest_before = state.digest_at(after).or_else(served);
+        // Only such a call begins a round, and makes this state a goal.
+        if call.last == u64::MAX && self.served.front() != Some(&reply.applied) {
+            self.served.truncate(MAX_SERVED - 1);
+            self.served.push_front(reply.applied);
+        }
+        (reply, (after < last).then(|| (Index::new(after + 1), Index::new(last))))
+    }
 }
 
 fn age((report, arrived_at): (Archived, Time), now: Time) -> Duration {
     Duration::from_millis(report.age_millis).saturating_add(now.since(arrived_at))
-}
-
-/// Returns the reply without entries, and the first and the last index to read, if there are any.
-pub(super) fn plan_read(
-    state: &StateMachine,
-    call: &LogCall,
-) -> (LogReply, Option<(Index, Index)>) {
-    let (index, digest) = state.store().digest();
-    let (after, last) = (call.after.unwrap_or(index), call.last.min(index));
-    let mut reply = LogReply::default();
-    reply.applied = StateDigest { index, digest };
-    reply.applied_term = state.store().position().term;
-    reply.digest_before = state.digest_at(after);
-    (reply, (after < last).then(|| (Index::new(after + 1), Index::new(last))))
 }
 
 /// A read of applied entries.

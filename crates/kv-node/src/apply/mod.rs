@@ -265,6 +265,7 @@ impl<H: Host> Applier<H> {
         self.state.replace(|| open(received.put_in_place()?.as_deref()))?;
         self.adopt_store();
         self.revision_times.interrupt();
+        self.archive.forget_states();
         self.watches.replaced(self.store());
         Ok(())
     }

@@ -16,7 +16,7 @@ use kv_store::{Need, StoreError};
 use raft_core::Index;
 use raft_node::replica::{Stage, StageEvent};
 
-use super::archive::{LogTask, plan_read};
+use super::archive::LogTask;
 use super::removals::has_left;
 use super::revision_times::Moment;
 use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
@@ -97,7 +97,7 @@ impl<H: Host> Applier<H> {
                     self.archive.note(now, report);
                     self.retain_for_archive(now);
                 }
-                let (reply, range) = plan_read(&self.state, &call);
+                let (reply, range) = self.archive.plan_read(&self.state, &call);
                 let Some((first, last)) = range else {
                     return Ok(Some(RpcReply::Log(Box::new(reply))));
                 };

@@ -101,3 +101,26 @@ fn only_the_operator_prunes_a_storage_that_is_full() {
         archive.assert_intact();
     }
 }
+
+#[test]
+fn a_series_goes_entirely_although_its_marker_never_finds_space() {
+    let Some(mut archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+    let old = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    archive.encrypt();
+    let archiver = archive.follow(&cluster, &[]);
+    archive.wait_for(put(&mut cluster.client(), "key"));
+    archiver.stop();
+    // As if another program took all space that is freed.
+    let (index, manifest) = [format!("{old}/index"), format!("{old}/index/0000000001")]
+        .map(|name| archive.path(&name))
+        .into();
+    let bytes = fs::read(&manifest).unwrap();
+    let Some(disk) = SmallDisk::mount_with(&index, 1) else { return };
+    fs::write(&manifest, bytes).unwrap();
+    disk.fill();
+    let (code, _, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(archive.objects(&old), [format!("{old}/index/ballast")]);
+}

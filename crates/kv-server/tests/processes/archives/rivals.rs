@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::moments::expire_together;
 use super::{Archive, pairs_at, put, remove_log, revision};
+use crate::cli::{command, kv_cli};
 use crate::node::{Cluster, run, send_signal, wait_for};
 use crate::restore::restore;
 
@@ -167,6 +168,66 @@ fn a_history_that_cannot_be_compared_gets_a_full_backup_even_after_a_crash() {
     archiver.wait_until_it_says("is complete");
     archiver.stop();
     assert_eq!(keys(&archive, &[]), ["copy", "shared"]);
+}
+
+#[test]
+fn an_old_copy_that_has_forgotten_its_digests_is_not_restored_in_silence() {
+    for changes_key in [false, true] {
+        let Some(mut archive) = Archive::new() else { return };
+        let mut cluster = Cluster::start(1);
+        roll_back(&archive, &mut cluster);
+        cluster.stop(1);
+        cluster.restart(1);
+        if changes_key {
+            archive.encrypt();
+        }
+        let archiver = archive.follow(&cluster, &[]);
+        archiver.wait_until_it_says("is complete");
+        assert!(archiver.said().contains("cannot prove"), "{}", archiver.said());
+        archiver.stop();
+        // A later series must not forget the doubt.
+        archive.variables.retain(|it| it.0 != "KV_BACKUP_RECIPIENT");
+        let archiver = archive.follow(&cluster, &["--plaintext"]);
+        archive.wait_for(put(&mut cluster.client(), "copy"));
+        archiver.stop();
+        let said = archive.restore(&[]).unwrap().warnings;
+        let remedy = said.split_once("restore with ").expect(&said).1;
+        let flags: Vec<_> = remedy.split_whitespace().collect();
+        assert_eq!(keys(&archive, &flags), ["original", "shared"]);
+    }
+}
+
+#[test]
+fn an_archiver_that_was_away_for_many_entries_doubts_nothing() {
+    let Some(archive) = Archive::new() else { return };
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &[]).stop();
+    // More than the latest digests, which a node has anyway.
+    let Some(program) = kv_cli() else { return };
+    let mut bench = command(&program, &[cluster.client_address(1)]);
+    let (code, _, said) = run(bench.args(["bench", "--total", "70000", "--value-size", "1"]));
+    assert_eq!(code, Some(0), "{said}");
+    let archiver = archive.follow(&cluster, &[]);
+    assert!(!archiver.said().contains("cannot prove"), "{}", archiver.said());
+    archiver.stop();
+    assert_eq!(archive.restore(&[]).unwrap().warnings, "");
+}
+
+#[test]
+fn neither_damage_nor_pruning_hides_an_old_copy() {
+    let Some(mut archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    roll_back(&archive, &mut cluster);
+    // The archiver has written one more segment at its end.
+    fs::write(archive.path(archive.objects("/log/").last().unwrap()), "").unwrap();
+    archive.follow(&cluster, &["--keep", "1ms"]).stop();
+    assert_eq!(archive.restore(&[]).err().unwrap().0, 2);
+    let second = archive.series()[1]["series"].as_str().unwrap().to_owned();
+    archive.encrypt();
+    let archiver = archive.follow(&cluster, &["--keep", "1ms"]);
+    archiver.wait_until_it_says(&format!("pruned series {second}\n"));
+    archiver.stop();
+    assert_eq!(archive.restore(&[]).err().unwrap().0, 2);
 }
 
 #[test]
