@@ -168,6 +168,18 @@ fn a_lock_stays_with_its_new_holder() {
 }
 
 #[test]
+fn an_undo_of_a_prefix_revives_no_lock() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 1f; kv put app/lock/1f '' --lease 1f; kv put app/a/1f a");
+    for revision in ["", "--revision 4", "--revision 4-4"] {
+        let run = desk.sh(&format!("kv del app/ --prefix; kv undo app/ --prefix {revision}"));
+        assert!(run.err.contains("app/lock/1f"), "{run:?}");
+        desk.expect("kv list app/", "app/a/1f\n");
+    }
+    desk.expect("kv lock app/lock --timeout 5s -- echo free", "free\n");
+}
+
+#[test]
 fn an_undo_names_a_key_that_regains_a_lease() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");

@@ -41,8 +41,8 @@ pub(super) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<
     })
 }
 
-/// Says which of these keys have regained a lease. A lock that was released looks like a key that
-/// was deleted by mistake, so only the user can tell whether that is right.
+/// Says which of these keys have regained a lease. An application's own kind of lock looks like any
+/// other key, so only the user can tell whether that is right.
 pub(super) fn warn_of_leases(reverted: &[Difference]) {
     let mut leased = reverted.iter().filter(|it| {
         let [then, now] = [&it.before, &it.after].map(|pair| pair.as_ref()?.lease);

@@ -56,6 +56,7 @@ pub(crate) fn run(
         Revisions::From(_) => (since(kv, prefix, before, now)?, BTreeSet::new()),
         Revisions::Only(spans) => only(kv, &parts, spans, now)?,
     };
+    skip_released_locks(&mut all);
     let stranded = skip_expired(&mut all, kv)?;
     if !is_forced {
         let is_restored = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
@@ -229,6 +230,25 @@ fn only(
         }
     }
     Ok((all, overwritten))
+}
+
+/// Leaves out the deleted keys of locks and elections, which end with the id of their lease. Their
+/// owners may keep that alive, but would never release them again.
+fn skip_released_locks(all: &mut Vec<Difference>) {
+    let is_released = |it: &mut Difference| {
+        let lease = it.before.as_ref().and_then(|pair| pair.lease);
+        it.after.is_none()
+            && lease.is_some_and(|id| it.key().ends_with(format!("/{id}").as_bytes()))
+    };
+    let skipped: Vec<_> = all.extract_if(.., is_released).collect();
+    if let Some(example) = skipped.first() {
+        output::warn(&format!(
+            "{} of the keys stay deleted, because they look like released locks: 'undo KEY' \
+             restores one, such as {}",
+            skipped.len(),
+            escape::abridged(example.key())
+        ));
+    }
 }
 
 /// Leaves out the keys whose lease has ended: a lock must not return without a lease, and be held
