@@ -64,7 +64,7 @@ pub(super) struct RevisionTimes {
     unread: Vec<u8>,
     timeline: Option<u64>,
     saved_revision: Revision,
-    /// The saved samples, which include replaced ones. `None` if the record must be saved anew.
+    /// The saved samples, which include replaced ones. `None` if the record must be rewritten.
     saved_samples: Option<usize>,
     save_at: Option<Time>,
 }

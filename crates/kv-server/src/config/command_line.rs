@@ -302,4 +302,14 @@ mod tests {
     fn every_error_about_a_number_says_what_is_expected() {
         assert_eq!(flags::unhelpful(&Options::command()), Vec::<String>::new());
     }
+
+    /// Otherwise, a command that is meant for the demo could reach a real node, and the reverse.
+    #[test]
+    fn the_demo_avoids_the_usual_ports_of_real_nodes() {
+        let demo = DemoOptions::augment_args(clap::Command::new("demo"));
+        let first = *demo.get_matches_from(["demo"]).get_one::<u16>("port").unwrap();
+        for usual in [2379..2381, 8080..8085, 9080..9085] {
+            assert!((first..=first + 3).all(|port| !usual.contains(&port)), "{usual:?}");
+        }
+    }
 }

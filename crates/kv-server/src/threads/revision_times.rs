@@ -49,7 +49,7 @@ impl Drop for TimesThread {
 }
 
 fn run(path: &Path, queue: &Receiver<SavedTimes>) {
-    // After a failure, the file is written anew: a hole in it would date revisions too late.
+    // After a failure, the file is rewritten: a hole in it would date revisions too late.
     let (mut content, mut file) = (Vec::new(), None::<File>);
     for times in queue {
         let appended = match times {

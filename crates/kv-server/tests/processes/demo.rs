@@ -112,10 +112,13 @@ fn a_demo_has_fixed_ports_unless_they_are_taken() {
     let first = Demo::start(&["--port", &port.to_string()]);
     assert_eq!(first.console, format!("http://127.0.0.1:{port}/"));
     assert_eq!(first.endpoints, [1, 2, 3].map(|it| format!("127.0.0.1:{}", port + it)));
-    let second = Demo::start(&["--port", &port.to_string()]);
+    let mut second = Demo::start(&["--port", &port.to_string()]);
     assert_ne!(second.console, first.console);
     second.kv().put("only", "here").unwrap();
     assert_eq!(first.kv().get("only").unwrap(), None);
+    let mut said = BufReader::new(second.child.stderr.take().unwrap()).lines();
+    drop(second);
+    assert!(said.any(|line| line.unwrap().contains("usual ports are taken")));
 }
 
 #[test]
