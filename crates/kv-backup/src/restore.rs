@@ -62,6 +62,7 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
         let mut second = load_base(&archive, series, span, target, work_dir)?;
         prove(&mut second, moment.index, &zone)?;
     }
+    warn_of_doubts(&all, series, moment, &zone);
     let latest = latest_moment(&all, replay.verified);
     snapshot.remove_secrets();
     let unix_micros = latest.millis.saturating_mul(1000);
@@ -170,26 +171,30 @@ fn find<'a>(
         }
         warn!("series {} has later writes, but no full backup to apply them to yet", series.id);
     }
-    warn_of_doubt(all, id, zone);
     Ok((id, span))
 }
 
-/// Says so if the archive may have writes that the newest moment of series `id` lacks. Usually, a
-/// node has only restarted, so this must not stop a restore.
-fn warn_of_doubt(all: &[&Series], id: SeriesId, zone: &Zone) {
+/// Names the archived moments that may not be the past of the restored one. Usually, a node has
+/// only restarted, so this must not stop a restore.
+fn warn_of_doubts(all: &[Series], id: SeriesId, restored: Moment, zone: &Zone) {
     let chosen = all.iter().find(|it| it.id == id).and_then(|it| it.last_readable);
-    let Some(doubt) = chosen.and_then(|it| it.doubt) else { return };
-    let has_it = |it: &&&Series| it.spans.iter().any(|span| span.start.index <= doubt.index);
-    if let Some(series) = all.iter().rfind(has_it) {
-        warn!(
-            "after {} (revision {}), the cluster could not prove that it still had the archived \
-             history. If it was started from old copies of its disks then, it has lost writes: for \
-             the state before, restore with --series {} --at {}",
-            zone.text(doubt.millis),
-            doubt.revision,
-            series.id,
-            rfc_3339(doubt.millis),
-        );
+    let unproven_series = chosen.map_or(0, |it| it.unproven_series);
+    for series in all.iter().filter(|it| it.id.timeline == id.timeline && it.id <= id) {
+        let end = series.last_readable.filter(|_| series.id.number < unproven_series);
+        for doubt in series.unproven.iter().copied().chain(end.map(|it| it.newest)) {
+            let is_before = series.id < id || doubt.index < restored.index;
+            if is_before && series.spans.iter().any(|span| span.start.index <= doubt.index) {
+                warn!(
+                    "the cluster has not proven that it continued revision {} of {}; if it was \
+                     started from old copies of its disks then, this file lacks writes of that \
+                     state: restore it with --series {} --at {}",
+                    doubt.revision,
+                    zone.text(doubt.millis),
+                    series.id,
+                    rfc_3339(doubt.millis),
+                );
+            }
+        }
     }
 }
 

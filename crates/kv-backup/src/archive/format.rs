@@ -165,9 +165,9 @@ pub(crate) struct SegmentHeader {
     /// The last segment that continues the one before without a proof, or 0. Only a full backup
     /// from there on is certain to fit the later entries.
     pub(crate) unproven: u64,
-    /// The last archived moment that the cluster could not prove to be its past. Later series
-    /// inherit this and `fork`, because the one that has noticed it may be pruned first.
-    pub(crate) doubt: Option<Moment>,
+    /// The number of the last series that has begun without a proof that it continues the one
+    /// before, or 0. Later series inherit this and `fork`, because that one may be pruned first.
+    pub(crate) unproven_series: u32,
     /// The number of the last series that has begun because the cluster had another history, or 0.
     pub(crate) fork: u32,
 }
@@ -320,7 +320,7 @@ mod tests {
             after: u64::MAX,
             watched_millis: u64::MAX,
             unproven: u64::MAX,
-            doubt: Some(moment),
+            unproven_series: u32::MAX,
             fork: u32::MAX,
         };
         let name = SeriesId { timeline: 1, number: 2 }.segment(u64::MAX);

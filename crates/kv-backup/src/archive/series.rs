@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde::de::DeserializeOwned;
 
-use super::format::{Gap, Header, Manifest, Name, SegmentHeader, SeriesId, segment_name};
+use super::format::{Gap, Header, Manifest, Moment, Name, SegmentHeader, SeriesId, segment_name};
 use super::span::{Run, Span, spans};
 use super::storage::Listed;
 use super::{Archive, missing};
@@ -41,6 +41,8 @@ pub(crate) struct Series {
     pub(crate) tip: Option<(u64, SegmentHeader)>,
     /// The header of the last segment that is readable.
     pub(crate) last_readable: Option<SegmentHeader>,
+    /// The moments that the log continues without a proof, the oldest first. Needs [`Scope::All`].
+    pub(crate) unproven: Vec<Moment>,
     /// The fingerprint of its recipients.
     pub(crate) key: Option<u32>,
     pub(crate) spans: Vec<Span>,
@@ -100,6 +102,7 @@ impl Series {
             segments: BTreeMap::new(),
             tip: None,
             last_readable: None,
+            unproven: Vec::new(),
             listed_fulls: BTreeSet::new(),
             key: None,
             spans: Vec::new(),
@@ -243,6 +246,19 @@ impl Series {
             self.problems.push(missing(&self.id.log()));
         }
         self.spans = spans(&self.fulls, &runs);
+        if scope == Scope::All { self.load_unproven(archive) } else { Ok(()) }
+    }
+
+    /// Each header names the last unproven segment, and the header before that one the previous.
+    fn load_unproven(&mut self, archive: &Archive) -> Result<(), Failure> {
+        let mut next = self.last_readable.map_or(0, |it| it.unproven);
+        while let Some((&before, _)) = self.segments.range(..next).next_back() {
+            next = before;
+            if let Some(header) = self.header::<SegmentHeader>(archive, &self.id.segment(before))? {
+                self.unproven.insert(0, header.content.newest);
+                next = header.content.unproven.min(before);
+            }
+        }
         Ok(())
     }
 

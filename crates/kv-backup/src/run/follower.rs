@@ -32,6 +32,9 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// While the storage is down, this much waits in memory. The rest waits in the cluster's log.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
+const ANOTHER_HISTORY: &str =
+    "the cluster has another history: it was started from old or copied data directories";
+
 /// A channel that is bounded by bytes. A bound on messages would be reached within seconds.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
@@ -64,6 +67,8 @@ enum Break {
     Failed(Failure),
     /// Its log does not continue the series, for this reason. That of another node may.
     Discontinued(&'static str),
+    /// It cannot prove that it continues the series. Another node may.
+    Unproven,
     End(End),
 }
 
@@ -82,6 +87,8 @@ pub(super) struct Follower<'a> {
     end: Option<LogEnd>,
     millis: u64,
     rounds: u64,
+    /// Every member has been asked for a proof in vain.
+    accepts_doubt: bool,
 }
 
 impl<'a> Follower<'a> {
@@ -94,18 +101,21 @@ impl<'a> Follower<'a> {
     ) -> Self {
         let (end, millis) = (tip.map(|it| it.end), tip.map_or(0, |it| it.newest.millis));
         let poll_interval = POLL_INTERVAL.min(args.interval);
-        Self { cluster, queue, status, poll_interval, end, millis, rounds: 0 }
+        Self { cluster, queue, status, poll_interval, end, millis, rounds: 0, accepts_doubt: false }
     }
 
     pub(super) fn run(mut self) -> End {
         let (mut retries, mut discontinued_at) = (Retries::new(), None);
         loop {
             let (rounds, mut failures, mut discontinued) = (self.rounds, Vec::new(), None);
+            let mut has_doubt = false;
             for address in self.cluster.addresses() {
                 let before = self.rounds;
                 match self.follow(&address, retries.has_failed) {
                     Break::End(end) => return end,
+                    Break::Discontinued(_) if discontinued == Some(ANOTHER_HISTORY) => {}
                     Break::Discontinued(why) => discontinued = Some(why),
+                    Break::Unproven => has_doubt = true,
                     Break::Failed(failure) if self.rounds > before => info!("{failure}"),
                     Break::Failed(failure) => failures.push(failure.text),
                 }
@@ -119,6 +129,10 @@ impl<'a> Follower<'a> {
             // Only a pass without progress shows that no member can help.
             if self.rounds > rounds {
                 discontinued_at = None;
+                continue;
+            }
+            self.accepts_doubt = has_doubt && discontinued != Some(ANOTHER_HISTORY);
+            if self.accepts_doubt {
                 continue;
             }
             if let Some(why) = discontinued {
@@ -184,13 +198,13 @@ impl<'a> Follower<'a> {
         let mut end = self.end.unwrap_or(goal_end);
         let history = self.end.map_or(History::Same, |end| history_of(end, &reply));
         if history == History::Different {
-            return Err(Break::Discontinued(
-                "the cluster has another history: it was started from old or copied data \
-                 directories",
-            ));
+            return Err(Break::Discontinued(ANOTHER_HISTORY));
         }
         // On one connection, the history cannot change.
         let mut is_unproven = history == History::Unknown && is_first;
+        if is_unproven && !self.accepts_doubt {
+            return Err(Break::Unproven);
+        }
         self.millis = self.millis.max(now);
         let revision = header.revision.get();
         let goal = Moment { millis: self.millis, revision, index: applied.index };
@@ -206,10 +220,10 @@ impl<'a> Follower<'a> {
             }
             let batch = Batch { goal, digest: applied.digest, after, entries: reply.entries };
             if is_unproven {
-                warn_of_doubt(address);
+                warn_of_doubt();
             }
             self.send(Received { batch, end, at, is_unproven: mem::take(&mut is_unproven) })?;
-            self.end = Some(end);
+            (self.end, self.accepts_doubt) = (Some(end), false);
             if end == goal_end {
                 return Ok(());
             }
@@ -240,24 +254,28 @@ pub(super) enum History {
     Unknown,
 }
 
-/// Asks the first member that responds whether its history includes `end`.
+/// Asks the members whether their history includes `end`, until one of them knows.
 pub(super) fn compare(cluster: &Cluster, end: LogEnd) -> Result<History, Failure> {
     let mut call = LogCall::default();
     call.after = Some(end.index);
-    cluster.first(|address| {
+    let mut has_response = false;
+    let known = cluster.first(|address| {
         let (_, reply) = cluster.read(address, &mut cluster.connect(address)?, call)?;
-        let history = history_of(end, &reply);
-        if history == History::Unknown {
-            warn_of_doubt(address);
-        }
-        Ok(history)
-    })
+        has_response = true;
+        let known = Some(history_of(end, &reply)).filter(|it| *it != History::Unknown);
+        known.ok_or_else(|| Failure::unavailable("it has forgotten that digest"))
+    });
+    if known.is_err() && has_response {
+        warn_of_doubt();
+        return Ok(History::Unknown);
+    }
+    known
 }
 
-fn warn_of_doubt(address: &str) {
+fn warn_of_doubt() {
     warn!(
-        "{address} cannot prove that it has the archived history, so a full backup follows; this \
-         is harmless unless the cluster was started from old or copied data directories"
+        "the members cannot prove that they have the archived history, so a full backup follows; \
+         this is harmless unless the cluster was started from old or copied data directories"
     );
 }
 

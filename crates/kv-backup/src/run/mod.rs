@@ -201,11 +201,11 @@ impl Archiver<'_> {
         let headers = || earlier.iter().filter_map(|it| it.last_readable);
         let Some(previous) = headers().next_back() else { return Ok(header) };
         header.watched_millis = headers().map(|it| it.watched_millis).max().unwrap_or(0);
-        (header.doubt, header.fork) = (previous.doubt, previous.fork);
+        (header.unproven_series, header.fork) = (previous.unproven_series, previous.fork);
         match compare(&self.cluster, previous.end)? {
             History::Same => {}
-            History::Unknown => header.doubt = Some(previous.newest),
-            History::Different => header.fork = id.number,
+            History::Unknown => header.unproven_series = id.number,
+            History::Different => (header.unproven_series, header.fork) = (id.number, id.number),
         }
         Ok(header)
     }

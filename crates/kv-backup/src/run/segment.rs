@@ -63,7 +63,6 @@ impl OpenSegment {
         self.header.end = end;
         if is_unproven {
             self.header.unproven = self.number;
-            self.header.doubt = Some(from);
         }
         if end.index == to.index {
             let pause_millis = to.millis.saturating_sub(from.millis);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::moments::expire_together;
 use super::{Archive, pairs_at, put, remove_log, revision};
 use crate::cli::{command, kv_cli};
+use crate::http::get;
 use crate::node::{Cluster, run, send_signal, wait_for};
 use crate::restore::restore;
 
@@ -185,15 +186,25 @@ fn an_old_copy_that_has_forgotten_its_digests_is_not_restored_in_silence() {
         archiver.wait_until_it_says("is complete");
         assert!(archiver.said().contains("cannot prove"), "{}", archiver.said());
         archiver.stop();
-        // A later series must not forget the doubt.
+        // Neither a harmless restart nor a later series must hide the doubt.
+        put(&mut cluster.client(), "copy");
+        cluster.stop(1);
+        cluster.restart(1);
+        archive.follow(&cluster, &[]).wait_until_it_says("is complete");
         archive.variables.retain(|it| it.0 != "KV_BACKUP_RECIPIENT");
         let archiver = archive.follow(&cluster, &["--plaintext"]);
-        archive.wait_for(put(&mut cluster.client(), "copy"));
+        let last = put(&mut cluster.client(), "copy");
+        let time = archive.wait_for(last);
         archiver.stop();
-        let said = archive.restore(&[]).unwrap().warnings;
-        let remedy = said.split_once("restore with ").expect(&said).1;
-        let flags: Vec<_> = remedy.split_whitespace().collect();
-        assert_eq!(keys(&archive, &flags), ["original", "shared"]);
+        let series = archive.series().pop().unwrap()["series"].as_str().unwrap().to_owned();
+        let last = last.to_string();
+        for flags in [&[][..], &["--series", &series], &["--at", &time], &["--revision", &last]] {
+            let said = archive.restore(flags).unwrap().warnings;
+            let remedy = said.lines().find_map(|it| it.split_once("restore it with "));
+            let flags: Vec<_> = remedy.expect(&said).1.split_whitespace().collect();
+            assert_eq!(keys(&archive, &flags), ["original", "shared"]);
+            assert_eq!(archive.restore(&flags).unwrap().warnings, "");
+        }
     }
 }
 
@@ -211,6 +222,29 @@ fn an_archiver_that_was_away_for_many_entries_doubts_nothing() {
     assert!(!archiver.said().contains("cannot prove"), "{}", archiver.said());
     archiver.stop();
     assert_eq!(archive.restore(&[]).unwrap().warnings, "");
+}
+
+#[test]
+fn a_member_that_has_kept_running_proves_the_history() {
+    let Some(mut archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(3);
+    let endpoints = (1..=3).map(|id| cluster.client_address(id)).collect::<Vec<_>>().join(",");
+    archive.follow(&cluster, &[]).stop();
+    for changes_key in [false, true] {
+        put(&mut cluster.client(), "key");
+        let is_served = |cluster: &Cluster| get(&cluster.client_address(1), "/health").0 == 200;
+        wait_for("the write", || is_served(&cluster).then_some(()));
+        cluster.stop(1);
+        cluster.restart(1);
+        wait_for("the node", || is_served(&cluster).then_some(()));
+        if changes_key {
+            archive.encrypt();
+        }
+        let archiver = archive.start(&endpoints, &[]);
+        archive.wait_for(put(&mut cluster.client(), "key"));
+        assert!(!archiver.said().contains("cannot prove"), "{}", archiver.said());
+        archiver.stop();
+    }
 }
 
 #[test]
