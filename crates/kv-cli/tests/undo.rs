@@ -180,6 +180,27 @@ fn an_undo_of_a_prefix_revives_no_lock() {
 }
 
 #[test]
+fn an_undo_of_some_revisions_takes_no_lock_from_its_holder() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 1f; kv put app/a a; kv put app/lock/1f '' --lease 1f");
+    desk.fails("kv undo app/ --prefix --revision 2-3", 0, "app/lock/1f");
+    desk.expect("kv list app/", "app/lock/1f\n");
+}
+
+#[test]
+fn an_undo_loses_no_value_that_was_moved_from_a_key_that_stays_deleted() {
+    for (key, then) in [("app/old", "kv lease revoke 1f"), ("app/1f", "true")] {
+        let desk = Desk::new();
+        desk.sh(&format!(
+            "kv lease grant 600 --id 1f; kv put {key} only --lease 1f; \
+             kv txn then put app/new only and delete {key}; {then}"
+        ));
+        desk.fails("kv undo app/ --prefix", 3, "--force");
+        desk.expect("kv get app/new", "only\n");
+    }
+}
+
+#[test]
 fn an_undo_names_a_key_that_regains_a_lease() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");

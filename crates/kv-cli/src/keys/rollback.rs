@@ -56,10 +56,12 @@ pub(crate) fn run(
         Revisions::From(_) => (since(kv, prefix, before, now)?, BTreeSet::new()),
         Revisions::Only(spans) => only(kv, &parts, spans, now)?,
     };
-    skip_released_locks(&mut all);
-    let stranded = skip_expired(&mut all, kv)?;
+    let (locks, expired) = (skip_locks(&mut all), skip_expired(&mut all, kv)?);
     if !is_forced {
-        let is_restored = |key: &[u8]| key.starts_with(prefix) && !overwritten.contains(key);
+        let skipped: BTreeSet<_> = locks.iter().chain(&expired).map(Difference::key).collect();
+        let is_restored = |key: &[u8]| {
+            key.starts_with(prefix) && !overwritten.contains(key) && !skipped.contains(key)
+        };
         moved::expect_whole((&parts, &revisions), &all, is_restored, kv, invocation)?;
     }
     // Between two transactions, a moved value is in both places rather than in neither. Within
@@ -103,8 +105,9 @@ pub(crate) fn run(
             escape::abridged(example)
         )
     }));
-    if let (Revisions::Only(_), Some(example)) = (&revisions, stranded.first()) {
-        let example = escape::abridged(example);
+    let stranded = expired.iter().filter_map(|it| it.after.as_ref()).find(|it| it.lease.is_none());
+    if let (Revisions::Only(_), Some(example)) = (&revisions, stranded) {
+        let example = escape::abridged(&example.key);
         reasons.push(format!("keys such as {example} keep their new values, without a lease"));
     }
     if reasons.is_empty() { Ok(()) } else { Err(Failure::Incomplete(reasons.join("\n"))) }
@@ -232,28 +235,28 @@ fn only(
     Ok((all, overwritten))
 }
 
-/// Leaves out the deleted keys of locks and elections, which end with the id of their lease. Their
-/// owners may keep that alive, but would never release them again.
-fn skip_released_locks(all: &mut Vec<Difference>) {
-    let is_released = |it: &mut Difference| {
-        let lease = it.before.as_ref().and_then(|pair| pair.lease);
-        it.after.is_none()
-            && lease.is_some_and(|id| it.key().ends_with(format!("/{id}").as_bytes()))
+/// Leaves out the keys of locks and elections, which end with the id of their lease, and returns
+/// them. A holder may not notice a deletion, and would never release a revived lock again.
+fn skip_locks(all: &mut Vec<Difference>) -> Vec<Difference> {
+    let is_lock = |pair: &KeyValue| {
+        pair.lease.is_some_and(|id| pair.key.ends_with(format!("/{id}").as_bytes()))
     };
-    let skipped: Vec<_> = all.extract_if(.., is_released).collect();
+    let skipped: Vec<_> =
+        all.extract_if(.., |it| it.before.iter().chain(&it.after).any(is_lock)).collect();
     if let Some(example) = skipped.first() {
         output::warn(&format!(
-            "{} of the keys stay deleted, because they look like released locks: 'undo KEY' \
-             restores one, such as {}",
+            "{} of the keys stay as they are, because they look like locks: 'undo KEY' reverts \
+             one, such as {}",
             skipped.len(),
             escape::abridged(example.key())
         ));
     }
+    skipped
 }
 
 /// Leaves out the keys whose lease has ended: a lock must not return without a lease, and be held
-/// for ever. Returns those that keep a later value without a lease.
-fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<Vec<Bytes>, Failure> {
+/// for ever. Returns them.
+fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<Vec<Difference>, Failure> {
     let lease_of = |it: &Difference| it.before.as_ref()?.lease;
     let mut expired = BTreeSet::new();
     for id in all.iter().filter_map(lease_of).collect::<BTreeSet<_>>() {
@@ -263,12 +266,12 @@ fn skip_expired(all: &mut Vec<Difference>, kv: &Kv) -> Result<Vec<Bytes>, Failur
         }
     }
     let skipped = all.extract_if(.., |it| lease_of(it).is_some_and(|id| expired.contains(&id)));
-    let skipped: Vec<_> = skipped.map(|it| it.after).collect();
+    let skipped: Vec<_> = skipped.collect();
     if !skipped.is_empty() {
         let count = skipped.len();
         output::warn(&format!("{count} of the keys stay as they are: their leases have ended"));
     }
-    Ok(skipped.into_iter().flatten().filter(|it| it.lease.is_none()).map(|it| it.key).collect())
+    Ok(skipped)
 }
 
 /// Reverts the keys in as few transactions as possible. A failure comes with the number of keys
