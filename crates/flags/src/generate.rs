@@ -7,12 +7,16 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
+use crate::markdown;
+
 /// A file that a program can write about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[non_exhaustive]
 pub enum Generated {
     /// The manual page, in the format of man
     Man,
+    /// The commands and flags, in Markdown
+    Markdown,
     /// Completions for bash
     CompleteBash,
     /// Completions for fish
@@ -25,6 +29,7 @@ impl Generated {
     pub fn write(self, program: &mut Command, out: &mut impl Write) -> io::Result<()> {
         let shell = match self {
             Self::Man => return manual(program, out),
+            Self::Markdown => return markdown::write(program, out),
             Self::CompleteBash => Shell::Bash,
             Self::CompleteFish => Shell::Fish,
             Self::CompleteZsh => Shell::Zsh,

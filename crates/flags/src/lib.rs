@@ -23,6 +23,7 @@ pub mod configuration;
 mod directory;
 mod duration;
 mod generate;
+mod markdown;
 mod setting;
 mod size;
 mod unhelpful;

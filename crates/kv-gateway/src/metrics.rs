@@ -1,8 +1,8 @@
 //! `/metrics`: a [`Report`] in the text format of Prometheus.
 //!
 //! Each number has a name of this project (`kv_...`). Where etcd has the same number, it follows
-//! under etcd's name, so that dashboards and alerts for etcd work. The most useful ones are
-//! listed in `docs/operations/monitoring.md`.
+//! under etcd's name, so that dashboards and alerts for etcd work. A test lists them in
+//! `docs/reference/metrics.md`.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,8 +1,16 @@
 //! `/metrics` has each number of the node, under the names that etcd's dashboards use too.
 
+use std::fmt::Write;
+use std::path::Path;
+use std::time::Duration;
+use std::{env, fs};
+
 use kv_gateway::{
-    ClientReport, Durations, LogReport, PeerReport, RaftReport, Report, RequestReport, StoreReport,
+    ClientReport, Durations, LogReport, PeerReport, PortReport, RaftReport, Report, RequestReport,
+    StoreReport,
 };
+
+use kv_node::replica::BackupHealth;
 
 use crate::client::{healthy, serve};
 use crate::text_format::Page;
@@ -101,4 +109,48 @@ fn empty_numbers_are_a_correct_page_too() {
 #[test]
 fn a_node_that_does_not_answer_has_no_metrics() {
     assert_eq!(serve(|| (None, None)).get("/metrics").0, 503);
+}
+
+/// A report with all the metrics that a node has only sometimes.
+fn complete_report() -> Report {
+    let mut report = report();
+    report.raft.awaited_members = vec![2];
+    report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
+    let (expires_at_unix_seconds, has_invalid_files) = (Some(1), Some(false));
+    report.ports =
+        vec![PortReport { expires_at_unix_seconds, has_invalid_files, ..PortReport::default() }];
+    (report.authority_expires_at, report.user_certificate_expires_at) = (Some(1), Some(1));
+    report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false });
+    report
+}
+
+/// `UPDATE_REFERENCE=1` rewrites the page.
+#[test]
+fn the_reference_has_every_metric() {
+    let text = serve(|| (Some(complete_report()), None)).get("/metrics").1;
+    let mut page = "<!-- Generated: see docs/hacking.md. -->\n\n# Metrics\n\n\
+        [Monitoring](../operations/monitoring.md#metrics) says which of these to watch, and has the \
+        `grpc_server_*`\nseries of etcd's API. A metric is absent while a node has no value for \
+        it.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
+        .to_owned();
+    let mut families: Vec<_> = text.split("# HELP ").skip(1).collect();
+    families.retain(|it| !it.starts_with("grpc_"));
+    families.sort_by_key(|it| (!it.starts_with("kv_"), *it));
+    for family in families {
+        let [help, kind, sample] = family.lines().take(3).collect::<Vec<_>>()[..] else { panic!() };
+        let ((name, help), kind) =
+            (help.split_once(' ').unwrap(), kind.rsplit(' ').next().unwrap());
+        let labels = sample.split(['{', ',']).filter_map(|it| Some(it.split_once("=\"")?.0));
+        let labels = labels.filter(|it| *it != "le").collect::<Vec<_>>().join(", ");
+        writeln!(page, "| `{name}` | {kind} | {labels} | {help} |").unwrap();
+    }
+    for name in include_str!("../src/metrics.rs").split("\"kv_").skip(1) {
+        let name = format!("`kv_{}", name.split('"').next().unwrap());
+        assert!(page.contains(&name), "the report lacks {name}");
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    if env::var_os("UPDATE_REFERENCE").is_some() {
+        fs::write(&path, &page).unwrap();
+    }
+    assert!(fs::read_to_string(path).unwrap() == page, "UPDATE_REFERENCE=1 rewrites metrics.md");
 }

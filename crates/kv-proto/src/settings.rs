@@ -22,13 +22,16 @@ pub enum Setting {
     KeepRevisions = 0,
     /// How long a superseded revision can be read; 0 for no time limit.
     KeepTime = 1,
-    /// The number of log entries retained for lagging nodes.
+    /// The number of log entries retained for lagging nodes. More are retained for a node that
+    /// needs a snapshot.
     LogKeepEntries = 2,
     /// The maximum size of the log retained for lagging nodes.
     LogKeepSize = 3,
-    /// The rate limit for sending a snapshot, in bytes per second; 0 for no limit.
+    /// The rate limit for sending a snapshot, in bytes per second on top of the rate at which the
+    /// log grows; 0 for no limit.
     SnapshotRate = 4,
-    /// The maximum size of superseded versions, in bytes. Beyond it, the oldest are compacted.
+    /// The maximum size of superseded versions, in bytes. Beyond it, the oldest are compacted, and
+    /// earlier if the disk or the quota is nearly full.
     KeepSize = 5,
     /// The maximum number of comparisons in a transaction, and of operations in each branch.
     MaxTxnOps = 6,
@@ -38,10 +41,11 @@ pub enum Setting {
     MaxWatches = 8,
     /// The maximum number of watches per connection, or of streams per HTTP/2 connection.
     MaxStreams = 9,
-    /// The maximum bytes of incomplete requests on all native connections of a node.
+    /// The maximum bytes of incomplete requests on all native connections of a node. The
+    /// connection that exceeds it is closed.
     MaxRequestMemory = 10,
-    /// The memory of a node's large responses, on all protocols. Beyond it, large reads wait. The
-    /// gateway applies it separately to its streams, and to events that wait for their revision.
+    /// The memory of a node's large responses, on all protocols. Beyond it, large reads wait. It
+    /// applies separately to the streams of etcd's API, and to events that wait for their revision.
     MaxAnswerMemory = 11,
     /// How long a token is valid after it was issued, or last used on the same node.
     AuthTokenTtl = 12,
@@ -56,7 +60,7 @@ pub enum Setting {
     /// memory of that node.
     CacheSize = 16,
     /// How far a continuous backup may lag before it is reported as stale; 0 if there is none.
-    /// Until then, the nodes retain the log entries that it lacks.
+    /// Until then, the nodes retain the log entries that it lacks. `kv-backup run` sets 10 minutes.
     BackupMaxAge = 17,
 }
 

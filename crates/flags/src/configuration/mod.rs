@@ -45,8 +45,8 @@ pub struct ConfigurationFlags {
     #[arg(long, conflicts_with = "print_config")]
     pub check_config: bool,
 
-    /// Print the man page (man) or shell completions (complete-bash, complete-fish, complete-zsh),
-    /// and exit
+    /// Print the manual (man, markdown) or shell completions (complete-bash, complete-fish,
+    /// complete-zsh), and exit
     #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
     #[arg(conflicts_with_all = ["print_config", "check_config"])]
     pub generate: Option<Generated>,

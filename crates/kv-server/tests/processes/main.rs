@@ -52,6 +52,7 @@ mod operator;
 mod pki;
 mod recipes;
 mod recover;
+mod reference;
 mod refusals;
 mod rejoin;
 mod released;
