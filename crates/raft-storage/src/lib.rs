@@ -11,7 +11,8 @@
 //! - Opening a corrupt log does not modify, truncate or clean it up. [`Recovered::damage`] says
 //!   what is wrong and where, and the node decides how to proceed. If it can get the lost entries
 //!   from its peers, [`repair()`] sets the corrupt files aside and marks the node as recovering
-//!   ([`HardState::recovering`](raft_core::HardState)).
+//!   ([`HardState::recovering`](raft_core::HardState)). If its state machine has stored those
+//!   entries, [`discard_damage`] is enough, and needs no peer.
 //! - The term and vote are stored twice, in the log and in a separate file, because no other node
 //!   could restore them.
 //! - A full disk is not a failed write. The log detects it before acknowledging anything: when it
@@ -22,11 +23,11 @@
 //! [`Write`](raft_core::Write)), `segment` (one file), `log_tail` (the state that the next record
 //! has to continue), `scan` (where the log ends, and whether it is corrupt), `open` (cleaning up
 //! after a crash), `hard_state_copy` (the second copy of term and vote), `repair` (setting corrupt
-//! files aside), `writer` (batches), `preallocation` and `preallocated_segments` (files created
-//! ahead of use), `room` (space on a full disk), `index` and `log` (reading back). `queue` orders
-//! requests, `work` executes them, and [`thread`] does so on a dedicated thread, with group commit.
-//! [`inspect`](mod@inspect) prints a log, [`verify()`] only checks it, and [`MemoryLog`] is for
-//! tests. `docs/format.md` describes every byte.
+//! files aside), `discard` (compacting past them), `writer` (batches), `preallocation` and
+//! `preallocated_segments` (files created ahead of use), `room` (space on a full disk), `index` and
+//! `log` (reading back). `queue` orders requests, `work` executes them, and [`thread`] does so on a
+//! dedicated thread, with group commit. [`inspect`](mod@inspect) prints a log, [`verify()`] only
+//! checks it, and [`MemoryLog`] is for tests. `docs/format.md` describes every byte.
 //!
 //! ```
 //! use raft_core::{Entries, Entry, HardState, Index, NodeId, Payload, PersistId, Position, Term};
@@ -58,6 +59,7 @@
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
 mod damage;
+mod discard;
 mod disk;
 mod error;
 mod fields;
@@ -87,6 +89,7 @@ mod work;
 mod writer;
 
 pub use crate::damage::{BadSector, Damage, Fault};
+pub use crate::discard::discard_damage;
 pub use crate::disk::{Access, Disk, DiskFile};
 pub use crate::error::{IoError, OpenError, ReadError, WriteError};
 pub use crate::file_disk::FileDisk;

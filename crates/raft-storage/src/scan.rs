@@ -76,7 +76,25 @@ pub(crate) fn examine<D: Disk>(
     meta: &Meta,
     visitor: &mut dyn Visitor,
 ) -> Result<(ScanResult, Option<HardStateCopy>), IoError> {
-    let mut scanned = scan(disk, meta, visitor)?;
+    examine_from(disk, meta, None, visitor)
+}
+
+/// A whole record at which a scan begins, whatever precedes it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resumption {
+    pub(crate) place: Place,
+    /// What the record says about the log before it.
+    pub(crate) tail: LogTail,
+}
+
+/// Like [`examine`], but from a record on, if one is given.
+pub(crate) fn examine_from<D: Disk>(
+    disk: &D,
+    meta: &Meta,
+    from: Option<Resumption>,
+    visitor: &mut dyn Visitor,
+) -> Result<(ScanResult, Option<HardStateCopy>), IoError> {
+    let mut scanned = scan(disk, meta, from, visitor)?;
     let copy = hard_state_copy::read(disk, meta.identity.log)?;
     if let (None, Some(copy)) = (&scanned.damage, copy) {
         let is_there =
@@ -102,20 +120,27 @@ pub(crate) fn examine<D: Disk>(
 /// # Errors
 ///
 /// If the operating system refuses to read. Damage is a result, not an error.
-fn scan<D: Disk>(disk: &D, meta: &Meta, visitor: &mut dyn Visitor) -> Result<ScanResult, IoError> {
+fn scan<D: Disk>(
+    disk: &D,
+    meta: &Meta,
+    from: Option<Resumption>,
+    visitor: &mut dyn Visitor,
+) -> Result<ScanResult, IoError> {
     let failed = |error| IoError::new("read the log in", &disk.directory(), error);
-    let numbers = segment_numbers(&disk.list().map_err(failed)?, meta.first_segment);
+    let first = from.map_or(meta.first_segment, |it| it.place.segment);
+    let numbers = segment_numbers(&disk.list().map_err(failed)?, first);
     let scanned = ScanResult {
         tail: LogTail::default(),
-        end: Place::new(meta.first_segment, 0),
+        end: Place::new(first, 0),
         end_sectors: 0,
         last_batch: None,
         torn_until: None,
         unused: Vec::new(),
         damage: None,
     };
-    let mut scan = Scan { disk, meta, visitor, scanned, is_end_found: false, payload: Vec::new() };
-    for (number, expected) in numbers.iter().copied().zip(meta.first_segment..) {
+    let mut scan =
+        Scan { disk, meta, from, visitor, scanned, is_end_found: false, payload: Vec::new() };
+    for (number, expected) in numbers.iter().copied().zip(first..) {
         if number != expected {
             scan.report(Place::new(expected, 0), Fault::MissingFile);
         } else if let Err(stop) = scan.segment(number) {
@@ -147,6 +172,7 @@ pub(crate) fn segment_numbers(names: &[String], first: u32) -> Vec<u32> {
 struct Scan<'w, D> {
     disk: &'w D,
     meta: &'w Meta,
+    from: Option<Resumption>,
     visitor: &'w mut dyn Visitor,
     scanned: ScanResult,
     /// The end was found. All later sectors must be unwritten.
@@ -213,11 +239,14 @@ impl<D: Disk> Scan<'_, D> {
     /// segment was not begun.
     fn records(&mut self, reader: &mut SegmentReader<D::File>) -> Result<u32, Stop> {
         let number = reader.number;
-        if !self.begin(reader)? {
+        if let Some(from) = self.from.take() {
+            self.resume(reader, from)?;
+        } else if self.begin(reader)? {
+            self.scanned.end = Place::new(number, 1);
+            self.scanned.last_batch = Some(0);
+        } else {
             return Ok(0);
         }
-        self.scanned.end = Place::new(number, 1);
-        self.scanned.last_batch = Some(0);
         while self.scanned.end.sector < reader.sectors {
             let place = self.scanned.end;
             match reader.record(place.sector, &mut self.payload)? {
@@ -234,6 +263,24 @@ impl<D: Disk> Scan<'_, D> {
             }
         }
         Ok(self.scanned.end.sector)
+    }
+
+    /// Begins as if the segment did at this record.
+    fn resume(
+        &mut self,
+        reader: &mut SegmentReader<D::File>,
+        from: Resumption,
+    ) -> Result<(), Stop> {
+        // Unless it is the damaged part, the header shows whether the file has lost its end.
+        if let Sector::Good(good) = reader.sector(0)?
+            && let Ok(header) = SegmentHeader::decode(&self.meta.identity, good.content)
+        {
+            reader.expect_sectors(header.sectors);
+        }
+        let (number, sectors, tail) = (reader.number, reader.sectors, from.tail);
+        (self.scanned.tail, self.scanned.end) = (tail, from.place);
+        self.visitor.segment(&SegmentHeader { number, sectors, tail });
+        Ok(())
     }
 
     /// Reads the header of a segment. Returns `false` if there is none.

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Index, Write};
-use raft_storage::{Disk, Fault, Log, OpenError, Options, RepairError, repair};
+use raft_storage::{Disk, Fault, Log, OpenError, Options, RepairError, discard_damage, repair};
 
 use crate::common::{
-    SECTOR, SimDisk, at, filler, is_kept, matches, model_of, new_disk, noop, open, options, write,
+    SECTOR, SimDisk, all_entries, at, filler, is_kept, matches, model_of, new_disk, noop, open,
+    options, write,
 };
 
 const FIRST: &str = "00000001.log";
@@ -196,4 +197,87 @@ fn an_open_log_is_not_repaired() {
     let refused = repair(&disk, &options).expect_err("it is in use");
     assert!(refused.to_string().contains("in use by another process"), "{refused}");
     assert!(Log::open(disk, &options).is_err());
+}
+
+/// Checks that the log has exactly the entries after `applied`, its vote, and takes more.
+fn check_discarded(disk: &SimDisk, options: &Options, writes: &[Write], applied: usize) {
+    let (mut log, recovered) = open(disk, options);
+    let last = writes.last().expect("something was written");
+    assert_eq!((&recovered.damage, recovered.hard_state), (&None, last.hard_state));
+    assert_eq!(recovered.commit, last.commit.max(recovered.start.index));
+    let rest: Vec<_> = writes[applied..].iter().map(|it| it.entries[0].clone()).collect();
+    assert_eq!(all_entries(&mut log), rest);
+    log.append(&[write(3, 11, vec![noop(3, 12)])]).expect("it can be written");
+    drop(log);
+    let (_, again) = open(disk, options);
+    assert_eq!((again.damage, again.last), (None, at(3, 12)));
+}
+
+#[test]
+fn damage_is_discarded_exactly_if_the_state_has_every_lost_entry() {
+    let (good, options, writes) = written();
+    for (name, sector) in used_sectors(&good) {
+        // Each write fills a sector, and names its number in the low byte of its sequence.
+        let lost = if sector == 0 { None } else { Some(good.bytes(&name)[sector * SECTOR + 8]) };
+        let before_segment = good.bytes(&name)[SECTOR + 8] - 1;
+        for (applied, is_zeroed) in (1..=writes.len()).flat_map(|it| [(it, false), (it, true)]) {
+            // A lost last write looks like one that was never made.
+            if is_zeroed && lost.unwrap_or(before_segment + 1) == 11 {
+                continue;
+            }
+            let disk = good.copy();
+            disk.corrupt(&name, |bytes| match &mut bytes[sector * SECTOR..][..SECTOR] {
+                bytes if is_zeroed => bytes.fill(0),
+                bytes => bytes[40] ^= 4,
+            });
+            let (before, position) = (disk.content(), writes[applied - 1].entries[0].at);
+            let needed = usize::from(lost.unwrap_or(before_segment));
+            let is_discarded = discard_damage(&disk, &options, position).expect("no error");
+            // Nothing says what the last record had.
+            assert_eq!(is_discarded, needed <= applied && needed < 11, "{name} {sector} {applied}");
+            if is_discarded {
+                check_discarded(&disk, &options, &writes, applied);
+            } else {
+                assert_eq!(disk.content(), before, "nothing was changed");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_damage_is_discarded_for_another_history_or_if_the_end_is_lost_too() {
+    let (good, options, _) = written();
+    assert!(!discard_damage(&good, &options, at(2, 7)).expect("intact"));
+    good.corrupt(FIRST, |bytes| bytes[2 * SECTOR + 7] ^= 1);
+    for applied in [at(1, 7), at(3, 12)] {
+        assert!(!discard_damage(&good, &options, applied).expect("no error"));
+    }
+    for name in ["00000003.log", "witness"] {
+        let disk = good.copy();
+        Disk::remove(&disk, name).expect("removed");
+        assert!(!discard_damage(&disk, &options, at(2, 7)).expect("no error"), "{name}");
+    }
+}
+
+#[test]
+fn discarding_damage_may_be_interrupted_at_every_change() {
+    let (good, options, writes) = written();
+    for name in [FIRST, "00000002.log"] {
+        good.corrupt(name, |bytes| bytes[2 * SECTOR + 7] ^= 1);
+    }
+    let whole = good.copy();
+    assert!(discard_damage(&whole, &options, at(2, 8)).expect("no error"));
+    for moment in good.changes()..whole.changes() {
+        let disk = good.copy();
+        disk.fail_power_at(moment);
+        discard_damage(&disk, &options, at(2, 8)).expect_err("the power is off");
+        let (sectors, names) = (disk.unsynced().len().min(4), disk.unsynced_names());
+        for subset in 0..1_usize << sectors {
+            for names in 0..=names {
+                let after = disk.crash(|nth| subset >> nth & 1 == 1, names);
+                discard_damage(&after, &options, at(2, 8)).expect("no error");
+                check_discarded(&after, &options, &writes, 8);
+            }
+        }
+    }
 }

@@ -1,0 +1,150 @@
+//! [`discard_damage`]: compacts a log past its damage, if the state machine has those entries.
+//!
+//! Most of a log is only retained for lagging nodes. Damage there has lost nothing that this node
+//! has acknowledged, so it needs no peer, and may go on voting.
+//!
+//! The entries after the state are copied into a segment that is a log by itself. After a crash at
+//! any moment, the log is either intact, or its damage can be discarded again:
+//!
+//! 1. Write to the `witness` file that no record is known to be durable: they get new numbers.
+//! 2. Replace the last segment atomically. It does not continue the one before, which is damage.
+//! 3. Make it the first segment. The next start removes the earlier ones.
+
+use std::io;
+
+use raft_core::{Entries, Index, PersistId, Position, Write};
+
+use crate::disk::{Access, Disk, DiskFile};
+use crate::error::{IoError, OpenError, WriteError};
+use crate::hard_state_copy::{HardStateCopy, HardStateCopyWriter};
+use crate::log::Log;
+use crate::log_tail::LogTail;
+use crate::meta::Meta;
+use crate::open::{check_identity, lock};
+use crate::options::Options;
+use crate::preallocation::{make_with, remove_reserve};
+use crate::record::RecordBuilder;
+use crate::recovery::{Collector, Recovered};
+use crate::scan::{Resumption, examine, examine_from, segment_numbers};
+use crate::sector::{Place, SECTOR_BYTES};
+use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader};
+
+/// The size of the entries in one copied record.
+const RECORD_BYTES: usize = 1 << 20;
+
+/// Removes the corrupt part of the log in `disk`, and all other entries up to `applied`, if the log
+/// is intact from there to its end. The state machine must have stored everything up to `applied`
+/// durably. Returns false, and changes nothing, if the log is intact or needs
+/// [`repair`](crate::repair()).
+///
+/// # Errors
+///
+/// If the log cannot be opened, read or written.
+pub fn discard_damage<D: Disk>(
+    disk: &D,
+    options: &Options,
+    applied: Position,
+) -> Result<bool, OpenError> {
+    options.validate()?;
+    let lock = lock(disk)?;
+    let Some(meta) = Meta::read(disk)? else { return Ok(false) };
+    let meta = check_identity(disk, meta, options)?;
+    let failed = |error| OpenError::io("repair the log in", &disk.directory(), error);
+
+    let mut collector = Collector::default();
+    let (mut scanned, copy) = examine(disk, &meta, &mut collector)?;
+    // Only the witness shows that the intact end is the end of the log.
+    let (Some(damage), Some(copy)) = (scanned.damage.clone(), copy) else { return Ok(false) };
+    while scanned.damage.is_some() {
+        let Some(from) = next_record(disk, &meta, scanned.end).map_err(failed)? else {
+            return Ok(false);
+        };
+        collector = Collector::default();
+        scanned = examine_from(disk, &meta, Some(from), &mut collector)?.0;
+    }
+    if collector.index.term_at(applied.index) != Some(applied.term) {
+        return Ok(false);
+    }
+
+    let recovered = collector.recovered(disk, &scanned, Some(copy));
+    let (writer, index) = (Err(WriteError::Damaged(damage)), collector.index);
+    let mut log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
+    let number = scanned.end.segment;
+    let (sectors, bytes) =
+        encode(&mut log, &recovered, applied, number, options).map_err(failed)?;
+    let copy =
+        HardStateCopy { durable: 0, segment: number, hard_state: recovered.hard_state, ..copy };
+    HardStateCopyWriter::open(disk, log.id(), copy)?.write(copy).map_err(IoError::from)?;
+    // The disk may be full. The next start creates the reserve again.
+    remove_reserve(disk).map_err(failed)?;
+    make_with(disk, number, sectors, |file| file.write_at(&bytes, 0)).map_err(failed)?;
+    Meta { first_segment: number, ..log.meta.clone() }.replace(disk)?;
+    Ok(true)
+}
+
+/// Returns the first whole record after `place`.
+fn next_record<D: Disk>(disk: &D, meta: &Meta, place: Place) -> io::Result<Option<Resumption>> {
+    let mut payload = Vec::new();
+    for number in segment_numbers(&disk.list()?, place.segment) {
+        let mut reader = SegmentReader::open(disk, meta, number, Access::Read)?;
+        let first = if number == place.segment { place.sector + 1 } else { 1 };
+        for sector in first..reader.sectors {
+            if let ReadOutcome::Record { header, .. } = reader.record(sector, &mut payload)? {
+                let tail = LogTail {
+                    sequence: header.sequence.wrapping_sub(1),
+                    checksum: header.previous_checksum,
+                    last: header.prev,
+                    hard_state: header.hard_state,
+                    commit: Index::ZERO,
+                };
+                return Ok(Some(Resumption { place: Place::new(number, sector), tail }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the size in sectors, and the written part, of a segment with the log after `applied`.
+fn encode<D: Disk>(
+    log: &mut Log<D>,
+    recovered: &Recovered,
+    applied: Position,
+    number: u32,
+    options: &Options,
+) -> io::Result<(u32, Vec<u8>)> {
+    let sector_of = |bytes: &[u8]| u32::try_from(bytes.len() / SECTOR_BYTES).unwrap_or(u32::MAX);
+    let (mut bytes, mut tail) = (vec![0; SECTOR_BYTES], LogTail::default());
+    let mut write = Write {
+        id: PersistId::default(),
+        hard_state: recovered.hard_state,
+        commit: applied.index,
+        reset: Some(applied),
+        entries: Entries::default(),
+    };
+    loop {
+        let prev = write.reset.unwrap_or(tail.last);
+        let mut record = RecordBuilder::new(&write, prev).map_err(io::Error::other)?;
+        // The segment gets its name only when all of it is durable.
+        (record.header.sequence, record.header.durable) = (tail.sequence + 1, tail.sequence);
+        record.header.previous_checksum = tail.checksum;
+        tail.check(&record.header).map_err(io::Error::other)?;
+        let checksum = record.encode(log.id(), Place::new(number, sector_of(&bytes)), &mut bytes);
+        tail = tail.after(&record.header, checksum);
+        if tail.last == recovered.last {
+            break;
+        }
+        let entries = log.read(tail.last.index.next(), recovered.last.index, RECORD_BYTES);
+        (write.reset, write.entries) = (None, entries.map_err(io::Error::other)?);
+        let last = write.entries.last_position().unwrap_or(tail.last);
+        write.commit = recovered.commit.min(last.index);
+    }
+    if bytes.len() as u64 > Options::MAX_SEGMENT_BYTES {
+        return Err(io::Error::other("the entries after the state do not fit into a segment"));
+    }
+    let sectors = sector_of(&bytes).max(options.segment_sectors());
+    let mut header = Vec::with_capacity(SECTOR_BYTES);
+    SegmentHeader { number, sectors, tail: LogTail::default() }
+        .encode(&log.meta.identity, &mut header);
+    bytes[..SECTOR_BYTES].copy_from_slice(&header);
+    Ok((sectors, bytes))
+}
