@@ -63,16 +63,14 @@ pub(crate) fn is_unfinished(dir: &Path) -> bool {
     [RECOVERING, RECOVERED].iter().any(|name| dir.join(name).exists())
 }
 
-/// Returns true for a node that has entered a cluster, and has not received its state.
+/// Returns true for a node that has not received any entry or state of its cluster.
 pub(crate) fn has_no_data(dir: &Path) -> bool {
     let verified = || raft_storage::verify(&FileDisk::existing(dir).ok()?).ok();
     let is_empty =
         |it: Verified| it.recovered.last.index == Index::ZERO && it.recovered.damage.is_none();
     // A snapshot is installed before the log follows it.
     let has_state = || Store::open(dir, &store_options()).map_or(true, |it| it.applied_index() > 0);
-    Markers::new(dir).has_joined()
-        && verified().is_some_and(is_empty)
-        && lock(dir).is_ok_and(|_lock| !has_state())
+    verified().is_some_and(is_empty) && lock(dir).is_ok_and(|_lock| !has_state())
 }
 
 /// Describes the data of the survivor, asks for confirmation, and creates the new cluster.
@@ -128,8 +126,8 @@ pub fn run(
          old files are in {aside}\n\
          start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
          Its usual flags work too. Never start the other members on their old data: with their \
-         usual flags and empty data directories, they join the new cluster. If this node was no \
-         founder, first give it the addresses of the founders in --join.",
+         usual flags, this release and empty data directories, they join the new cluster. If this \
+         node was no founder, first give it the addresses of the founders in --join.",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),
@@ -235,6 +233,13 @@ impl<'a> Survivor<'a> {
         )?;
         if let Some(damage) = &recovered.damage {
             writeln!(out, "- Everything after the damage is lost as well: {damage}.")?;
+        }
+        if recovered.hard_state.recovering {
+            writeln!(
+                out,
+                "- This node has lost the end of its log earlier, and has not got it back: writes \
+                 that it had acknowledged may be missing."
+            )?;
         }
         Ok(())
     }

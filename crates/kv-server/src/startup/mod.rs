@@ -9,6 +9,7 @@
 //! protected.
 
 mod contact;
+mod damaged_log;
 pub(crate) mod descriptors;
 mod join;
 mod lobby;

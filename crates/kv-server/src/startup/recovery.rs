@@ -1,6 +1,5 @@
 //! Restores a node from its data directory: the log, the state, and the replica.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,13 +10,14 @@ use kv_node::snapshots::boot;
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::snapshot::remove_partial;
 use kv_store::{Retention, Store, StoreError, released};
-use log::{error, info, warn};
+use log::{info, warn};
 use raft_core::{Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
-use raft_node::{Clock, OpenLogError, Rejoin, ReservedThread, seed};
-use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Repaired};
+use raft_node::{Clock, Rejoin, ReservedThread, seed};
+use raft_storage::{FileDisk, Log, LogIdentity, Recovered};
 
+use super::damaged_log;
 use super::start_error::StartError;
 use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
@@ -251,30 +251,17 @@ pub(crate) fn has_peers(settings: &Settings) -> bool {
 pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
     let disk = FileDisk::create(&settings.data_dir)?;
     let options = log_options(settings, &disk)?;
-    let opened = raft_node::open_log(&disk, &options, has_peers(settings));
-    let opened = opened.map_err(|error| match error {
-        OpenLogError::Damaged(damage) => {
-            StartError::Damaged { damage, dir: settings.data_dir.display().to_string() }
-        }
-        OpenLogError::Repair(error) => error.into(),
-        OpenLogError::Open(error) => error.into(),
-        other => StartError::Io(io::Error::other(other)),
-    })?;
-    if let Some(Repaired { damage, kept, set_aside }) = opened.repaired {
-        error!(
-            "{damage}. This node keeps its log up to index {}, fetches the rest from the other \
-             members, and does not vote until it has them. Damaged files are kept for inspection: \
-             {}",
-            kept.index,
-            set_aside.join(", ")
-        );
+    let (mut log, mut recovered) = Log::open(disk.clone(), &options)?;
+    if recovered.damage.is_some() {
+        damaged_log::repair(settings, &disk, &options, log, &recovered)?;
+        (log, recovered) = Log::open(disk.clone(), &options)?;
     }
-    if let Some(torn) = &opened.recovered.torn {
+    if let Some(torn) = &recovered.torn {
         info!(
             "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
             torn.file, torn.offset_bytes
         );
     }
     disk.wait_for_descriptors();
-    Ok(OpenedLog { cluster_id: options.cluster_id, log: opened.log, recovered: opened.recovered })
+    Ok(OpenedLog { cluster_id: options.cluster_id, log, recovered })
 }

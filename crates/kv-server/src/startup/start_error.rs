@@ -169,9 +169,9 @@ impl fmt::Display for StartError {
             Self::Damaged { damage, dir } => write!(
                 f,
                 "{damage}. Writes that this node acknowledged may be lost, and the cluster has no \
-                 other member to get them from, so the node cannot start. Nothing was changed. \
-                 Examine the log with 'kv-server log inspect {dir}'; then restore the directory \
-                 from a backup"
+                 other voter to get them from, so the node cannot start. Nothing was changed. \
+                 'kv-server recover --data-dir {dir}' says how much it would keep; or restore a \
+                 backup"
             ),
             Self::UnfinishedRecovery { dir } => write!(
                 f,

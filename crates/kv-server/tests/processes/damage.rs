@@ -5,8 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kv_proto::MemberCommand;
+
 use crate::crashes::{assert_all_there, put_all};
-use crate::node::{Cluster, refused, wait_for};
+use crate::node::{Cluster, refused, run, server, wait_for};
+use crate::snapshots::wait_until_equal;
 
 const WRITES: u32 = 200;
 
@@ -43,6 +46,11 @@ fn damage(data: &Path, percent: usize, how: Damage) {
     fs::write(&segment, &bytes).unwrap();
 }
 
+/// Leaves the log as the only copy of its entries, as it is shortly after they were written.
+fn forget_state(data: &Path) {
+    fs::remove_file(data.join("state.manifest")).unwrap();
+}
+
 /// The positions, in percent of the written part, and the kinds of damage: in different contents
 /// and in each field of a record (`docs/format.md`). The last sector is left out, because a zero
 /// one cannot be told from one that was never written.
@@ -76,6 +84,7 @@ fn a_majority_with_a_damaged_node_waits_for_the_missing_entries() {
         cluster.kill(1);
         cluster.kill(2);
         damage(&cluster.data(2), percent, how);
+        forget_state(&cluster.data(2));
 
         cluster.restart(2);
         cluster.restart(3);
@@ -107,6 +116,7 @@ fn a_damaged_log_is_repaired_while_the_others_serve() {
     put_all(&cluster, WRITES, 2 * WRITES);
     for percent in [30, 70] {
         flip_bit(&cluster.data(victim), percent);
+        forget_state(&cluster.data(victim));
         cluster.restart(victim);
         cluster.kill(victim);
     }
@@ -120,6 +130,50 @@ fn a_damaged_log_is_repaired_while_the_others_serve() {
     });
     cluster.kill(leader);
     assert_all_there(&cluster, 2 * WRITES);
+}
+
+#[test]
+fn damage_to_applied_entries_costs_no_vote_even_on_all_nodes() {
+    for size in [1, 3] {
+        let mut cluster = Cluster::start(size);
+        put_all(&cluster, 0, WRITES);
+        wait_until_equal(&cluster, size);
+        for id in 1..=size {
+            cluster.stop(id);
+            flip_bit(&cluster.data(id), 10 * id);
+        }
+        for id in 1..=size {
+            cluster.restart(id);
+        }
+        put_all(&cluster, WRITES, WRITES + 1);
+        assert_all_there(&cluster, WRITES + 1);
+    }
+}
+
+#[test]
+fn the_last_voter_of_a_cluster_that_has_shrunk_keeps_its_damaged_log() {
+    let mut cluster = Cluster::start(2);
+    cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
+    put_all(&cluster, 0, WRITES);
+    cluster.stop(1);
+    flip_bit(&cluster.data(1), 100);
+    let log = fs::read(cluster.data(1).join("00000001.log")).unwrap();
+    let (code, said) = refused(&mut cluster.command(1));
+    assert!(code == Some(1) && said.contains("kv-server recover"), "{said}");
+    assert!(fs::read(cluster.data(1).join("00000001.log")).unwrap() == log);
+}
+
+#[test]
+fn recover_says_that_a_log_was_cut_before() {
+    let mut cluster = Cluster::start(3);
+    put_all(&cluster, 0, WRITES);
+    cluster.kill_all();
+    flip_bit(&cluster.data(1), 100);
+    cluster.restart(1);
+    cluster.stop(1);
+    let (_, out, said) =
+        run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
+    assert!(out.contains("has lost the end of its log"), "{out}{said}");
 }
 
 #[test]

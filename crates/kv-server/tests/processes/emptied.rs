@@ -248,3 +248,13 @@ fn the_host_of_a_removed_founder_joins_with_another_id_and_keeps_it() {
         assert!(terminate(&mut node, "-TERM").success());
     }
 }
+
+#[test]
+fn recover_rejects_a_founder_that_never_had_data() {
+    let mut cluster = Cluster::unstarted(3);
+    cluster.restart(1);
+    cluster.stop(1);
+    let (code, said) =
+        refused(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data(1)));
+    assert!(code == Some(1) && said.contains("never received"), "{said}");
+}

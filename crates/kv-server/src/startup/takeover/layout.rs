@@ -175,7 +175,11 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
         // A node with native flags has no use for `member/`, and must not miss it later.
         fs::remove_file(dir.join(RECORD))
             .map_err(|why| format!("cannot remove {RECORD}: {why}"))?;
-    } else if has_data && options.force_new_cluster && recover::has_no_data(dir) {
+    } else if has_data
+        && options.force_new_cluster
+        && raft_node::life_cycle::Markers::new(dir).has_joined()
+        && recover::has_no_data(dir)
+    {
         // The member that has converted its database was lost before it could pass that on.
         set_aside::run(dir, RECORD).map_err(|why| why.to_string())?;
     } else if has_data && has_log && !dir.join(RECORD).exists() {

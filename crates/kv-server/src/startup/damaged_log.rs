@@ -1,0 +1,73 @@
+//! Chooses the smallest remedy for a damaged log.
+//!
+//! 1. If the state has the damaged entries, they are discarded, and the node keeps its vote.
+//! 2. Otherwise, if there is another voter, the log is cut at the damage, and the node recovers.
+//! 3. Otherwise the rest of the log is the only copy, so nothing is changed.
+
+use kv_node::snapshots::{position, read_members};
+use kv_store::{Store, released};
+use log::{error, warn};
+use raft_core::{ClusterConfig, Position};
+use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
+
+use super::recovery::{has_peers, store_options};
+use super::start_error::StartError;
+use crate::config::Settings;
+
+/// Closes `log`, and makes it writable if it is damaged.
+pub(super) fn repair(
+    settings: &Settings,
+    disk: &FileDisk,
+    options: &Options,
+    log: Log<FileDisk>,
+    recovered: &Recovered,
+) -> Result<(), StartError> {
+    let Some(damage) = recovered.damage.clone() else { return Ok(()) };
+    let (applied, members) = stored(settings, recovered).unzip();
+    // It holds the lock that a repair needs.
+    drop(log);
+    if let Some(applied) = applied
+        && raft_storage::discard_damage(disk, options, applied)?
+    {
+        warn!(
+            "{damage}. Nothing is lost, because the state has those entries: the log now begins \
+             after index {}. Damage is a sign of a failing disk",
+            applied.index
+        );
+        return Ok(());
+    }
+    let logged = recovered.configs.last().filter(|(at, _)| Some(*at) > applied.map(|it| it.index));
+    let members = logged.map(|(_, members)| &**members).or(members.as_ref());
+    let has_other_voter = |members: &ClusterConfig| {
+        let mut voters = members.voters.iter().chain(members.outgoing.iter().flatten());
+        voters.any(|id| *id != options.node_id)
+    };
+    if !members.map_or_else(|| has_peers(settings), has_other_voter) {
+        return Err(StartError::Damaged { damage, dir: settings.data_dir.display().to_string() });
+    }
+    if let Some(Repaired { damage, kept, set_aside }) = raft_storage::repair(disk, options)? {
+        error!(
+            "{damage}. This node keeps its log up to index {}, fetches the rest from the other \
+             members, and does not vote until it has them. Damaged files are kept for inspection: \
+             {}",
+            kept.index,
+            set_aside.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Returns the position and the members of the state, if that is intact and has applied anything.
+fn stored(settings: &Settings, recovered: &Recovered) -> Option<(Position, ClusterConfig)> {
+    // Opening the state must neither convert it nor create an empty one.
+    if released::is_in(&settings.data_dir) {
+        return None;
+    }
+    let log_start = recovered.start.index.get().max(1);
+    let options = kv_store::Options { log_start, ..store_options(settings) };
+    let store = Store::open(&settings.data_dir, &options).ok()?;
+    // The log is about to lose what the state could be rebuilt from.
+    store.scrub().ok()?;
+    let members = read_members(store.members(), &settings.bootstrap_members()).ok()?;
+    Some((position(store.position()), members))
+}
