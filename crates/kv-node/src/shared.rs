@@ -1,6 +1,7 @@
 //! [`Shared`]: the state that all threads of a node can read.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use kv_proto::{Principal, Setting};
 use kv_store::SharedAuth;
@@ -22,6 +23,8 @@ pub struct Shared {
     pub memory: ResponseMemory,
     pub timeline: KnownTimeline,
     pub auth: SharedAuth,
+    /// Until then, `auth` may be from any time in the past.
+    pub has_complete_state: Arc<AtomicBool>,
     pub tokens: Tokens,
     pub audit: AuditLog,
     pub activity: Activity,
@@ -38,6 +41,7 @@ impl Shared {
             memory,
             timeline: KnownTimeline::default(),
             auth,
+            has_complete_state: Arc::default(),
             tokens: Tokens::default(),
         }
     }

@@ -25,7 +25,7 @@ use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Forward, Limits, LogCommand, MemberCommand, Origin,
-    Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Write, WriteId,
+    Part, Principal, Proof, Rpc, RpcError, RpcRequest, Source, Transaction, Write, WriteId,
 };
 use kv_store::{Auth, Need};
 use log::debug;
@@ -257,9 +257,11 @@ fn route(
     let Context { principal, source, limits, auth, .. } = *context;
     let RpcRequest { id, timeout_millis, call, .. } = request;
     let mut most_reply_bytes = reply_size::of_call(&call, limits);
+    let mut most_copied_bytes = 0;
     let mut write = |id, bytes| {
         let write = Write::decode(bytes)?;
         most_reply_bytes = reply_size::of_write(&write, limits);
+        most_copied_bytes = copying_puts(&write).saturating_mul(limits.max_value_bytes);
         write_call(context, id, &write, bytes)
     };
     let call = match call {
@@ -330,12 +332,31 @@ fn route(
         connection,
         request: id,
         most_reply_bytes,
+        most_copied_bytes,
         arrived_nanos: 0,
         principal,
         source,
     };
     let timeout = Duration::from_millis(timeout_millis.into());
     Ok(Admitted::Request(Request { waiter, timeout, call }))
+}
+
+/// Returns the most puts of a write that keep the value of their key, and so store it again.
+fn copying_puts(write: &Write<'_>) -> u32 {
+    fn of_transaction(transaction: &Transaction<'_>) -> u32 {
+        let of_operation = |operation: &kv_proto::Operation<'_>| match operation {
+            kv_proto::Operation::Put(put) => put.value.is_none().into(),
+            kv_proto::Operation::Transaction(nested) => of_transaction(nested),
+            _ => 0,
+        };
+        let then: u32 = transaction.then.iter().map(of_operation).sum();
+        then.max(transaction.otherwise.iter().map(of_operation).sum())
+    }
+    match write {
+        Write::Command(Command::Put(put)) => put.value.is_none().into(),
+        Write::Transaction(transaction) => of_transaction(transaction),
+        _ => 0,
+    }
 }
 
 impl Context<'_> {

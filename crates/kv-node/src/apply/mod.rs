@@ -16,6 +16,7 @@ mod revision_times;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use handoff::Sender;
@@ -162,6 +163,10 @@ impl<H: Host> Applier<H> {
         applier.adopt_store();
         applier.follow_cluster();
         applier
+            .shared
+            .has_complete_state
+            .store(applier.completeness.is_complete(), Ordering::Release);
+        applier
     }
 
     pub fn store(&self) -> &Store {
@@ -215,6 +220,8 @@ impl<H: Host> Applier<H> {
         if self.completeness.is_replayed(self.applied()) {
             self.finish_state();
         }
+        // Only now that the users of that state are published.
+        self.shared.has_complete_state.store(self.completeness.is_complete(), Ordering::Release);
         // Before the responses, so that the alarm precedes the next write of the same client.
         self.report_quota(false);
         self.notices.report_progress(self.state.store());

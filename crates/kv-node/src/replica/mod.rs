@@ -409,7 +409,7 @@ impl Application for KvApplication {
                 if is_led { Ok(()) } else { self.await_level(WRITE_ID_LEVEL, &status) }
             }
             // As a linearizable read, it waits until the node has caught up, or goes to the leader.
-            Call::Local(query) if !self.has_complete_state && query.reads_keys() => {
+            Call::Local(query) if !self.has_complete_state && !query.is_about_the_node() => {
                 *call = Call::Read(query.clone());
                 Ok(())
             }
@@ -437,6 +437,10 @@ impl Application for KvApplication {
 
     fn flow(&self, waiter: &RequestId, command: &[u8]) -> Option<u64> {
         flows::of_write(waiter, command)
+    }
+
+    fn extra_bytes(&self, waiter: &RequestId) -> u64 {
+        waiter.most_copied_bytes.into()
     }
 
     fn complete(&self, query: &mut Query, status: &dyn Fn() -> NodeStatus) {
@@ -544,6 +548,11 @@ impl Application for KvApplication {
         // On an outdated state, a later freeze could pass for thawed.
         let tick = tick.or_else(|| self.changes.is_current().then(|| self.ticks.thaw(now))?);
         self.own_command(now, members, tick)
+    }
+
+    fn lags(&mut self) {
+        // Holders wait for the responses to their renewals, and send the next only then.
+        self.ticks.pause();
     }
 
     fn due_command_when_full(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kv_proto::admin::Health;
+use kv_proto::admin::{Health, ReportTopic};
 use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
 use kv_proto::log_feed::LogCall;
@@ -25,6 +25,8 @@ pub struct RequestId {
     pub request: u64,
     /// The most memory that the response can take, in bytes. It stays reserved until it is sent.
     pub most_reply_bytes: usize,
+    /// The most bytes of existing values that its puts without a value can store again.
+    pub most_copied_bytes: u32,
     /// When it arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,
     /// Whose rights it runs with.
@@ -89,9 +91,23 @@ pub enum Denied {
 }
 
 impl Query {
-    /// Returns true if the query begins to read keys.
-    pub(super) fn reads_keys(&self) -> bool {
-        matches!(self, Self::Range(_) | Self::Backup(BackupRequest { piece: 0, .. }))
+    /// Returns true if a node may respond while its state is incomplete. That state may lack keys,
+    /// and be from a time without authentication, so it must decide no permission that matters.
+    pub(super) fn is_about_the_node(&self) -> bool {
+        matches!(
+            self,
+            Self::Time
+                | Self::Status(_)
+                | Self::Health(_)
+                | Self::Digests(_)
+                | Self::Inspect(..)
+                | Self::Redirect(_)
+                | Self::Admin(
+                    AdminCall::Membership
+                        | AdminCall::SyncTime { .. }
+                        | AdminCall::Report(ReportTopic::Metrics)
+                )
+        )
     }
 
     pub(super) fn is_login(&self) -> bool {

@@ -12,10 +12,10 @@
 //!    know the time since the last tick, so frequent leader changes would keep leases alive.
 //!
 //! A tick adds the time that this leader has counted since its last one, or since its term began. A
-//! pause of the process counts for little, because clients could renew nothing meanwhile, and a
-//! full disk stops the count for the same reason. So the clock never runs ahead of real time,
-//! under any leaders, and no lease ends early. A tick that a change of leader loses only makes
-//! leases live longer.
+//! pause of the process counts for little, because clients could renew nothing meanwhile. A full
+//! disk and a backlog of entries to apply stop the count for the same reason. So the clock never
+//! runs ahead of real time, under any leaders, and no lease ends early. A tick that a change of
+//! leader loses only makes leases live longer.
 //!
 //! On full disks the leader freezes the leases, and it thaws them when space has lasted for a
 //! moment. A read that still sees the freeze renews a lease, so time counts again only from when
@@ -163,7 +163,8 @@ impl Ticks {
         Some(self.take(now))
     }
 
-    /// Notes an iteration in which renewals are rejected. The time around it does not count.
+    /// Notes an iteration in which renewals are rejected or held up. The time around it does not
+    /// count.
     pub(super) fn pause(&mut self) {
         self.last_iteration = None;
     }

@@ -8,6 +8,7 @@ mod sampler;
 mod snapshot;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use handoff::{SendError, Sender};
@@ -85,6 +86,9 @@ impl Node for GatewayEntrance {
     }
 
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError> {
+        if action == Action::Administer && !self.shared.has_complete_state.load(Ordering::Acquire) {
+            return Err(RpcError::NoLeader);
+        }
         admit(
             caller,
             Operation::Gateway(action),

@@ -5,11 +5,14 @@ use std::fs;
 use crate::etcd::client::Client;
 use kv_client::{Connection, Deadline};
 use kv_gateway::etcd::messages::{
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchRequestRequestUnion,
-    WatchResponse,
+    DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };
+use kv_proto::admin::ReportTopic;
+use kv_proto::log_feed::LogCall;
 use kv_proto::{
-    BackupRequest, Consistency, Range, Rpc, RpcReply, RpcResponse, Watch, WatchEnd, WatchReply,
+    AdminCall, BackupRequest, Consistency, Range, Rpc, RpcReply, RpcResponse, Watch, WatchEnd,
+    WatchReply,
 };
 
 use crate::http::get;
@@ -68,8 +71,22 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     assert_eq!(stale_count(&address), None);
     let backup = BackupRequest { piece: 0, consistency: Consistency::Stale };
     assert!(ask(&address, Rpc::Backup(backup)).into_result().is_err());
+    // A state from before `auth enable` would permit these to anyone.
+    let mut log = LogCall::default();
+    log.consistency = Consistency::Stale;
+    let top = AdminCall::Report(ReportTopic::Activity { seconds: 60 });
+    for call in [Rpc::Log(Box::new(log)), Rpc::Admin(top)] {
+        assert!(ask(&address, call).into_result().is_err());
+    }
     std::thread::scope(|scope| {
         scope.spawn(|| expect_no_native_watch(&address));
+        scope.spawn(|| {
+            let mut client = Client::connect(&address).unwrap();
+            let mut call = client.open("/etcdserverpb.Maintenance/Defragment", &[]).unwrap();
+            call.send(&DefragmentRequest::default());
+            call.finish();
+            assert_eq!(call.receive::<DefragmentResponse>().unwrap_err().code, 14);
+        });
         expect_nothing_for_etcd(&address);
     });
     for (path, status) in [

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use kv_client::{Client, Kv, Options};
+use kv_client::{Client, Connection, Deadline, Kv, Options};
 use kv_proto::{
-    EventKind, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Put, Revision, Rpc,
-    RpcReply, Watch, Write,
+    Compare, EventKind, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, Operator, Put,
+    Revision, Rpc, RpcReply, Target, Transaction, Watch, Write,
 };
 
 use crate::faults::{BRIEFLY, Fault, FaultyCluster, NODES, sized};
@@ -119,4 +119,44 @@ fn a_renewed_lease_lives_through_failing_leaders_and_another_one_ends_everywhere
     let [first, second, third] = NODES.map(|id| deletions(&faulty.cluster, id));
     assert_eq!((first.len(), &second, &third), (Fault::ALL.len(), &first, &first));
     wait_until_equal(&faulty.cluster, 3);
+}
+
+#[test]
+fn a_backlog_of_expensive_transactions_expires_no_lease_that_is_renewed() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    let mut client = cluster.client();
+    for batch in 0..400 {
+        let keys: Vec<_> = (0..125).map(|it| format!("key/{batch}/{it}")).collect();
+        let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"").into()).collect();
+        client.transaction(&Transaction::new([], puts)).unwrap();
+    }
+    let all = Compare::new(b"key/", Operator::Greater, Target::Version(0)).up_to(b"key0");
+    let expensive = Transaction::new([all; 4], [Put::new(b"out", b"").into()]);
+    let start = Instant::now();
+    (0..10).for_each(|_| drop(client.transaction(&expensive).unwrap()));
+    // Enough for twice the TTL, but no more than the log takes at once.
+    let count = (40_000_000 / start.elapsed().as_micros()).min(8000);
+
+    let (id, _) = grant(&cluster, 2000);
+    let deadline = Deadline::after(10 * TIMEOUT);
+    let mut flood = Connection::open(&cluster.client_address(1), &deadline).unwrap();
+    let mut bytes = Vec::new();
+    Write::Transaction(expensive).encode(&mut bytes).unwrap();
+    for _ in 0..count {
+        flood.queue(Rpc::Write(&bytes), &deadline).unwrap();
+    }
+    let flood = std::thread::spawn(move || {
+        flood.flush(&deadline).unwrap();
+        (0..count).for_each(|_| drop(flood.next_response(&deadline).unwrap()));
+    });
+    loop {
+        let is_last = flood.is_finished();
+        let renewed = change(&cluster, &[1], LeaseCommand::Renew { ids: vec![id] });
+        assert_eq!(renewed, LeaseReply::Renewed { ttl_millis: vec![2000] });
+        if is_last {
+            break flood.join().unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }

@@ -45,6 +45,13 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
+    /// Returns the most bytes that applying a write may store beyond its own, such as those of
+    /// values that it copies. They count towards the [backlog](super::ApplyLimits), so that the
+    /// leader learns of a full disk before it accepts many such writes.
+    fn extra_bytes(&self, _waiter: &Self::Waiter) -> u64 {
+        0
+    }
+
     /// Adds the node's status to a query before it is passed to the state machine.
     fn complete(&self, _query: &mut Self::Query, _status: &dyn Fn() -> NodeStatus) {}
 
@@ -94,6 +101,10 @@ pub trait Application: Debug + Send + 'static {
     fn due_command(&mut self, _now: Time, _members: &ClusterConfig) -> Option<Command> {
         None
     }
+
+    /// Called before [`due_command`](Self::due_command) while committed entries have waited for the
+    /// state machine for more than a quarter of a second. So do the responses to clients.
+    fn lags(&mut self) {}
 
     /// Called in place of [`due_command`](Self::due_command) while full disks reject ordinary
     /// commands. The command is dropped if it is [ordinary](Self::classify), or does not fit.

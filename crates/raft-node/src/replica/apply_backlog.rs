@@ -20,6 +20,9 @@ use super::{Application, Effect, Replica};
 /// The default of [`ApplyLimits::max_lag`], in election timeouts.
 const LAG_TIMEOUTS: u32 = 20;
 
+/// See [`Application::lags`].
+const LONG_WAIT: Duration = Duration::from_millis(250);
+
 /// The limits for a slow state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -47,6 +50,8 @@ pub(super) struct ApplyBacklog {
     progress_at: Time,
     /// Since when entries wait in the log.
     behind_since: Option<Time>,
+    /// An earlier `submitted_bytes` that is not applied yet, and when it was reached.
+    awaited: Option<(u64, Time)>,
     lag: Duration,
     is_paused: bool,
 }
@@ -65,6 +70,7 @@ impl ApplyBacklog {
             is_reported: false,
             progress_at: Time::ZERO,
             behind_since: None,
+            awaited: None,
             lag: Duration::ZERO,
             is_paused: false,
         }
@@ -81,6 +87,15 @@ impl ApplyBacklog {
     /// Returns the size of the entries that wait for the state machine, as far as it is known.
     pub(super) fn queued_bytes(&self) -> u64 {
         if self.is_reported { self.submitted_bytes.saturating_sub(self.applied_bytes) } else { 0 }
+    }
+
+    pub(super) fn submitted_bytes(&self) -> u64 {
+        self.submitted_bytes
+    }
+
+    /// Returns true if an entry has been in the queue for long, even if others make progress.
+    pub(super) fn keeps_waiting(&self, now: Time) -> bool {
+        self.awaited.is_some_and(|(_, since)| now.since(since) > LONG_WAIT)
     }
 
     pub(super) fn window_bytes(&self) -> u64 {
@@ -108,6 +123,8 @@ impl ApplyBacklog {
         if applied_bytes != self.applied_bytes || queued_bytes == 0 {
             (self.applied_bytes, self.progress_at) = (applied_bytes, now);
         }
+        let awaited = self.awaited.filter(|(bytes, _)| *bytes > applied_bytes);
+        self.awaited = awaited.or((queued_bytes > 0).then_some((self.submitted_bytes, now)));
         self.behind_since = self.behind_since.or(Some(now)).filter(|_| is_behind);
         let since = self.behind_since.map_or(self.progress_at, |at| at.min(self.progress_at));
         self.lag = now.since(since);

@@ -413,6 +413,9 @@ impl<A: Application> Replica<A> {
         if self.lacks_space() && self.proposals.is_empty() {
             return self.add_own_commands_without_space(now);
         }
+        if self.backlog.keeps_waiting(now) {
+            self.application.lags();
+        }
         while let Some(command) = self.application.due_command(now, self.raft.cluster()) {
             self.proposals.insert(0, (OWN_COMMAND, command));
         }

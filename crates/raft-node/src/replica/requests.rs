@@ -52,8 +52,8 @@ impl<A: Application> Replica<A> {
                 self.fail(waiter, RequestError::Busy, effects);
             }
             Call::Write(command) => {
+                self.write_queue.on_accepted(&command, self.application.extra_bytes(&waiter));
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
-                self.write_queue.on_accepted(&command);
                 self.proposals.push((ticket, command));
             }
             Call::Trace(command, query) => {

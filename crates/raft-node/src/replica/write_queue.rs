@@ -23,6 +23,10 @@ use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError}
 /// What a write costs beside its bytes, so that tiny writes take turns too.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
+/// The most that a write's [extra bytes](Application::extra_bytes) add to the cost of its turn.
+/// They take no memory while it waits.
+const MAX_EXTRA_COST_BYTES: u64 = 64 << 10;
+
 /// The commit time up to which the window has its configured size. Above it, it grows in
 /// proportion.
 const USUAL_COMMIT_TIME: Duration = Duration::from_millis(10);
@@ -50,6 +54,8 @@ pub(super) struct WriteQueue<W> {
     logged_bytes: u64,
     /// The size of the commands that are about to be proposed.
     proposed_bytes: u64,
+    /// The extra bytes of accepted writes. All of them count until the last one is applied.
+    extra: Option<(u64, Progress)>,
     /// The last index of a small log write that began in an empty log queue, and when it did.
     sampled: Option<(Index, Time)>,
     /// The commit times of the latest such writes. The shortest counts, so that a stall does not.
@@ -59,6 +65,16 @@ pub(super) struct WriteQueue<W> {
     express_bytes: u64,
     next_check: Time,
     next_wake: Option<Time>,
+}
+
+/// How far a write has come, at least.
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    Accepted,
+    /// It is in the log up to this index.
+    Logged(Index),
+    /// It is among this many bytes that were passed to the state machine.
+    Submitted(u64),
 }
 
 #[derive(Debug)]
@@ -84,6 +100,7 @@ impl<W> Default for WriteQueue<W> {
             in_log: VecDeque::new(),
             logged_bytes: 0,
             proposed_bytes: 0,
+            extra: None,
             sampled: None,
             commit_times: VecDeque::new(),
             growth: 1,
@@ -100,8 +117,15 @@ impl<W> WriteQueue<W> {
     }
 
     /// Notes a command that will be proposed at the end of this iteration.
-    pub(super) fn on_accepted(&mut self, command: &Command) {
+    pub(super) fn on_accepted(&mut self, command: &Command, extra_bytes: u64) {
         self.proposed_bytes += command.len() as u64;
+        if extra_bytes > 0 {
+            self.extra = Some((self.extra_bytes().saturating_add(extra_bytes), Progress::Accepted));
+        }
+    }
+
+    fn extra_bytes(&self) -> u64 {
+        self.extra.map_or(0, |(bytes, _)| bytes)
     }
 
     /// Notes that the accepted commands are in the log or rejected.
@@ -139,13 +163,13 @@ impl<W> WriteQueue<W> {
 
     pub(super) fn on_role_changed(&mut self) {
         self.in_log.clear();
-        (self.logged_bytes, self.sampled) = (0, None);
+        (self.logged_bytes, self.sampled, self.extra) = (0, None, None);
     }
 
     /// Returns true if a small write without a backlog need not wait for the window, which would
     /// double its latency. The queue renews the allowance as it advances, so it cannot starve.
-    fn lets_pass(&mut self, flow: u64, command: &Command, allowance_bytes: u64) -> bool {
-        let bytes = self.express_bytes + (command.len() + WRITE_OVERHEAD_BYTES) as u64;
+    fn lets_pass(&mut self, flow: u64, cost_bytes: usize, allowance_bytes: u64) -> bool {
+        let bytes = self.express_bytes + cost_bytes as u64;
         let passes = bytes <= allowance_bytes && !self.waiting.has_flow(flow);
         if passes {
             self.express_bytes = bytes;
@@ -171,7 +195,8 @@ impl<A: Application> Replica<A> {
             Call::Write(command) if must_wait => {
                 let allowance_bytes = self.backlog.window_bytes() / EXPRESS_PART;
                 let flow = self.application.flow(&request.waiter, command);
-                flow.filter(|it| !self.write_queue.lets_pass(*it, command, allowance_bytes))
+                let cost_bytes = self.cost_bytes(&request.waiter, command);
+                flow.filter(|it| !self.write_queue.lets_pass(*it, cost_bytes, allowance_bytes))
             }
             _ => None,
         };
@@ -181,14 +206,42 @@ impl<A: Application> Replica<A> {
             }
             (_, request) => return self.on_request(now, request, effects),
         };
-        let (bytes, deadline) = (command.len(), Deadline::new(now, timeout.min(LONGEST_TIMEOUT)));
-        let write = QueuedWrite { waiter, command, deadline };
-        self.write_queue.waiting.push(flow, bytes + WRITE_OVERHEAD_BYTES, write);
+        let cost_bytes = self.cost_bytes(&waiter, &command);
+        let deadline = Deadline::new(now, timeout.min(LONGEST_TIMEOUT));
+        self.write_queue.waiting.push(flow, cost_bytes, QueuedWrite { waiter, command, deadline });
+    }
+
+    fn cost_bytes(&self, waiter: &A::Waiter, command: &Command) -> usize {
+        let extra_bytes = self.application.extra_bytes(waiter).min(MAX_EXTRA_COST_BYTES);
+        command.len() + WRITE_OVERHEAD_BYTES + usize::try_from(extra_bytes).unwrap_or(0)
+    }
+
+    /// Stops counting the extra bytes once their writes are applied.
+    fn follow_extra_bytes(&mut self) {
+        let submitted_bytes = self.backlog.submitted_bytes();
+        while let Some((_, progress)) = &mut self.write_queue.extra {
+            *progress = match *progress {
+                Progress::Accepted if self.write_queue.proposed_bytes == 0 => {
+                    Progress::Logged(self.raft.last().index)
+                }
+                Progress::Logged(index) if index <= self.raft.handed_out() => {
+                    Progress::Submitted(submitted_bytes)
+                }
+                Progress::Submitted(bytes)
+                    if bytes + self.backlog.queued_bytes() <= submitted_bytes =>
+                {
+                    self.write_queue.extra = None;
+                    return;
+                }
+                _ => return,
+            };
+        }
     }
 
     /// Accepts as many waiting writes as the window allows. Must precede the iteration's proposal.
     pub(super) fn release_writes(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         self.write_queue.next_wake = None;
+        self.follow_extra_bytes();
         if self.write_queue.waiting.is_empty() {
             return;
         }
@@ -228,7 +281,8 @@ impl<A: Application> Replica<A> {
     fn is_window_full(&self) -> bool {
         let WriteQueue { logged_bytes, proposed_bytes, growth, .. } = self.write_queue;
         let window_bytes = self.backlog.window_bytes().saturating_mul(growth.into());
-        logged_bytes + proposed_bytes + self.backlog.queued_bytes() >= window_bytes
+        let bytes = logged_bytes + proposed_bytes + self.backlog.queued_bytes();
+        bytes.saturating_add(self.write_queue.extra_bytes()) >= window_bytes
             && self.is_active_leader()
             && !self.lacks_space()
             && !self.backlog.is_overloaded()
