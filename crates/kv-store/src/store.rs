@@ -70,6 +70,8 @@ pub struct Store {
     pub(crate) slice_keys: usize,
     /// Whether there may be old versions to remove, for which no entry may come.
     pub(crate) owes_removal: bool,
+    /// The disk was short of space at the last [`sweep_compacted`](Self::sweep_compacted).
+    pub(crate) is_short_of_space: bool,
     pins: Pins,
     retention: Retention,
     retention_by_log: Retention,
@@ -206,6 +208,7 @@ impl Store {
             deferred_above: usize::MAX,
             slice_keys: crate::read::scan::SLICE_KEYS,
             owes_removal: false,
+            is_short_of_space: false,
             pins: Pins::default(),
             retention,
             retention_by_log: Retention::BY_LOG,
@@ -840,6 +843,8 @@ impl Store {
     /// Tells the links which compacted versions must stay for now.
     pub(crate) fn limit_removal(&mut self) {
         let pinned = self.pins.oldest(self.links.compacted());
+        // A client that has abandoned a long read must not make the cluster reject writes.
+        let pinned = pinned.filter(|_| !self.is_short_of_space && !self.is_near_memory_limit());
         self.links.pin(pinned, self.retention_by_log, self.index.is_sweeping());
         // An import checks its next changes against the deletions of the current revision.
         self.links.removes_oldest &= !self.cluster.is_importing;

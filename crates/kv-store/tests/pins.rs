@@ -79,3 +79,18 @@ fn a_pin_outlasts_a_deletion_that_exceeds_its_allowance() {
     fed.put("e", "any entry removes versions");
     assert_eq!(read_pinned(&fed, &old).map(|reply| reply.kvs.len()), Ok(1));
 }
+
+#[test]
+fn a_pin_is_lost_before_it_raises_the_memory_alarm() {
+    let mut fed = filled();
+    fed.store.limit_memory(fed.store.memory_bytes() + (1 << 20));
+    let (_pin, old) = (fed.store.pins().pin(), at(Range::key("a"), fed.revision()));
+    for number in 0..2000 {
+        let key = format!("{number:01000}");
+        fed.put(&key, "");
+        fed.delete(&key, "");
+        fed.apply(Command::Compact(Compact::Keep(0)));
+        assert_eq!(fed.store.due_alarm(u64::MAX, 1, true), None, "after {number} keys");
+    }
+    assert!(matches!(read_pinned(&fed, &old), Err(RpcError::Compacted { .. })));
+}

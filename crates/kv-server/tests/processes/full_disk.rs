@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kv_client::{Client, Kv};
+use kv_client::{Client, Connection, Deadline, Kv};
 use kv_gateway::etcd::messages::CompactionRequest;
 use kv_proto::auth::{AuthCommand, ROOT};
-use kv_proto::{DiskState, LeaseCommand, Outcome, Setting};
+use kv_proto::{
+    Compact, DiskState, LeaseCommand, Outcome, Put, Rpc, RpcResponse, Setting, Transaction, Write,
+};
 
 use crate::crashes::{assert_all_there, put_all, put_surely};
 use crate::etcd::client::Client as EtcdClient;
 use crate::etcd::json::ask_with;
-use crate::node::{Cluster, wait_for};
+use crate::node::{Cluster, TIMEOUT, wait_for};
 use crate::skip::skip;
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
@@ -364,5 +366,49 @@ fn a_lease_is_renewed_and_lives_through_full_disks_that_outlast_it() {
     put_all(&cluster, 0, 1);
     assert!(kv.get("leased").unwrap().is_some());
     drop(lease);
+    cluster.kill_all();
+}
+
+#[test]
+fn small_writes_that_copy_large_values_do_not_outrun_the_disk() {
+    let Some(OnSmallDisks { mut cluster, disks: _disks }) = start(1, &[]) else { return };
+    cluster.wait_for_features();
+    let (mut client, mut value) = (cluster.client(), vec![0; 1_000_000]);
+    fs::File::open("/dev/urandom").unwrap().read_exact(&mut value).unwrap();
+    let keys = [b"a", b"b", b"c", b"d", b"e", b"f", b"g", b"h"];
+    for key in keys {
+        client.put(key, &value).unwrap();
+    }
+    let puts = keys.map(|key| Put { value: None, ..Put::new(key, b"") }.into());
+    let mut bytes = Vec::new();
+    Write::Transaction(Transaction::new([], puts)).encode(&mut bytes).unwrap();
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connection = Connection::open(&cluster.client_address(1), &deadline).unwrap();
+    for _ in 0..200 {
+        connection.queue(Rpc::Write(&bytes), &deadline).unwrap();
+    }
+    connection.flush(&deadline).unwrap();
+    let responses = (0..200).map(|_| connection.next_response(&deadline).unwrap());
+    assert!(responses.filter(|it| matches!(it, RpcResponse::Failed { .. })).count() > 0);
+    assert!(client.get(b"a").unwrap().reply.is_some());
+    cluster.kill_all();
+}
+
+#[test]
+fn an_abandoned_list_does_not_keep_the_disk_full() {
+    let Some(OnSmallDisks { mut cluster, disks: _disks }) = start(1, &[]) else { return };
+    cluster.wait_for_features();
+    let (mut client, mut value) = (cluster.client(), vec![0; 256 << 10]);
+    fs::File::open("/dev/urandom").unwrap().read_exact(&mut value).unwrap();
+    for number in 0..20 {
+        client.put(format!("list/{number}").as_bytes(), &value).unwrap();
+    }
+    assert!(client.list(b"list/").next().unwrap().unwrap().reply.more);
+    for _ in 0..8 * DISK_MEGABYTES {
+        wait_for("space", || {
+            let _ = client.compact(Compact::Keep(0));
+            client.put(b"overwritten", &value).ok()
+        });
+    }
     cluster.kill_all();
 }

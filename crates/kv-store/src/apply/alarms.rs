@@ -73,7 +73,7 @@ impl Store {
     }
 }
 
-fn less_margin(limit_bytes: u64) -> u64 {
+pub(super) fn less_margin(limit_bytes: u64) -> u64 {
     limit_bytes - limit_bytes / MARGIN_DIVISOR
 }
 

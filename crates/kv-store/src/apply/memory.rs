@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::alarms::less_margin;
 use super::history_share;
 use crate::codec::{Cursor, put_number};
 use crate::store::Store;
@@ -31,6 +32,11 @@ impl Store {
 
     pub fn memory_limit_bytes(&self) -> u64 {
         self.memory_limit_bytes
+    }
+
+    /// Returns true within the margin in which an alarm would not clear itself.
+    pub(crate) fn is_near_memory_limit(&self) -> bool {
+        self.memory_bytes() > less_margin(self.memory_limit_bytes)
     }
 
     /// Returns the memory that the history may take: its share of the limit, if that is less than
