@@ -129,9 +129,9 @@ fn complete_report() -> Report {
 fn the_reference_has_every_metric() {
     let text = serve(|| (Some(complete_report()), None)).get("/metrics").1;
     let mut page = "<!-- Generated: see docs/hacking.md. -->\n\n# Metrics\n\n\
-        [Monitoring](../operations/monitoring.md#metrics) says which of these to watch, and has the \
-        `grpc_server_*`\nseries of etcd's API. A metric is absent while a node has no value for \
-        it.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
+        [Monitoring](../operations/monitoring.md#metrics) says which of these to watch, and has \
+        the `grpc_server_*`\nseries of etcd's API. A metric is absent while a node has no value \
+        for it.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
         .to_owned();
     let mut families: Vec<_> = text.split("# HELP ").skip(1).collect();
     families.retain(|it| !it.starts_with("grpc_"));

@@ -8,11 +8,13 @@
 //! What this does not do: it cannot tell the branches of nested transactions whose first answer
 //! was lost. The client then learns that the outcome is unknown.
 
+use std::collections::HashMap;
+
 use kv_proto::span::Span;
 use kv_proto::{
     Command, Delete, DeleteReply, Header, KeyValue, Operation, OperationReply, Part, PutReply,
-    Query, Range, RangeReply, Revision, RpcError, RpcReply, Transaction, TransactionReply, Write,
-    WriteOutcome,
+    Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Transaction, TransactionReply,
+    Write, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 
@@ -229,15 +231,37 @@ impl<'a, N: Node> Replay<'a, N> {
                 .read_at(range.options.revision.unwrap_or(self.before), query.clone())
                 .await;
         }
-        let whole = Range::new(range.key.clone(), range.range_end.clone());
-        let mut kvs = self.read_at(self.after, whole.clone().into()).await?.kvs;
-        kvs.retain(|pair| self.is_written(pair));
-        kvs.extend(self.unwritten(whole).await?);
+        let options = &range.options;
+        let has_values = !options.keys_only && !options.count_only;
+        // The values of the whole range may take far more memory than the response.
+        let mut whole = Range::new(range.key.clone(), range.range_end.clone());
+        whole.options.keys_only = options.sort_by != SortBy::Value
+            && (!has_values || options.limit.is_some() && options.sort_by == SortBy::Key);
+        let needs_values = has_values && whole.options.keys_only;
+        let mut kvs = self.current(whole).await?;
         let count = kvs.len() as u64;
         kvs.retain(|pair| {
-            !range.options.count_only && filters.admit(pair.create_revision, pair.mod_revision)
+            !options.count_only && filters.admit(pair.create_revision, pair.mod_revision)
         });
-        Ok(sort_and_cut(RangeReply { kvs, count, ..RangeReply::default() }, &range.options))
+        let mut reply = sort_and_cut(RangeReply { kvs, count, ..RangeReply::default() }, options);
+        let keys = || reply.kvs.iter().map(|pair| &pair.key).filter(|_| needs_values);
+        if let Some((first, last)) = keys().min().zip(keys().max()) {
+            let pairs = self.current(Range::new(first.to_vec(), [last, &[0][..]].concat())).await?;
+            let mut values: HashMap<_, _> =
+                pairs.into_iter().map(|it| (it.key, it.value)).collect();
+            for pair in &mut reply.kvs {
+                pair.value = values.remove(&pair.key).ok_or_else(unexpected)?;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Returns the pairs as they are after the operations so far, in no order.
+    async fn current(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
+        let mut pairs = self.read_at(self.after, range.clone().into()).await?.kvs;
+        pairs.retain(|pair| self.is_written(pair));
+        pairs.extend(self.unwritten(range).await?);
+        Ok(pairs)
     }
 
     /// Returns the pairs that no operation has changed so far.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kv_client::{Client, Error};
 use kv_proto::{Compact, Delete, Operation, Put, Transaction};
 
+use crate::etcd::json::ask_with;
 use crate::full_disk::SmallDisk;
 use crate::http::metrics;
 use crate::node::{Cluster, free_ports, ready, server, wait_for};
@@ -247,4 +248,32 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
         // Buffers weigh more in a small node. One more copy of the keys would still show.
         assert!(restart.max(deletion) < if is_full_size() { 130 } else { 160 });
     }
+}
+
+#[test]
+fn a_transaction_reads_no_more_values_than_it_returns() {
+    let mut cluster = patient_cluster(1);
+    cluster.start_all();
+    cluster.wait_for_features();
+    let mut client = cluster.client();
+    for first in (0..16_000).step_by(128) {
+        put_keys(&mut client, first, 16, &[7; 7500]).unwrap();
+    }
+    cluster.stop(1);
+    cluster.restart(1);
+    wait_long("read", || client.get(b"key/").is_ok());
+    let before = peak_memory_bytes(cluster.pid(1));
+    // Each exceeds what the node returns for a write. The range is from "key/" to "key0".
+    for (option, has_values) in [(r#""keys_only":true"#, false), (r#""limit":600"#, true)] {
+        let range = format!(r#"{{"key":"a2V5Lw==","range_end":"a2V5MA==",{option}}}"#);
+        let txn = format!(
+            r#"{{"success":[{{"request_put":{{"key":"YQ=="}}}},{{"request_range":{range}}}]}}"#
+        );
+        let (status, body) = ask_with(&cluster.client_address(1), "/v3/kv/txn", "", &txn);
+        assert_eq!(
+            (status, body.matches("\"value\"").count()),
+            (200, 600 * usize::from(has_values))
+        );
+    }
+    assert!(peak_memory_bytes(cluster.pid(1)) < before + (80 << 20));
 }
