@@ -85,11 +85,37 @@ pub struct Decision {
     pub plan: Plan,
     /// To be stored as [`Marks::former`] first.
     pub former: Option<Former>,
+    /// With [`Plan::Join`]: a running cluster that has a member at this node's address. The node
+    /// must not join any other, except one that has replaced it.
+    pub claim: Option<Claim>,
+}
+
+/// A cluster that misses a member at this node's address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    cluster_id: u64,
+    timeline: Option<u64>,
+    /// The address of one of its nodes.
+    pub address: String,
+}
+
+impl Claim {
+    /// Returns true if the node may join this cluster.
+    pub fn admits(
+        &self,
+        cluster_id: u64,
+        timeline: Option<u64>,
+        lineage: Option<&Lineage>,
+    ) -> bool {
+        // Every cluster that was founded alone at one address has the same id.
+        cluster_id == self.cluster_id && !differ(self.timeline, timeline)
+            || lineage.is_some_and(|it| it.predecessors.contains(&self.cluster_id))
+    }
 }
 
 impl From<Plan> for Decision {
     fn from(plan: Plan) -> Self {
-        Self { plan, former: None }
+        Self { plan, former: None, claim: None }
     }
 }
 
@@ -105,7 +131,9 @@ pub fn decide(intent: &Intent, contents: Contents, marks: &Marks, survey: &Surve
         }
         Contents::Superseded { .. } => Plan::Wait(Reason::Suspended),
         Contents::Convertible => Plan::TakeOver,
-        Contents::Empty if intent.joins => Plan::Join(None),
+        Contents::Empty if intent.joins => {
+            return EmptyNode::new(intent, marks, survey, None).join();
+        }
         Contents::Empty => return EmptyNode::new(intent, marks, survey, None).decide(),
     };
     plan.into()
@@ -139,6 +167,27 @@ impl<'a> EmptyNode<'a> {
             return Plan::Wait(Reason::Asking).into();
         }
         self.weigh()
+    }
+
+    /// Decides for a node that has contacts. Their addresses may belong to another cluster by now.
+    fn join(&self) -> Decision {
+        let is_here = |peer: &RosterPeer| {
+            peer.was_met && self.intent.address.as_ref().is_some_and(|at| peer.is_at(at))
+        };
+        let claims =
+            |it: &&Cluster<'_>| it.reaches_majority() && it.source.peers.iter().any(is_here);
+        let claim = self.clusters.iter().find(claims).map(|it| Claim {
+            cluster_id: it.source.cluster_id,
+            timeline: it.source.timeline,
+            address: it.source.address.clone(),
+        });
+        let is_unasked = |address| !self.survey.current.contains_key(address);
+        let is_known = self.survey.has_listened
+            && !self.survey.addresses(self.intent, self.marks).iter().any(is_unasked);
+        if claim.is_none() && !is_known {
+            return Plan::Wait(Reason::Asking).into();
+        }
+        Decision { claim, ..Plan::Join(None).into() }
     }
 
     /// Applies the rules, from the strongest evidence to none.
@@ -281,7 +330,7 @@ impl<'a> EmptyNode<'a> {
         };
         let former = Former::new(intent.id, intent.cluster_id, &source.address);
         let former = Former { timeline: source.timeline, ..former };
-        Some(Decision { plan, former: self.marks.former.is_none().then_some(former) })
+        Some(Decision { former: self.marks.former.is_none().then_some(former), ..plan.into() })
     }
 
     /// Decides for a node that no responding cluster has a place for.
@@ -417,6 +466,6 @@ impl<'a> EmptyNode<'a> {
     fn as_former((cluster, seat): Seat<'_>, plan: Plan) -> Decision {
         let source = cluster.source;
         let former = Former::new(seat.id, source.cluster_id, &source.address);
-        Decision { plan, former: Some(Former { timeline: source.timeline, ..former }) }
+        Decision { former: Some(Former { timeline: source.timeline, ..former }), ..plan.into() }
     }
 }

@@ -37,7 +37,7 @@ mod survey;
 
 pub use address_book::{AddressBook, Addresses};
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
-pub use decision::{Contents, Decision, Place, Plan, decide};
+pub use decision::{Claim, Contents, Decision, Place, Plan, decide};
 pub use intent::{Bootstrap, Intent};
 pub use joining::{HOST_GENERATION, WantedId, choose_id};
 pub use marks::{Former, Marks, Resolution};

@@ -281,7 +281,16 @@ impl Discoverer {
     }
 
     /// Returns what this node responds to an inquiry.
-    pub(crate) fn roster(&self, shared: &Shared) -> Roster {
+    pub(crate) fn response(&self, shared: &Shared) -> Response {
+        // A node that still asks for terms is no witness. Another emptied member would register its
+        // new directory on its word, and the original could then never come back.
+        if shared.me.claim.rejoins && lock(&self.state).last == Position::ORIGIN {
+            return Response::Former;
+        }
+        Response::Running(self.roster(shared))
+    }
+
+    fn roster(&self, shared: &Shared) -> Roster {
         let Discovery { applied, names, members, marks, .. } = lock(&self.state).clone();
         // A node that has just joined has no configuration yet.
         let members = members.filter(|members| !members.voters.is_empty());

@@ -219,7 +219,7 @@ pub(crate) fn exchange(
 pub(crate) fn respond(shared: &Shared, stream: &dyn Transport) -> io::Result<()> {
     // Without discovery, a network does not know how recent its peers are.
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
-    write_response(stream, Response::Running(discoverer.roster(shared)))
+    write_response(stream, discoverer.response(shared))
 }
 
 pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> io::Result<()> {

@@ -5,9 +5,10 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use raft_core::{Index, Position, Term};
+use raft_lifecycle::Response;
 use raft_net_tcp::{
     Directory, DirectoryId, Discovery, Finding, Introduction, NetEvent, Network, RefusalCode,
-    RequestsError, inquire,
+    RequestsError, Security, inquire, inquire_all,
 };
 use tempfile::TempDir;
 
@@ -106,4 +107,17 @@ fn a_node_of_another_timeline_is_not_told_that_it_was_removed() {
     let member = start(1, &[], 8, 300);
     let leftover = start(4, &[(1, member.node.address())], 7, 100);
     assert_eq!(refusal(&leftover.node), RefusalCode::Cluster);
+}
+
+#[test]
+fn a_node_that_has_not_finished_its_rejoin_is_no_witness_for_another() {
+    let (dir, mut config, (listener, address)) =
+        (TempDir::new().unwrap(), config(1, &[]), listener());
+    let path = dir.path().to_owned();
+    config.directory = Some(Directory { id: DirectoryId::new(7), path, rejoins: true });
+    let (introduction, discovery) = (Introduction::new(4), Discovery::default());
+    let _network =
+        Network::start_discovering(listener, config, introduction, discovery, drop, drop).unwrap();
+    let outcomes = inquire_all([address.to_string()].into(), &Security::default(), PATIENCE);
+    assert!(matches!(outcomes[..], [(_, Ok(Response::Former))]), "{outcomes:?}");
 }

@@ -95,7 +95,7 @@ impl Inquirer {
             reception.respond_with(response(intent, contents, marks));
         }
         let mut decision = decide(intent, contents, marks, &self.survey);
-        if contents == Contents::Empty && !intent.joins {
+        if contents == Contents::Empty {
             self.ask(intent, marks);
             decision = decide(intent, contents, marks, &self.survey);
         }

@@ -43,7 +43,7 @@ use raft_net_tcp::{
     Config, Directory, DirectoryId, Discovery, Introduction, NetEvent, Network, PEERS_FILE,
     Refusal, RefusalCode, Security, StartError,
 };
-use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError};
+use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError, is_file_of_log};
 
 use crate::markers::{Markers, REJOINING, SUPERSEDED};
 use crate::startup::seed;
@@ -109,6 +109,27 @@ impl Rejoin {
     /// Returns true if an earlier rejoin was interrupted.
     pub fn is_unfinished(dir: &Path) -> bool {
         Markers::new(dir).is_rejoining()
+    }
+
+    /// Removes what an interrupted rejoin has left, so that the node can join as a new member. It
+    /// has never voted or acknowledged an entry with that log.
+    ///
+    /// # Errors
+    ///
+    /// If the directory is in use, or the disk fails.
+    pub fn abandon(dir: &Path) -> io::Result<()> {
+        if !Self::is_unfinished(dir) {
+            return Ok(());
+        }
+        let disk = FileDisk::create(dir).map_err(io::Error::other)?;
+        let _lock = disk.lock(LOCK_FILE)?;
+        let mut names = disk.list()?;
+        names.retain(|name| is_file_of_log(name) || [META_FILE, PEERS_FILE].contains(&&**name));
+        // After a crash, files without `meta` would look like a log that has lost it.
+        names.sort_by_key(|name| name == META_FILE);
+        names.iter().try_for_each(|name| disk.remove(name))?;
+        disk.sync_directory()?;
+        Markers::new(dir).remove(REJOINING)
     }
 
     /// Sets the address at which the other members reach this node. It may have changed.

@@ -73,6 +73,10 @@ impl View {
         Ok(Self { roster, ..of_leader.ok().filter(is_leader).unwrap_or(view) })
     }
 
+    pub(super) fn timeline(&self) -> Option<u64> {
+        self.roster.as_ref().and_then(|it| it.timeline).or(self.connection.timeline())
+    }
+
     fn of_contact(
         contact: &Address,
         offset: u16,

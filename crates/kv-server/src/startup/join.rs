@@ -17,7 +17,8 @@ use kv_node::members::Members;
 use kv_proto::{MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
-use raft_lifecycle::{Former, Intent, Marks, WantedId, choose_id};
+use raft_lifecycle::{Claim, Former, Intent, Marks, WantedId, choose_id};
+use raft_node::Rejoin;
 use raft_node::life_cycle::Markers;
 
 use super::StartError;
@@ -39,26 +40,45 @@ pub(super) enum Joined {
 /// # Errors
 ///
 /// If the cluster rejects the node, or its directory cannot be written.
-pub(super) fn join(settings: &Settings, contact: Option<&str>) -> Result<Joined, StartError> {
+pub(super) fn join(
+    settings: &Settings,
+    contact: Option<&str>,
+    claim: Option<&Claim>,
+) -> Result<Joined, StartError> {
     let contact = contact.map(str::parse::<Address>).transpose().map_err(|why| why.to_string())?;
     let contacts = contact.map_or_else(|| settings.contacts.clone(), |contact| vec![contact]);
     let mut obstacles = Vec::new();
     for contact in &contacts {
-        match attempt(settings, contact) {
+        match attempt(settings, contact, claim) {
             Ok(Joined::NotYet(why)) => obstacles.push(format!("{contact}: {why}")),
             Ok(joined) => return Ok(joined),
             Err(why) => return Err(format!("this node cannot join the cluster: {why}").into()),
         }
     }
+    let is_contact = |claim: &&Claim| contacts.iter().any(|it| it.to_string() == claim.address);
+    obstacles.extend(claim.filter(|it| !is_contact(it)).map(|Claim { address, .. }| {
+        format!(
+            "the cluster of {address} has a member at this node's address: if this is that member, \
+             add {address} to --join, and otherwise remove the member from that cluster"
+        )
+    }));
     Ok(Joined::NotYet(obstacles.join("; ")))
 }
 
-fn attempt(settings: &Settings, contact: &Address) -> Result<Joined, StartError> {
+fn attempt(
+    settings: &Settings,
+    contact: &Address,
+    claim: Option<&Claim>,
+) -> Result<Joined, StartError> {
     let security = settings.tls.security();
     let view = match View::of(contact, settings.client_port_offset, &security) {
         Ok(view) => view,
         Err(why) => return Ok(Joined::NotYet(explain(&why, security.dials_tls()))),
     };
+    let lineage = view.roster.as_ref().map(|it| &it.lineage);
+    if claim.is_some_and(|it| !it.admits(view.cluster_id, view.timeline(), lineage)) {
+        return Ok(Joined::NotYet("it belongs to another cluster".into()));
+    }
     let own = settings.own_address();
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
     if settings.has_etcd_layout() && at_address.is_none() {
@@ -164,6 +184,8 @@ fn add(
     id: u64,
     members: Members,
 ) -> Result<Joined, StartError> {
+    // The member that it was has been removed meanwhile.
+    Rejoin::abandon(&settings.data_dir)?;
     let markers = Markers::new(&settings.data_dir);
     let mut marks = Marks::default();
     if let Some(roster) = &view.roster {

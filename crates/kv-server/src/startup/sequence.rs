@@ -9,7 +9,7 @@ use std::{fs, io, thread};
 
 use kv_node::members::Members;
 use log::warn;
-use raft_lifecycle::{Caller, Contents, Intent, Marks, Place, Plan, Reason};
+use raft_lifecycle::{Caller, Contents, Decision, Intent, Marks, Place, Plan, Reason};
 use raft_node::life_cycle::{Inquirer, Markers};
 use raft_storage::{FileDisk, META_FILE};
 
@@ -115,14 +115,15 @@ impl Start<'_> {
                 let dir = self.settings.data_dir.display();
                 return Err(format!("etcd's files have appeared in {dir}: start again").into());
             }
-            let mut plan = self.decide(&mut port, &self.intent, contents)?;
+            let Decision { mut plan, claim, .. } =
+                self.decide(&mut port, &self.intent, contents)?;
             if let Plan::Join(contact) = &plan {
-                plan = match join::join(&self.settings, contact.as_deref())? {
+                plan = match join::join(&self.settings, contact.as_deref(), claim.as_ref())? {
                     Joined::Added(id, members) => {
                         self.settings.place(id, members);
                         break;
                     }
-                    Joined::Member(intent) => self.decide(&mut port, &intent, contents)?,
+                    Joined::Member(intent) => self.decide(&mut port, &intent, contents)?.plan,
                     Joined::Removed(peer) => Plan::Wait(Reason::NoMember { peer }),
                     Joined::NotYet(why) => {
                         let why = format!("waiting to join the cluster: {why}");
@@ -196,11 +197,11 @@ impl Start<'_> {
         port: &mut RaftPort,
         intent: &Intent,
         contents: Contents,
-    ) -> Result<Plan, StartError> {
+    ) -> Result<Decision, StartError> {
         let marks = self.markers.marks_of_empty(intent)?;
-        let decision = port.inquirer.decide(intent, contents, &marks);
-        decision.former.map(|former| self.markers.remember(former)).transpose()?;
-        Ok(decision.plan)
+        let mut decision = port.inquirer.decide(intent, contents, &marks);
+        decision.former.take().map(|former| self.markers.remember(former)).transpose()?;
+        Ok(decision)
     }
 
     /// Takes a place that needs no terms. `has_joined` says that the log will name the members.

@@ -171,3 +171,52 @@ fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
     let (_, said) = refused(&mut machine(&cluster, 3));
     assert!(said.contains("n3 is no longer a member of its cluster"), "{said}");
 }
+
+#[test]
+fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
+    let mut cluster = founded_alone(4);
+    for at in 2..=4 {
+        cluster.restart_as(at, joiner(&cluster, at, &[]));
+        wait_for_voters(&cluster, &(1..=at as u64).collect::<Vec<_>>());
+    }
+    let mut client = cluster.client_of(2);
+    wait_for("the removal", || {
+        let _ = client.change_members(MemberCommand::Remove { id: 1 });
+        (client.membership().ok()?.reply.voters == [2, 3, 4]).then_some(())
+    });
+    wipe(&mut cluster, 1);
+    cluster.restart_as(1, machine(&cluster, 1));
+    wipe(&mut cluster, 4);
+    let mut usual = joiner(&cluster, 4, &[]);
+    let log = cluster.folder().join("joiner.log");
+    usual.env("RUST_LOG", "warn").stderr(fs::File::create(&log).unwrap());
+    cluster.spawn_as(4, usual);
+    wait_for("its reason", || {
+        assert_eq!(cluster.client_of(1).membership().ok()?.reply.voters, [1]);
+        fs::read_to_string(&log).unwrap().contains("belongs to another cluster").then_some(())
+    });
+    cluster.kill(4);
+    cluster.restart_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
+    let revision = client.put(b"key", b"value").unwrap().header.revision;
+    assert_eq!(cluster.client_of(4).get(b"key").unwrap().header.revision, revision);
+}
+
+#[test]
+fn a_member_that_was_removed_in_the_middle_of_its_rejoin_joins_again() {
+    let mut cluster = founded_alone(3);
+    for at in 2..=3 {
+        cluster.restart_as(at, joiner(&cluster, at, &[]));
+        wait_for_voters(&cluster, &(1..=at as u64).collect::<Vec<_>>());
+    }
+    cluster.kill(3);
+    remove(&cluster, 3, &[1, 2]);
+    // As an interrupted rejoin leaves it: a log, and no state.
+    for file in fs::read_dir(cluster.data(3)).unwrap().map(|it| it.unwrap()) {
+        if file.file_name().to_str().unwrap().starts_with("state.") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    fs::write(cluster.data(3).join("rejoining"), "").unwrap();
+    cluster.restart_as(3, joiner(&cluster, 3, &[]));
+    wait_for_voters(&cluster, &[1, 2, 4]);
+}
