@@ -4,12 +4,15 @@
 use std::fs::{File, TryLockError};
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use kv_node::auth::hash;
 use kv_proto::auth::Secret;
 use raft_storage::META_FILE;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::OfflineError;
 use crate::config::CREDENTIALS_DIR;
@@ -82,11 +85,17 @@ fn take_turn(dir: &Path) -> Result<File, OfflineError> {
 
 /// Makes a request, and withdraws it unless the node has executed it in time.
 fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
+    // After a rollback, release 0.1.2 would execute a request that was left behind.
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
+    }
     let _lock =
         request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;
     let started = Instant::now();
     while request.path().exists() {
-        if started.elapsed() > timeout && request.remove().is_ok() {
+        let is_over = started.elapsed() > timeout || is_interrupted.load(Ordering::Relaxed);
+        if is_over && request.remove().is_ok() {
             return Ok(false);
         }
         sleep(Duration::from_millis(100));

@@ -16,7 +16,7 @@ use kv_proto::Revision;
 use kv_store::snapshot::Restore;
 use raft_lifecycle::Marks;
 use raft_node::life_cycle::Markers;
-use raft_storage::FileDisk;
+use raft_storage::{FileDisk, META_FILE};
 
 use super::bootstrap::{ClusterOrigin, record_bump};
 use super::{OfflineError, files, snapshot};
@@ -90,6 +90,11 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     let bump = revision.bump_revision.map(Bump::By).or(summary.time.map(Bump::Since));
     record_bump(&partial, bump, Revision::new(summary.revision))?;
     origin.create_log(&partial, node_id, &members, cluster_id)?;
+    // A supervisor may have started the node while the snapshot was being checked.
+    if dir.join(META_FILE).exists() {
+        files::remove(&partial)?;
+        refuse_used(&dir)?;
+    }
     if let Some(keyring) = &first_keyring {
         // With this file, the node is secure whatever its flags say.
         keyring.write(&dir).map_err(OfflineError::Refused)?;

@@ -67,10 +67,9 @@ impl Halt {
 /// Replaces the process with a new run of itself. Like a crash, this leaves no thread that could
 /// still respond to a client or a peer.
 pub(crate) fn restart() -> io::Error {
-    let program = match std::env::current_exe() {
-        Ok(program) => program,
-        Err(error) => return error,
-    };
+    // A package may have replaced the binary. Only this link still leads to it then.
+    let program = std::env::current_exe().ok().filter(|it| it.exists());
+    let program = program.unwrap_or_else(|| "/proc/self/exe".into());
     stdio::finish();
     let mut arguments = std::env::args_os();
     // The name decides how the flags are read.

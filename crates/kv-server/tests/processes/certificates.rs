@@ -179,6 +179,8 @@ fn a_reset_is_executed_only_while_its_command_waits() {
     };
     site.cluster.kill(1);
     for name in ["reset-authority", "reset-root-password"] {
+        terminate(&mut ask(&site, name), "-INT");
+        assert!(!data.join(name).exists(), "release 0.1.2 would execute it");
         terminate(&mut ask(&site, name), "-KILL");
     }
     site.start(1, &["--node-id", "1"]);

@@ -424,3 +424,27 @@ fn a_log_is_verified_in_one_sentence_or_its_damage_is_named() {
     assert_eq!(code, Some(1));
     assert!(err.contains("nowhere"), "{err}");
 }
+
+#[test]
+fn a_node_that_starts_during_a_restore_is_not_overwritten() {
+    let (_old, file) = one_with_backup();
+    let (mut new, pipe) = (Cluster::unstarted(1), file.with_extension("pipe"));
+    assert_eq!(run(std::process::Command::new("mkfifo").arg(&pipe)).0, Some(0));
+    let mut command = server();
+    command.args(["restore", "--cluster", &new.flag(), "--snapshot"]).arg(&pipe);
+    command.arg("--data-dir").arg(new.data(1));
+    let restoring = std::thread::spawn(move || run(&mut command));
+    // This waits until the command has checked the directory, and opens the snapshot.
+    let mut slow = fs::File::options().write(true).open(&pipe).unwrap();
+    new.restart(1);
+    new.client().put(b"acknowledged", b"").unwrap();
+    let bytes = fs::read(&file).unwrap();
+    fs::rename(file, pipe).unwrap();
+    std::io::Write::write_all(&mut slow, &bytes).unwrap();
+    drop(slow);
+    let (code, _, said) = restoring.join().unwrap();
+    assert!(code == Some(1) && said.contains("is not empty"), "{said}");
+    new.kill(1);
+    new.restart(1);
+    assert!(new.client().get(b"acknowledged").unwrap().reply.is_some());
+}
