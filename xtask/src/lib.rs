@@ -10,6 +10,7 @@
 //! cargo xtask torture   kills nodes of such a cluster during writes: no acknowledged write is lost
 //! cargo xtask upgrade   upgrades a cluster of the released version node by node during writes
 //! cargo xtask secure    moves such a cluster to TLS and users, and rotates its authority
+//! cargo xtask soak      runs a secure cluster for hours, under Kubernetes' traffic and faults
 //! cargo xtask sim       simulates whole clusters with all kinds of faults, one per seed
 //! cargo xtask model     checks every state that a small cluster can reach
 //! cargo xtask etcd      runs etcd's own clients and tools against real nodes
@@ -45,6 +46,7 @@ pub mod mutations;
 pub mod process;
 pub mod released;
 pub mod sim;
+pub mod soak;
 pub mod tidy;
 pub mod torture;
 pub mod workspace;

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-use xtask::{bench, ci, cluster, demo, deploy, dist, etcd, kubeadm, model, sim, tidy, torture};
+use xtask::{
+    bench, ci, cluster, demo, deploy, dist, etcd, kubeadm, model, sim, soak, tidy, torture,
+};
 
 /// Development tasks for Quorate
 #[derive(Parser, Debug)]
@@ -60,6 +62,8 @@ enum Task {
     Upgrade(torture::upgrade::Options),
     /// Upgrade a released cluster, secure it and rotate its authority, under write load
     Secure,
+    /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
+    Soak(soak::Options),
     /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
     Etcd {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
@@ -127,6 +131,7 @@ fn run(task: Task) -> Result<(), Failure> {
             options.releases().try_for_each(|release| torture::upgrade::run(release, &new))
         }
         Task::Secure => torture::secure::run(&workspace::build_programs(Profile::Test)?),
+        Task::Soak(options) => soak::run(&options),
         Task::Etcd { arguments } => etcd::run(&arguments),
         Task::Dist(options) => dist::run(&options),
         Task::Deploy(options) => deploy::run(&options),

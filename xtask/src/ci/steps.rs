@@ -48,7 +48,7 @@ const fn step(name: &'static str, stage: Stage, run: fn() -> Result<(), Failure>
 }
 
 /// All steps. Those of one stage start in this order.
-pub(super) const STEPS: [Step; 20] = [
+pub(super) const STEPS: [Step; 21] = [
     step("format", Stage::Compiles, || succeed(&mut format(&["--all"]))),
     step("tidy", Stage::Compiles, tidy::run),
     step("clippy", Stage::Compiles, || succeed(&mut clippy(&["--workspace", "--all-targets"]))),
@@ -66,6 +66,7 @@ pub(super) const STEPS: [Step; 20] = [
     }),
     step("programs", Stage::Compiles, || for_each(&[LATEST], released::check_programs)),
     step("console", Stage::Runs, console::check),
+    step("go", Stage::Runs, crate::soak::lint),
     step("upgrade", Stage::Runs, || {
         for_each(&[LATEST], |release| {
             upgrade(release)?;

@@ -27,7 +27,8 @@ use crate::workspace::succeed;
 /// Is set for the process that runs one part in its namespaces.
 const ISOLATED: &str = "XTASK_ISOLATED";
 
-const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+pub(crate) const NAMESPACES: [&str; 5] =
+    ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
 /// The options of `cargo xtask deploy`.
 #[derive(Args, Clone, Debug)]

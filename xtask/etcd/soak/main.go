@@ -1,0 +1,143 @@
+// Command soak runs a secure cluster for hours, under Kubernetes' traffic and random faults.
+// `cargo xtask soak` starts it in namespaces of its own.
+//
+// It fails if an acknowledged write, a watch event or a live lease is lost, if the cluster does not
+// recover from a fault by itself, if the backup cannot be restored, or if a process still grows at
+// the end.
+//
+// A killed process loses nothing that it has written to the kernel, so this does not test
+// fdatasync. Nor does it disturb clocks.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+)
+
+var (
+	serverBinary = flag.String("server", "", "the path of kv-server")
+	cliBinary    = flag.String("cli", "", "the path of kv-cli")
+	backupBinary = flag.String("backup", "", "the path of kv-backup")
+	work         = flag.String("dir", "", "an empty directory for disks, logs and the archive")
+	duration     = flag.Duration("duration", 0, "for how long faults are injected")
+	seed         = flag.Uint64("seed", 0, "determines the faults, but not their timing")
+)
+
+// Anything that takes longer than this would need an operator.
+const patience = 2 * time.Minute
+
+// The first failure on any goroutine cancels the run, and is its cause.
+var running, abort = context.WithCancelCause(context.Background())
+
+func main() {
+	flag.Parse()
+	log.SetFlags(log.Ltime | log.LUTC)
+	log.SetOutput(os.Stdout)
+	if os.Getpid() != 1 {
+		log.Fatal("this mounts disks and changes the network: start it with 'cargo xtask soak'")
+	}
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
+	go func() { abort(errors.New((<-signals).String())) }()
+	guard(soak)
+	if cause := context.Cause(running); cause != nil {
+		log.Fatal("FAILED: ", cause)
+	}
+	log.Print("ok: nothing was lost, and nobody had to intervene")
+}
+
+func soak() {
+	site := new(site)
+	defer site.close()
+	site.found()
+	traffic := startTraffic(site)
+	chaos := &chaos{site, rand.New(rand.NewPCG(*seed, 0)), map[string]int{}}
+	var samples []sample
+	for start := time.Now(); time.Since(start) < *duration; {
+		// A restart would hide a leak, so the same processes run for the last third.
+		endsProcesses := time.Since(start) < *duration*2/3
+		names := chaos.strike(endsProcesses)
+		healed := time.Now()
+		site.settle()
+		traffic.waitForProgress(site)
+		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
+			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
+		site.sleep(5 * time.Second)
+		if !endsProcesses {
+			samples = append(samples, site.measure())
+		}
+	}
+	revision := traffic.finish(site)
+	site.waitFor("equal states on all nodes", site.compareStates)
+	checkBackup(site, revision)
+	log.Printf("faults: %v; exits that the supervisor has handled: %d", chaos.counts, site.exits)
+	checkLevels(samples)
+}
+
+// checkBackup relies on kv-backup, which compares each replay with the digests of the cluster.
+func checkBackup(site *site, revision int64) {
+	site.archiver.stop(syscall.SIGTERM)
+	log.Print(must(run(*backupBinary, "verify", path("archive"), "--identity", path("key"))))
+	var restored struct{ Revision int64 }
+	check(json.Unmarshal([]byte(must(run(*backupBinary, "restore", path("archive"), "--json",
+		"--identity", path("key"), "--output", path("restored")))), &restored))
+	expect(restored.Revision == revision, "the backup ends at %d, not %d", restored.Revision, revision)
+}
+
+// A failure unwinds its goroutine up to guard.
+type failure struct{ error }
+
+func guard(task func()) {
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case failure:
+			abort(cause.error)
+		default:
+			panic(cause)
+		}
+	}()
+	task()
+}
+
+func check(err error) {
+	if err != nil {
+		panic(failure{err})
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func expect(holds bool, format string, arguments ...any) {
+	if !holds {
+		check(fmt.Errorf(format, arguments...))
+	}
+}
+
+func path(names ...string) string {
+	return filepath.Join(append([]string{*work}, names...)...)
+}
+
+// run returns the standard output of a command.
+func run(arguments ...string) (string, error) {
+	output, err := exec.Command(arguments[0], arguments[1:]...).Output()
+	if exit, isExit := errors.AsType[*exec.ExitError](err); isExit {
+		err = fmt.Errorf("%q: %w: %s%s", arguments, err, output, exit.Stderr)
+	}
+	return strings.TrimSpace(string(output)), err
+}
