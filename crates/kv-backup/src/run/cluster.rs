@@ -230,6 +230,9 @@ impl Cluster {
     fn log_in(&self, address: &str) -> Result<Connection, Failure> {
         let check = |connection: Connection| match connection.timeline() {
             timeline if timeline == self.known().timeline => Ok(connection),
+            None => {
+                Err(Failure::unavailable(format!("{address} is starting, or has no state yet")))
+            }
             _ => Err(Failure::unavailable(format!("{address} does not have this cluster's state"))),
         };
         // An address that a member has given up may belong to anyone, who must get no password.

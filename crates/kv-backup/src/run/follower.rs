@@ -85,7 +85,8 @@ pub(super) struct Follower<'a> {
     poll_interval: Duration,
     /// `None` in a new series, which begins at the current state.
     end: Option<LogEnd>,
-    millis: u64,
+    /// The state of the last round.
+    newest: Moment,
     rounds: u64,
     /// Every member has been asked for a proof in vain.
     accepts_doubt: bool,
@@ -99,9 +100,9 @@ impl<'a> Follower<'a> {
         status: &'a Status,
         args: &RunArgs,
     ) -> Self {
-        let (end, millis) = (tip.map(|it| it.end), tip.map_or(0, |it| it.newest.millis));
+        let (end, newest) = (tip.map(|it| it.end), tip.unwrap_or_default().newest);
         let poll_interval = POLL_INTERVAL.min(args.interval);
-        Self { cluster, queue, status, poll_interval, end, millis, rounds: 0, accepts_doubt: false }
+        Self { cluster, queue, status, poll_interval, end, newest, rounds: 0, accepts_doubt: false }
     }
 
     pub(super) fn run(mut self) -> End {
@@ -190,13 +191,15 @@ impl<'a> Follower<'a> {
         call.last = u64::MAX;
         let (header, mut reply) = self.cluster.read(address, connection, call)?;
         let (now, at) = (now_millis(), Instant::now());
-        if now + CLOCK_TOLERANCE_MILLIS < self.millis {
+        if now + CLOCK_TOLERANCE_MILLIS < self.newest.millis {
             return Err(Break::End(End::Closed("the clock was set back")));
         }
         let (applied, term) = (reply.applied, reply.applied_term);
         let goal_end = LogEnd { index: applied.index, term, check: Some(check_of(applied.digest)) };
         let mut end = self.end.unwrap_or(goal_end);
-        let history = self.end.map_or(History::Same, |end| history_of(end, &reply));
+        let revision = header.revision.get();
+        let compare = |end| history_of((end, self.newest.revision), (&reply, revision));
+        let history = self.end.map_or(History::Same, compare);
         if history == History::Different {
             return Err(Break::Discontinued(ANOTHER_HISTORY));
         }
@@ -205,9 +208,7 @@ impl<'a> Follower<'a> {
         if is_unproven && !self.accepts_doubt {
             return Err(Break::Unproven);
         }
-        self.millis = self.millis.max(now);
-        let revision = header.revision.get();
-        let goal = Moment { millis: self.millis, revision, index: applied.index };
+        let goal = Moment { millis: self.newest.millis.max(now), revision, index: applied.index };
         loop {
             let after = end.index;
             end = advance(end, &reply)?;
@@ -224,7 +225,9 @@ impl<'a> Follower<'a> {
             }
             self.send(Received { batch, end, at, is_unproven: mem::take(&mut is_unproven) })?;
             (self.end, self.accepts_doubt) = (Some(end), false);
+            self.newest.millis = goal.millis;
             if end == goal_end {
+                self.newest = goal;
                 return Ok(());
             }
             call.after = Some(end.index);
@@ -254,15 +257,17 @@ pub(super) enum History {
     Unknown,
 }
 
-/// Asks the members whether their history includes `end`, until one of them knows.
-pub(super) fn compare(cluster: &Cluster, end: LogEnd) -> Result<History, Failure> {
+/// Asks the members whether their history includes that up to `tip`, until one of them knows.
+pub(super) fn compare(cluster: &Cluster, tip: &SegmentHeader) -> Result<History, Failure> {
     let mut call = LogCall::default();
-    call.after = Some(end.index);
+    call.after = Some(tip.end.index);
     let mut has_response = false;
     let known = cluster.first(|address| {
-        let (_, reply) = cluster.read(address, &mut cluster.connect(address)?, call)?;
+        let (header, reply) = cluster.read(address, &mut cluster.connect(address)?, call)?;
         has_response = true;
-        let known = Some(history_of(end, &reply)).filter(|it| *it != History::Unknown);
+        let known =
+            Some(history_of((tip.end, tip.newest.revision), (&reply, header.revision.get())))
+                .filter(|it| *it != History::Unknown);
         known.ok_or_else(|| Failure::unavailable("it has forgotten that digest"))
     });
     if known.is_err() && has_response {
@@ -284,9 +289,9 @@ fn check_of(digest: u64) -> u32 {
 }
 
 /// Only a digest is a proof. A cluster that runs from copies of its disks has the same timeline,
-/// and often the same term.
-fn history_of(end: LogEnd, reply: &LogReply) -> History {
-    if reply.applied.index < end.index || reply.applied_term < end.term {
+/// and often the same term. Both arguments come with their revisions.
+fn history_of((end, archived): (LogEnd, u64), (reply, revision): (&LogReply, u64)) -> History {
+    if reply.applied.index < end.index || reply.applied_term < end.term || revision < archived {
         return History::Different;
     }
     match end.check.zip(reply.digest_before.map(check_of)) {
@@ -319,7 +324,7 @@ mod tests {
             let mut reply = LogReply::default();
             (reply.applied.index, reply.applied_term) = (index, term);
             reply.digest_before = digest_before;
-            history_of(end, &reply)
+            history_of((end, 5), (&reply, 5))
         };
         assert_eq!(verdict(20, 3, Some(77)), History::Same);
         assert_eq!(verdict(20, 2, None), History::Unknown);

@@ -202,7 +202,7 @@ impl Archiver<'_> {
         let Some(previous) = headers().next_back() else { return Ok(header) };
         header.watched_millis = headers().map(|it| it.watched_millis).max().unwrap_or(0);
         (header.unproven_series, header.fork) = (previous.unproven_series, previous.fork);
-        match compare(&self.cluster, previous.end)? {
+        match compare(&self.cluster, &previous)? {
             History::Same => {}
             History::Unknown => header.unproven_series = id.number,
             History::Different => (header.unproven_series, header.fork) = (id.number, id.number),

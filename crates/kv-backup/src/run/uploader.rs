@@ -51,6 +51,7 @@ impl Uploader<'_> {
             }
         }
         let (mut written_at, mut is_last) = (None::<Instant>, false);
+        let mut held = None;
         while !is_last {
             if self.status.is_finished() {
                 break;
@@ -58,7 +59,13 @@ impl Uploader<'_> {
             let mut timeout = self.interval / 10;
             // After an outage, many batches share a segment.
             while !self.segment.is_full() {
-                match queue.channel.recv_timeout(std::mem::take(&mut timeout)) {
+                let receive = || queue.channel.recv_timeout(std::mem::take(&mut timeout));
+                match held.take().map_or_else(receive, Ok) {
+                    // The header of the segment before a doubt names the last proven moment.
+                    Ok(received) if received.is_unproven && !self.segment.is_empty() => {
+                        held = Some(received);
+                        break;
+                    }
                     Ok(received) => {
                         queue.release(&received);
                         self.segment.add(received);
@@ -71,7 +78,9 @@ impl Uploader<'_> {
             }
             let intervals = if self.segment.has_entries() { 1 } else { IDLE_INTERVALS };
             let is_due = written_at.is_none_or(|at| at.elapsed() >= self.interval * intervals);
-            if !self.segment.is_empty() && (is_due || is_last || self.segment.is_full()) {
+            if !self.segment.is_empty()
+                && (is_due || is_last || held.is_some() || self.segment.is_full())
+            {
                 if written_at.is_none() && self.defers && signals::is_stopping() {
                     break;
                 }

@@ -1,11 +1,15 @@
 //! Several archivers and several clusters at one URL.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use kv_client::Client;
+use kv_proto::Setting;
+
 use super::moments::expire_together;
-use super::{Archive, pairs_at, put, remove_log, revision};
+use super::{Archive, pairs_at, put, remove_log, revision, set};
 use crate::cli::{command, kv_cli};
 use crate::http::get;
 use crate::node::{Cluster, run, send_signal, wait_for};
@@ -206,6 +210,76 @@ fn an_old_copy_that_has_forgotten_its_digests_is_not_restored_in_silence() {
             assert_eq!(archive.restore(&flags).unwrap().warnings, "");
         }
     }
+}
+
+/// Leaves the cluster running, and returns a copy of its directory that `grow` has changed since.
+fn diverged_copy(cluster: &mut Cluster, grow: impl Fn(&mut Client)) -> PathBuf {
+    let [original, copy] = ["original", "copy"].map(|name| cluster.folder().join(name));
+    cluster.wait_for_features();
+    cluster.stop(1);
+    assert_eq!(run(Command::new("cp").arg("-a").arg(cluster.data(1)).arg(&original)).0, Some(0));
+    cluster.restart(1);
+    (0..40).for_each(|_| grow(&mut cluster.client()));
+    cluster.stop(1);
+    fs::rename(cluster.data(1), &copy).unwrap();
+    fs::rename(original, cluster.data(1)).unwrap();
+    cluster.restart(1);
+    copy
+}
+
+fn start_from(cluster: &mut Cluster, copy: &Path) {
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    fs::rename(copy, cluster.data(1)).unwrap();
+    cluster.restart(1);
+}
+
+#[test]
+fn a_doubt_names_the_last_proven_moment_also_after_an_outage_of_the_storage() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    let copy = diverged_copy(&mut cluster, |client| _ = put(client, "copy"));
+    let archiver = archive.follow(&cluster, &[]);
+    // A file in place of its directory makes every upload fail. The archiver must not see the
+    // moment without either.
+    let aside = archive.dir.path().join("aside");
+    let paused = |change: &dyn Fn() -> std::io::Result<()>| {
+        send_signal(archiver.child.id(), "-STOP");
+        change().unwrap();
+        send_signal(archiver.child.id(), "-CONT");
+    };
+    paused(&|| fs::rename(&archive.url, &aside).and_then(|()| fs::write(&archive.url, "")));
+    archiver.wait_until_it_says("trying again");
+    put(&mut cluster.client(), "original");
+    let requests = || {
+        let page = get(&cluster.client_address(1), "/metrics").1;
+        let counts = page.lines().filter(|it| it.starts_with("kv_request_seconds_count"));
+        counts.map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
+    };
+    let before = requests();
+    wait_for("the archiver to read it", || (requests() > before + 20).then_some(()));
+    start_from(&mut cluster, &copy);
+    archiver.wait_until_it_says("cannot prove");
+    paused(&|| fs::remove_file(&archive.url).and_then(|()| fs::rename(&aside, &archive.url)));
+    archiver.wait_until_it_says("full backup 2 is complete");
+    archive.wait_for(put(&mut cluster.client(), "copy"));
+    archiver.stop();
+    let said = archive.restore(&[]).unwrap().warnings;
+    let flags: Vec<_> =
+        said.split_once("restore it with ").expect(&said).1.split_whitespace().collect();
+    assert_eq!(keys(&archive, &flags), ["original"]);
+}
+
+#[test]
+fn a_lower_revision_proves_another_history() {
+    let Some(archive) = Archive::new() else { return };
+    let mut cluster = Cluster::start(1);
+    let copy = diverged_copy(&mut cluster, |client| set(client, Setting::MaxLeases, 1000));
+    let last = put(&mut cluster.client(), "original");
+    archive.follow(&cluster, &[]).stop();
+    start_from(&mut cluster, &copy);
+    archive.start(&cluster.client_address(1), &[]).wait_until_it_says("another history");
+    assert_eq!(keys(&archive, &["--revision", &last.to_string()]), ["original"]);
 }
 
 #[test]
