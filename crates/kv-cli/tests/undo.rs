@@ -148,7 +148,7 @@ fn an_undo_fails_if_a_wrong_value_stays_because_a_lease_has_ended() {
     let import = desk.sh("echo K=wrong | kv import -; kv lease revoke 7");
     let undo = desk.follow(&import, "undo");
     assert!(undo.code == 3 && undo.err.contains("such as K keep"), "{undo:?}");
-    assert_eq!(desk.sh("kv undo never --revision 2").code, 0);
+    desk.fails("kv undo never --revision 2", 0, "add --prefix");
 }
 
 #[test]
@@ -168,15 +168,40 @@ fn a_lock_stays_with_its_new_holder() {
 }
 
 #[test]
-fn an_undo_of_a_prefix_revives_no_lock() {
+fn an_old_undo_command_spares_what_was_written_again_with_the_same_value() {
     let desk = Desk::new();
-    desk.sh("kv lease grant 600 --id 1f; kv put app/lock/1f '' --lease 1f; kv put app/a/1f a");
+    desk.expect("printf 'HOST=wrong\\nPORT=1\\n' > a.env; kv import a.env --prefix app/", "2\n");
+    let undo = "kv undo app/ --prefix --revision 2-2";
+    desk.expect(undo, "reverted revisions 2-2: 0 restored, 2 deleted\n");
+    desk.expect("sed -i s/wrong/right/ a.env; kv import a.env --prefix app/", "2\n");
+    desk.fails(undo, 3, "2 of the keys stay");
+    desk.expect("kv list app/", "app/HOST\napp/PORT\n");
+    desk.fails(&format!("{undo} --force"), 3, "1 of the keys stay");
+    desk.expect("kv list app/", "app/HOST\n");
+}
+
+#[test]
+fn an_undo_that_leaves_a_wrong_value_for_good_fails() {
+    let desk = Desk::new();
+    desk.sh(
+        "kv lease grant 600 --id 7; kv put e/x good --lease 7; kv put e/x bad; kv lease revoke 7",
+    );
+    desk.fails("kv undo e/ --prefix", 3, "keep their new values");
+}
+
+#[test]
+fn an_undo_of_a_prefix_revives_no_lock() {
     for revision in ["", "--revision 4", "--revision 4-4"] {
-        let run = desk.sh(&format!("kv del app/ --prefix; kv undo app/ --prefix {revision}"));
-        assert!(run.err.contains("app/lock/1f"), "{run:?}");
+        let desk = Desk::new();
+        desk.sh("kv lease grant 600 --id 1f; kv put app/lock/1f '' --lease 1f; kv put app/a/1f a");
+        desk.fails(
+            &format!("kv del app/ --prefix; kv undo app/ --prefix {revision}"),
+            0,
+            "lock/1f",
+        );
         desk.expect("kv list app/", "app/a/1f\n");
+        desk.expect("kv lock app/lock --timeout 5s -- echo free", "free\n");
     }
-    desk.expect("kv lock app/lock --timeout 5s -- echo free", "free\n");
 }
 
 #[test]

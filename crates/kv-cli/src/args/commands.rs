@@ -477,7 +477,8 @@ pub(crate) struct UndoArgs {
     /// Treat KEY as a prefix: revert the latest revision that has changed any such key
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Also discard a value that was moved here from a key that is not restored
+    /// Also discard a value that was moved here from a key that is not restored, or that a later
+    /// revision has written again
     #[arg(long)]
     pub(crate) force: bool,
 }

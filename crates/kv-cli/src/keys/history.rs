@@ -11,12 +11,12 @@ use crate::args::invocation::Invocation;
 use crate::args::revisions::Revisions;
 use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
-use crate::interrupt;
 use crate::keys::diff::Difference;
 use crate::keys::write::found;
 use crate::keys::{latest, moved, restore, retained};
 use crate::output::events;
 use crate::output::{self, Format, written};
+use crate::{escape, interrupt};
 
 pub(crate) fn history(
     (key, is_prefix): (&[u8], bool),
@@ -95,6 +95,13 @@ pub(crate) fn undo(
             kv,
             invocation,
         )?;
+    }
+    if difference.before.is_none() && difference.after.is_none() {
+        output::warn(&format!(
+            "nothing was changed: {} exists neither then nor now; for the keys that begin with it, \
+             add --prefix",
+            escape::abridged(key)
+        ));
     }
     let write = |it: &Difference| match it.key() {
         // The key exists neither then nor now.

@@ -54,7 +54,7 @@ pub(crate) fn run(
     let (before, now) = (Revision::new(revisions.first().get() - 1), kv.revision()?);
     let (mut all, overwritten) = match &revisions {
         Revisions::From(_) => (since(kv, prefix, before, now)?, BTreeSet::new()),
-        Revisions::Only(spans) => only(kv, &parts, spans, now)?,
+        Revisions::Only(spans) => only(kv, &parts, (spans, is_forced), now)?,
     };
     let (locks, expired) = (skip_locks(&mut all), skip_expired(&mut all, kv)?);
     if !is_forced {
@@ -92,7 +92,7 @@ pub(crate) fn run(
     })?;
     written(out.flush())?;
     restore::warn_of_leases(&all);
-    if let Some(latest) = latest {
+    if let Some(latest) = latest.filter(|_| !all.is_empty()) {
         latest::warn_of_others(kv, latest.revision, |key| key.starts_with(prefix));
         explain(&latest, prefix, kv, invocation);
     }
@@ -100,13 +100,13 @@ pub(crate) fn run(
     let mut reasons = Vec::from_iter(overwritten.first().map(|example| {
         format!(
             "{} of the keys stay as they are, because later revisions have changed them: see \
-             'history' for {} and the others",
+             'history' for {} and the others; --force reverts those that have the same value again",
             overwritten.len(),
             escape::abridged(example)
         )
     }));
     let stranded = expired.iter().filter_map(|it| it.after.as_ref()).find(|it| it.lease.is_none());
-    if let (Revisions::Only(_), Some(example)) = (&revisions, stranded) {
+    if let Some(example) = stranded {
         let example = escape::abridged(&example.key);
         reasons.push(format!("keys such as {example} keep their new values, without a lease"));
     }
@@ -180,11 +180,11 @@ fn since(
 }
 
 /// Returns the keys that these revisions have changed, and apart from them those that other
-/// revisions have overwritten since.
+/// revisions have overwritten since. If it `is_forced`, a write of the same value does not count.
 fn only(
     kv: &Kv,
     parts: &[Range],
-    spans: &Spans,
+    (spans, is_forced): (&Spans, bool),
     now: Revision,
 ) -> Result<(Vec<Difference>, BTreeSet<Bytes>), Failure> {
     let (first, last) = spans.bounds().unwrap_or_default();
@@ -196,15 +196,20 @@ fn only(
     let content = |pair: &Option<KeyValue>| pair.as_ref().map(|it| (it.value.clone(), it.lease));
     let mut options = WatchOptions::default();
     options.prev = true;
-    retained::scan(kv, parts, first..=last, options, |event| {
+    // The same value may be that of a corrected import, so it does not show who has written it.
+    let mut rewritten = BTreeSet::new();
+    retained::scan(kv, parts, first..=if is_forced { last } else { now }, options, |event| {
         if spans.contains(event.kv.mod_revision) {
             let unchanged = Difference { before: event.prev.clone(), after: event.prev.clone() };
             let difference = changed.entry(event.kv.key.clone()).or_insert(unchanged);
             // Another revision has written the key in between, and that stays.
-            if content(&difference.after) != content(&event.prev) {
+            if rewritten.remove(&event.kv.key) || content(&difference.after) != content(&event.prev)
+            {
                 difference.before = event.prev;
             }
             difference.after = (event.kind == EventKind::Put).then_some(event.kv);
+        } else if !is_forced && changed.contains_key(&event.kv.key) {
+            rewritten.insert(event.kv.key);
         }
     })?;
     // An event lacks its previous value after a compaction, as if the key had been new.
@@ -226,7 +231,7 @@ fn only(
         if content(&current) == content(&before) {
             continue;
         }
-        if content(&current) == content(&after) {
+        if content(&current) == content(&after) && !rewritten.contains(&key) {
             all.push(Difference { before, after: current });
         } else {
             overwritten.insert(key);
