@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
-    AdminCall, AdminReply, Header, Limits, Member, Outcome, Principal, Rpc, RpcError, RpcReply,
-    RpcResult, StatusReply, Welcome, Write, WriteId,
+    AdminCall, AdminReply, Header, Limits, Member, Outcome, Principal, Revision, Rpc, RpcError,
+    RpcReply, RpcResult, StatusReply, Welcome, Write, WriteId,
 };
 use kv_store::{Browser, Need, Store};
 
@@ -91,13 +91,19 @@ pub(crate) trait Requests: Node {
         let id = if is_large { self.write_id()? } else { None };
         let call = id.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
         let (header, reply) = self.retry(&call).map_err(Failure::Write)?;
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        while self.inspect(Store::revision).is_ok_and(|applied| applied < header.revision)
-            && Instant::now() < deadline
-        {
-            thread::sleep(RETRY_PAUSE);
-        }
+        self.reaches(header.revision);
         Ok((header, reply))
+    }
+
+    /// Waits for a few seconds until this node has applied a revision. Returns whether it has.
+    fn reaches(&self, revision: Revision) -> bool {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        loop {
+            match self.inspect(Store::revision).map(|applied| applied >= revision) {
+                Ok(false) if Instant::now() < deadline => thread::sleep(RETRY_PAUSE),
+                result => return result.unwrap_or(false),
+            }
+        }
     }
 
     /// Returns a new ID, unless the cluster has none yet.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kv_proto::{
     AdminCall, AdminReply, Compare, Delete, KeyValue, LeaseChange, LeaseId, Put, Range, Revision,
-    RpcReply, Setting, Transaction, Write,
+    Rpc, RpcReply, Setting, Transaction, Write,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -61,6 +61,11 @@ struct Step {
 }
 
 pub(crate) fn preview(node: &impl Node, Preview { prefix, to }: &Preview) -> Result {
+    // A node that is catching up would plan only a part. Any linearizable read tells.
+    let (header, _) = node.retry(&Rpc::Admin(AdminCall::Settings))?;
+    if !node.reaches(header.revision) {
+        return Err(Failure::Invalid("this node is catching up: try again, or use another".into()));
+    }
     let past = Past::open(node)?;
     let seen = past.newest();
     let Plan { batches, leased } = plan(node, &past, &prefix.0, (to.revision(), seen))?;

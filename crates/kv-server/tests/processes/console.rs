@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::http::ask;
 use crate::node::{Cluster, send_signal, wait_for};
+use crate::snapshots::{MANY, SHORT_LOG, is_log_cut, is_receiving, put_many, wait_until_equal};
 use crate::users::{PASSWORD, secured};
 
 /// Returns the status, the head and the body of a response.
@@ -154,4 +155,22 @@ fn slow_requests_are_listed_by_the_node_that_served_them() {
         all.any(|it| it["operation"] == "put" && it["millis"].as_f64() >= Some(threshold))
             .then_some(())
     });
+}
+
+#[test]
+fn a_node_that_is_catching_up_plans_no_put_back() {
+    let mut cluster =
+        Cluster::start_with(3, &[&SHORT_LOG[..], &["--snapshot-rate", "16KiB"]].concat());
+    let to = cluster.client().put(b"app/a", b"good").unwrap().header.revision.to_string();
+    wait_until_equal(&cluster, 3);
+    let behind = cluster.leader() % 3 + 1;
+    cluster.stop(behind);
+    cluster.client().put(b"app/a", b"bad").unwrap();
+    put_many(&cluster, 0, MANY);
+    wait_for("the log to be cut", || is_log_cut(&cluster, cluster.leader()).then_some(()));
+    cluster.restart(behind);
+    wait_for("the snapshot", || is_receiving(&cluster, behind).then_some(()));
+    let request = json!({ "prefix": "YXBwLw==", "to": to });
+    let (status, plan) = call(&cluster.client_address(behind), None, "plan", &request);
+    assert_ne!(status, 200, "{plan}");
 }
