@@ -136,7 +136,8 @@ func fill(machines ...*machine) func() {
 	}
 	return func() {
 		for _, name := range names {
-			check(os.Remove(name))
+			// Two faults may have filled the same disk.
+			check(os.RemoveAll(name))
 		}
 	}
 }
