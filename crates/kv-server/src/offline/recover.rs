@@ -19,6 +19,7 @@ use std::io::{BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use kv_node::members::Members;
+use kv_node::snapshots::position;
 use kv_store::salvage::Salvage;
 use kv_store::{Position as StorePosition, Retention, Store, StoreError, Timeline, released};
 use raft_core::{Index, Payload};
@@ -93,7 +94,7 @@ pub fn run(
                 dir.display()
             )));
         }
-        let mut survivor = Survivor::open(dir)?;
+        let mut survivor = Survivor::open(dir)?.without_harmless_damage(out)?;
         let mut ask = |survivor: &Survivor<'_>, losses: &str| {
             survivor.describe(out)?;
             out.write_all(losses.as_bytes())?;
@@ -148,6 +149,11 @@ fn confirm(answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), Offli
     ))
 }
 
+fn log_options(identity: &LogIdentity) -> Options {
+    let LogIdentity { node_id, cluster_id, description, .. } = identity;
+    Options { background: false, ..Options::new(*node_id, *cluster_id, description.clone()) }
+}
+
 /// The only remaining node of the old cluster.
 struct Survivor<'a> {
     dir: &'a Path,
@@ -163,11 +169,21 @@ impl<'a> Survivor<'a> {
     fn open(dir: &'a Path) -> Result<Self, OfflineError> {
         let disk = FileDisk::existing(dir)?;
         let Verified { identity, .. } = raft_storage::verify(&disk)?;
-        let mut options =
-            Options::new(identity.node_id, identity.cluster_id, identity.description.clone());
-        options.background = false;
-        let (log, recovered) = Log::open(disk, &options)?;
+        let (log, recovered) = Log::open(disk, &log_options(&identity))?;
         Ok(Self { dir, identity, log, recovered, stored: StorePosition::default() })
+    }
+
+    /// Does what a start would do, or the intact entries after the damage would be lost.
+    fn without_harmless_damage(mut self, out: &mut impl Write) -> Result<Self, OfflineError> {
+        let damage = self.recovered.damage.clone().filter(|_| !released::is_in(self.dir));
+        let Some(damage) = damage.filter(|_| self.check_state().is_ok()) else { return Ok(self) };
+        let Self { dir, identity, log, stored, .. } = self;
+        drop(log);
+        let (disk, options) = (FileDisk::existing(dir)?, log_options(&identity));
+        if raft_storage::discard_damage(&disk, &options, position(stored))? {
+            writeln!(out, "{damage}. The state has those entries, so they were discarded.")?;
+        }
+        Self::open(dir)
     }
 
     /// Reads the position of the state, and verifies every value.

@@ -55,11 +55,12 @@ pub(super) fn join(
             Err(why) => return Err(format!("this node cannot join the cluster: {why}").into()),
         }
     }
+    let flag = if settings.has_etcd_layout() { "--initial-cluster" } else { "--join" };
     let is_contact = |claim: &&Claim| contacts.iter().any(|it| it.to_string() == claim.address);
     obstacles.extend(claim.filter(|it| !is_contact(it)).map(|Claim { address, .. }| {
         format!(
             "the cluster of {address} has a member at this node's address: if this is that member, \
-             add {address} to --join, and otherwise remove the member from that cluster"
+             add {address} to {flag}, and otherwise remove the member from that cluster"
         )
     }));
     Ok(Joined::NotYet(obstacles.join("; ")))
@@ -75,12 +76,15 @@ fn attempt(
         Ok(view) => view,
         Err(why) => return Ok(Joined::NotYet(explain(&why, security.dials_tls()))),
     };
+    let own = settings.own_address();
+    let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
+    // An operator who has announced the node there has chosen that cluster.
+    let record = at_address.and_then(|member| view.records.get(&member.id));
+    let claim = claim.filter(|_| !record.is_some_and(MemberRecord::is_announced));
     let lineage = view.roster.as_ref().map(|it| &it.lineage);
     if claim.is_some_and(|it| !it.admits(view.cluster_id, view.timeline(), lineage)) {
         return Ok(Joined::NotYet("it belongs to another cluster".into()));
     }
-    let own = settings.own_address();
-    let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
     if settings.has_etcd_layout() && at_address.is_none() {
         check_unknown(settings, &view)?;
     }

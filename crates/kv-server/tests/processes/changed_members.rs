@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kv_proto::{Consistency, MemberCommand, Range};
+use kv_proto::{Consistency, MemberCommand, NewMember, Range};
 
 use crate::node::{Cluster, free_ports, refused, run, server, wait_for};
 
@@ -199,6 +199,14 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
     cluster.restart_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
     let revision = client.put(b"key", b"value").unwrap().header.revision;
     assert_eq!(cluster.client_of(4).get(b"key").unwrap().header.revision, revision);
+
+    // An announcement shows that the operator does mean the other cluster.
+    wipe(&mut cluster, 4);
+    let (raft_address, client_address) = (cluster.raft_address(4), String::new());
+    let add = MemberCommand::Add { id: 9, raft_address, client_address, role: NewMember::Voter };
+    cluster.client_of(1).change_members(add).unwrap();
+    cluster.spawn_as(4, joiner(&cluster, 4, &[]));
+    wait_for_voters(&cluster, &[1, 9]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use kv_proto::MemberCommand;
@@ -161,6 +162,33 @@ fn the_last_voter_of_a_cluster_that_has_shrunk_keeps_its_damaged_log() {
     let (code, said) = refused(&mut cluster.command(1));
     assert!(code == Some(1) && said.contains("kv-server recover"), "{said}");
     assert!(fs::read(cluster.data(1).join("00000001.log")).unwrap() == log);
+}
+
+#[test]
+fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
+    let mut cluster = Cluster::start(1);
+    put_all(&cluster, 0, WRITES);
+    cluster.stop(1);
+    let (data, old) = (cluster.data(1), cluster.folder().join("old"));
+    assert_eq!(run(Command::new("cp").arg("-a").arg(&data).arg(&old)).0, Some(0));
+    cluster.restart(1);
+    put_all(&cluster, WRITES, WRITES + 10);
+    cluster.kill(1);
+    // Only the log has the last writes, as after a crash right behind them.
+    for (dir, is_old) in [(&data, false), (&old, true)] {
+        for file in fs::read_dir(dir).unwrap().map(|it| it.unwrap()) {
+            match (file.file_name().to_str().unwrap().starts_with("state."), is_old) {
+                (true, false) => fs::remove_file(file.path()).unwrap(),
+                (true, true) => fs::rename(file.path(), data.join(file.file_name())).unwrap(),
+                _ => {}
+            }
+        }
+    }
+    flip_bit(&data, 20);
+    let (code, out, said) = run(server().args(["recover", "--yes", "--data-dir"]).arg(&data));
+    assert_eq!(code, Some(0), "{out}{said}");
+    cluster.restart(1);
+    assert_all_there(&cluster, WRITES + 10);
 }
 
 #[test]
