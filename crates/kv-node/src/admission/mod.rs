@@ -341,7 +341,7 @@ fn route(
     Ok(Admitted::Request(Request { waiter, timeout, call }))
 }
 
-/// Returns the most puts of a write that keep the value of their key, and so store it again.
+/// Returns how many puts of a write may keep the value of their key, and so store it again.
 fn copying_puts(write: &Write<'_>) -> u32 {
     fn of_transaction(transaction: &Transaction<'_>) -> u32 {
         let of_operation = |operation: &kv_proto::Operation<'_>| match operation {

@@ -25,7 +25,7 @@ pub struct RequestId {
     pub request: u64,
     /// The most memory that the response can take, in bytes. It stays reserved until it is sent.
     pub most_reply_bytes: usize,
-    /// The most bytes of existing values that its puts without a value can store again.
+    /// The maximum size of existing values that its puts without a value can store again.
     pub most_copied_bytes: u32,
     /// When it arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,

@@ -45,7 +45,7 @@ pub trait Application: Debug + Send + 'static {
         None
     }
 
-    /// Returns the most bytes that applying a write may store beyond its own, such as those of
+    /// Returns how many bytes applying a write may store beyond its own, such as those of
     /// values that it copies. They count towards the [backlog](super::ApplyLimits), so that the
     /// leader learns of a full disk before it accepts many such writes.
     fn extra_bytes(&self, _waiter: &Self::Waiter) -> u64 {

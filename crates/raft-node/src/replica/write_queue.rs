@@ -23,7 +23,7 @@ use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError}
 /// What a write costs beside its bytes, so that tiny writes take turns too.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
-/// The most that a write's [extra bytes](Application::extra_bytes) add to the cost of its turn.
+/// The maximum that a write's [extra bytes](Application::extra_bytes) add to the cost of its turn.
 /// They take no memory while it waits.
 const MAX_EXTRA_COST_BYTES: u64 = 64 << 10;
 
