@@ -158,7 +158,10 @@ impl World {
             RpcError::Busy if waited < asked.timeout / 2 => Some(asked.invoked),
             _ => None,
         };
-        let may_be_lost = pinned_since.is_none_or(|since| process.installed_at >= since);
+        // A node that is short of space or memory gives its pins up.
+        let may_be_lost = pinned_since.is_none_or(|since| process.installed_at >= since)
+            || self.nodes[asked.at].was_small
+            || self.plan.policy.memory_bytes.is_some();
         check(may_be_lost, "a long read keeps its revision", || format!("{asked:?}: {error:?}"))
     }
 
