@@ -170,8 +170,8 @@ impl fmt::Display for StartError {
                 f,
                 "{damage}. Writes that this node acknowledged may be lost, and the cluster has no \
                  other voter to get them from, so the node cannot start. Nothing was changed. \
-                 'kv-server recover --data-dir {dir}' says how much it would keep; or restore a \
-                 backup"
+                 Examine the log with 'kv-server log inspect {dir}'. Then restore a backup, or \
+                 keep what precedes the damage with 'kv-server recover --data-dir {dir}'"
             ),
             Self::UnfinishedRecovery { dir } => write!(
                 f,

@@ -164,10 +164,11 @@ fn a_directory_of_another_format_version_is_refused_and_unchanged() {
 #[test]
 fn a_damaged_log_is_refused_with_the_command_to_examine_it_and_unchanged() {
     let used = Used::new();
-    used.spoil("00000001.log", |bytes| bytes[1024 + 100] ^= 1);
+    // Nothing tells which entries the last record had, so the state cannot replace it.
+    used.spoil("00000001.log", |bytes| *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1);
     let before = contents(&used.data());
     let said = used.refusal();
-    assert!(said.contains("00000001.log is damaged at byte 1024"), "{said}");
+    assert!(said.contains("00000001.log is damaged at byte "), "{said}");
     assert!(said.contains("kv-server log inspect"), "{said}");
     assert_eq!(contents(&used.data()), before, "the directory was changed");
 

@@ -51,6 +51,7 @@ fn a_node_that_must_stop_does_not_wait_for_the_reader_of_its_reason() {
     let (_reader, command) = unread(&cluster, 1);
     cluster.spawn_as(1, command);
     put_all(&cluster, 0, 5);
-    std::fs::remove_dir_all(cluster.data(1)).unwrap();
+    // A removal would fail if the node created a file meanwhile.
+    std::fs::rename(cluster.data(1), cluster.folder().join("moved")).unwrap();
     assert_eq!(cluster.wait_for_end(1).code(), Some(1));
 }
