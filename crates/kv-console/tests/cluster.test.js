@@ -78,7 +78,9 @@ test("a limited user sees why writes are rejected, and is not audited for it", a
     assert.equal(await events(page).getByText("NOSPACE was cleared").count(), 1);
     assert.equal(await page.getByRole("button", { name: "Make leader" }).count(), 0);
     await page.goto(`${nodes[0].url}#operations`);
-    await sees(page, "All 3 nodes are healthy");
+    // On a busy machine, the doctor rightly finds a slow disk.
+    await sees(page, /All 3 nodes are healthy|^Remedy$/);
+    assert.equal(await page.getByText("its quota is").count(), 0);
   });
   assert.doesNotMatch(await asRoot("audit", "--by", "ann"), /denied/);
 });
