@@ -111,7 +111,8 @@ fn the_intact_part_of_a_damaged_survivor_is_recovered() {
     let dir = cluster.data(3);
     let log = dir.join("00000001.log");
     let mut bytes = fs::read(&log).unwrap();
-    bytes[4 * 512 + 100] ^= 1;
+    // The state may cover any record but the last, whose entries are unknown.
+    *bytes.iter_mut().rfind(|it| **it != 0).unwrap() ^= 1;
     fs::write(&log, bytes).unwrap();
     let (code, out, err) = run(&mut recover(&dir, &["--yes"]));
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
