@@ -1,5 +1,6 @@
 //! Finds broken relative links in Markdown.
 
+use std::fs;
 use std::path::Path;
 
 use super::Finding;
@@ -20,26 +21,42 @@ pub(crate) fn check(root: &Path, path: &str, text: &str) -> Vec<Finding> {
         }
     }
     for (line, target) in relative_links(text) {
-        if !folder.join(target).exists() {
-            findings.push(Finding::new(path, line, format!("no file at the link `{target}`")));
-        }
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let has_anchor = |page: &str| anchors(page).any(|it| it == anchor);
+        let what = match file {
+            "" if has_anchor(text) => continue,
+            _ if !folder.join(file).exists() => format!("no file at the link `{file}`"),
+            _ if anchor.is_empty() => continue,
+            _ if fs::read_to_string(folder.join(file)).is_ok_and(|it| has_anchor(&it)) => continue,
+            _ => format!("no heading at the link `{target}`"),
+        };
+        findings.push(Finding::new(path, line, what));
     }
     findings
 }
 
-/// Returns the targets of all links to files, without fragments, and their lines. Ignores code
-/// blocks.
-fn relative_links(text: &str) -> Vec<(usize, &str)> {
-    let mut links = Vec::new();
+/// Returns the lines outside code blocks, with their numbers.
+fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut in_fence = false;
-    for (at, line) in text.lines().enumerate() {
-        if line.trim_start().starts_with("```") {
-            in_fence = !in_fence;
-        } else if !in_fence {
-            links.extend(targets(line).map(|target| (at + 1, target)));
-        }
-    }
-    links
+    (1..).zip(text.lines()).filter(move |(_, line)| {
+        in_fence ^= line.trim_start().starts_with("```");
+        !in_fence
+    })
+}
+
+/// Returns the anchors that GitHub gives the headings.
+fn anchors(text: &str) -> impl Iterator<Item = String> {
+    let headings = prose(text).filter_map(|(_, line)| line.strip_prefix('#'));
+    headings.map(|heading| {
+        let mut anchor = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        anchor.retain(|it| it.is_alphanumeric() || "-_".contains(it));
+        anchor
+    })
+}
+
+/// Returns the targets of all relative links, and their lines.
+fn relative_links(text: &str) -> Vec<(usize, &str)> {
+    prose(text).flat_map(|(at, line)| targets(line).map(move |target| (at, target))).collect()
 }
 
 /// Returns the relative targets in one line: of `[text](target)`, and of `[name]: target`.
@@ -54,9 +71,8 @@ fn targets(line: &str) -> impl Iterator<Item = &str> {
     let named = named.map(|(_, target)| target);
     inline.chain(named).filter_map(|target| {
         let target = target.split_whitespace().next()?;
-        let (file, _) = target.split_once('#').unwrap_or((target, ""));
         let is_elsewhere = target.contains("://") || target.starts_with("mailto:");
-        (!is_elsewhere && !file.is_empty()).then_some(file)
+        (!is_elsewhere).then_some(target)
     })
 }
 
@@ -67,24 +83,28 @@ mod tests {
     #[test]
     fn a_dead_link_is_found_where_it_stands() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(folder.path().join("there.md"), "").expect("a file is written");
-        let text = "[a](there.md)\n[b](../x.md#y), [c](there.md#z)\n\n[d]: nowhere.md\n";
+        std::fs::write(folder.path().join("there.md"), "## A node's `kv-cli`")
+            .expect("a file is written");
+        let text = "[a](there.md)\n[b](../x.md#y), [c](there.md#z)\n\n[d]: nowhere.md\n\
+                    # Top\n[e](there.md#a-nodes-kv-cli), [f](#top), [g](#bottom)\n";
         let found = check(folder.path(), "README.md", text);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(
             found,
             [
                 "README.md:2: no file at the link `../x.md`",
-                "README.md:4: no file at the link `nowhere.md`"
+                "README.md:2: no heading at the link `there.md#z`",
+                "README.md:4: no file at the link `nowhere.md`",
+                "README.md:6: no heading at the link `#bottom`",
             ]
         );
     }
 
     #[test]
-    fn only_links_to_files_are_looked_up() {
+    fn only_relative_links_are_looked_up() {
         let text = "[a](https://x.org/y) [b](#here) [c](mailto:a@b.c) `[d](e)` x[0](y\n\
                     ```\n[f](g)\n```\n[h](i \"title\")\n";
-        assert_eq!(relative_links(text), [(5, "i")]);
+        assert_eq!(relative_links(text), [(1, "#here"), (5, "i")]);
     }
 
     #[test]
