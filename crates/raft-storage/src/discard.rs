@@ -9,6 +9,8 @@
 //! 1. Write to the `witness` file that no record is known to be durable: they get new numbers.
 //! 2. Replace the last segment atomically. It does not continue the one before, which is damage.
 //! 3. Make it the first segment. The next start removes the earlier ones.
+//!
+//! In a quiet log, most sectors were never written. A bad one among those is filled with zeros.
 
 use std::io;
 
@@ -25,17 +27,17 @@ use crate::options::Options;
 use crate::preallocation::{make_with, remove_reserve};
 use crate::record::RecordBuilder;
 use crate::recovery::{Collector, Recovered};
-use crate::scan::{Resumption, examine, examine_from, segment_numbers};
+use crate::scan::{Mode, Resumption, ScanResult, examine, examine_in, segment_numbers};
 use crate::sector::{Place, SECTOR_BYTES};
-use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader};
+use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
 
 /// The size of the entries in one copied record.
 const RECORD_BYTES: usize = 1 << 20;
 
 /// Removes the corrupt part of the log in `disk`, and all other entries up to `applied`, if the log
 /// is intact from there to its end. The state machine must have stored everything up to `applied`
-/// durably. Returns false, and changes nothing, if the log is intact or needs
-/// [`repair`](crate::repair()).
+/// durably. If only space without records is corrupt, every entry stays. Returns false, and changes
+/// nothing, if the log is intact or needs [`repair`](crate::repair()).
 ///
 /// # Errors
 ///
@@ -45,30 +47,16 @@ pub fn discard_damage<D: Disk>(
     options: &Options,
     applied: Position,
 ) -> Result<bool, OpenError> {
-    options.validate()?;
-    let lock = lock(disk)?;
-    let Some(meta) = Meta::read(disk)? else { return Ok(false) };
-    let meta = check_identity(disk, meta, options)?;
-    let failed = |error| OpenError::io("repair the log in", &disk.directory(), error);
-
-    let mut collector = Collector::default();
-    let (mut scanned, copy) = examine(disk, &meta, &mut collector)?;
-    // Only the witness shows that the intact end is the end of the log.
-    let (Some(damage), Some(copy)) = (scanned.damage.clone(), copy) else { return Ok(false) };
-    while scanned.damage.is_some() {
-        let Some(from) = next_record(disk, &meta, scanned.end).map_err(failed)? else {
-            return Ok(false);
-        };
-        collector = Collector::default();
-        scanned = examine_from(disk, &meta, Some(from), &mut collector)?.0;
-    }
-    if collector.index.term_at(applied.index) != Some(applied.term) {
+    let Some(Intact { mut log, recovered, scanned, copy, is_whole }) =
+        find_intact(disk, options, applied)?
+    else {
         return Ok(false);
+    };
+    let failed = |error| OpenError::io("repair the log in", &disk.directory(), error);
+    scanned.strays.iter().try_for_each(|place| erase(disk, *place)).map_err(failed)?;
+    if is_whole {
+        return Ok(true);
     }
-
-    let recovered = collector.recovered(disk, &scanned, Some(copy));
-    let (writer, index) = (Err(WriteError::Damaged(damage)), collector.index);
-    let mut log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
     let number = scanned.end.segment;
     let (sectors, bytes) =
         encode(&mut log, &recovered, applied, number, options).map_err(failed)?;
@@ -80,6 +68,72 @@ pub fn discard_damage<D: Disk>(
     make_with(disk, number, sectors, |file| file.write_at(&bytes, 0)).map_err(failed)?;
     Meta { first_segment: number, ..log.meta.clone() }.replace(disk)?;
     Ok(true)
+}
+
+/// Opens what [`discard_damage`] would keep, only for reading, and changes nothing. The log may
+/// begin before `applied`. Returns `None` where that function returns false.
+///
+/// # Errors
+///
+/// If the log cannot be opened or read.
+pub fn skip_damage<D: Disk>(
+    disk: &D,
+    options: &Options,
+    applied: Position,
+) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
+    Ok(find_intact(disk, options, applied)?.map(|it| (it.log, it.recovered)))
+}
+
+/// The end of a damaged log, which has everything that the state lacks.
+struct Intact<D: Disk> {
+    log: Log<D>,
+    recovered: Recovered,
+    scanned: ScanResult,
+    copy: HardStateCopy,
+    /// No record is damaged.
+    is_whole: bool,
+}
+
+fn find_intact<D: Disk>(
+    disk: &D,
+    options: &Options,
+    applied: Position,
+) -> Result<Option<Intact<D>>, OpenError> {
+    options.validate()?;
+    let lock = lock(disk)?;
+    let Some(meta) = Meta::read(disk)? else { return Ok(None) };
+    let meta = check_identity(disk, meta, options)?;
+    let failed = |error| OpenError::io("read the log in", &disk.directory(), error);
+
+    let (scanned, copy) = examine(disk, &meta, &mut Collector::default())?;
+    // Only the witness shows that the intact end is the end of the log.
+    let (Some(damage), Some(copy)) = (scanned.damage, copy) else { return Ok(None) };
+    let mut from = None;
+    let (scanned, collector) = loop {
+        let mut collector = Collector::default();
+        let (scanned, _) = examine_in(disk, &meta, Mode::Lenient(from), &mut collector)?;
+        if scanned.damage.is_none() {
+            break (scanned, collector);
+        }
+        from = next_record(disk, &meta, scanned.end).map_err(failed)?;
+        if from.is_none() {
+            return Ok(None);
+        }
+    };
+    let is_whole = from.is_none();
+    if !is_whole && collector.index.term_at(applied.index) != Some(applied.term) {
+        return Ok(None);
+    }
+    let recovered = collector.recovered(disk, &scanned, Some(copy));
+    let (writer, index) = (Err(WriteError::Damaged(damage)), collector.index);
+    let log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
+    Ok(Some(Intact { log, recovered, scanned, copy, is_whole }))
+}
+
+fn erase<D: Disk>(disk: &D, place: Place) -> io::Result<()> {
+    let file = disk.open(&file_name(place.segment), Access::Write)?;
+    file.write_at(&[0; SECTOR_BYTES], place.offset_bytes())?;
+    file.sync()
 }
 
 /// Returns the first whole record after `place`.

@@ -89,7 +89,7 @@ mod work;
 mod writer;
 
 pub use crate::damage::{BadSector, Damage, Fault};
-pub use crate::discard::discard_damage;
+pub use crate::discard::{discard_damage, skip_damage};
 pub use crate::disk::{Access, Disk, DiskFile};
 pub use crate::error::{IoError, OpenError, ReadError, WriteError};
 pub use crate::file_disk::FileDisk;

@@ -61,6 +61,8 @@ pub(crate) struct ScanResult {
     pub(crate) torn_until: Option<u32>,
     /// Segments after `end` that were never used.
     pub(crate) unused: Vec<u32>,
+    /// Bad sectors where nothing was written, which only [`Mode::Lenient`] tolerates.
+    pub(crate) strays: Vec<Place>,
     /// The first thing that no crash explains.
     pub(crate) damage: Option<Damage>,
 }
@@ -76,7 +78,7 @@ pub(crate) fn examine<D: Disk>(
     meta: &Meta,
     visitor: &mut dyn Visitor,
 ) -> Result<(ScanResult, Option<HardStateCopy>), IoError> {
-    examine_from(disk, meta, None, visitor)
+    examine_in(disk, meta, Mode::Strict, visitor)
 }
 
 /// A whole record at which a scan begins, whatever precedes it.
@@ -87,14 +89,24 @@ pub(crate) struct Resumption {
     pub(crate) tail: LogTail,
 }
 
-/// Like [`examine`], but from a record on, if one is given.
-pub(crate) fn examine_from<D: Disk>(
+/// What a scan counts as damage.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Mode {
+    /// Everything.
+    Strict,
+    /// Nothing before this record, and no bad sector that is separated from the records of its
+    /// segment by an unwritten one, with no good one after them.
+    Lenient(Option<Resumption>),
+}
+
+/// Like [`examine`], in either mode.
+pub(crate) fn examine_in<D: Disk>(
     disk: &D,
     meta: &Meta,
-    from: Option<Resumption>,
+    mode: Mode,
     visitor: &mut dyn Visitor,
 ) -> Result<(ScanResult, Option<HardStateCopy>), IoError> {
-    let mut scanned = scan(disk, meta, from, visitor)?;
+    let mut scanned = scan(disk, meta, mode, visitor)?;
     let copy = hard_state_copy::read(disk, meta.identity.log)?;
     if let (None, Some(copy)) = (&scanned.damage, copy) {
         let is_there =
@@ -123,9 +135,13 @@ pub(crate) fn examine_from<D: Disk>(
 fn scan<D: Disk>(
     disk: &D,
     meta: &Meta,
-    from: Option<Resumption>,
+    mode: Mode,
     visitor: &mut dyn Visitor,
 ) -> Result<ScanResult, IoError> {
+    let (is_lenient, from) = match mode {
+        Mode::Strict => (false, None),
+        Mode::Lenient(from) => (true, from),
+    };
     let failed = |error| IoError::new("read the log in", &disk.directory(), error);
     let first = from.map_or(meta.first_segment, |it| it.place.segment);
     let numbers = segment_numbers(&disk.list().map_err(failed)?, first);
@@ -136,10 +152,19 @@ fn scan<D: Disk>(
         last_batch: None,
         torn_until: None,
         unused: Vec::new(),
+        strays: Vec::new(),
         damage: None,
     };
-    let mut scan =
-        Scan { disk, meta, from, visitor, scanned, is_end_found: false, payload: Vec::new() };
+    let mut scan = Scan {
+        disk,
+        meta,
+        is_lenient,
+        from,
+        visitor,
+        scanned,
+        is_end_found: false,
+        payload: Vec::new(),
+    };
     for (number, expected) in numbers.iter().copied().zip(first..) {
         if number != expected {
             scan.report(Place::new(expected, 0), Fault::MissingFile);
@@ -172,6 +197,7 @@ pub(crate) fn segment_numbers(names: &[String], first: u32) -> Vec<u32> {
 struct Scan<'w, D> {
     disk: &'w D,
     meta: &'w Meta,
+    is_lenient: bool,
     from: Option<Resumption>,
     visitor: &'w mut dyn Visitor,
     scanned: ScanResult,
@@ -239,8 +265,9 @@ impl<D: Disk> Scan<'_, D> {
     /// segment was not begun.
     fn records(&mut self, reader: &mut SegmentReader<D::File>) -> Result<u32, Stop> {
         let number = reader.number;
+        let mut is_size_known = true;
         if let Some(from) = self.from.take() {
-            self.resume(reader, from)?;
+            is_size_known = self.resume(reader, from)?;
         } else if self.begin(reader)? {
             self.scanned.end = Place::new(number, 1);
             self.scanned.last_batch = Some(0);
@@ -262,25 +289,44 @@ impl<D: Disk> Scan<'_, D> {
                 }
             }
         }
+        // A file that has lost its end looks like one that is full. Only the next segment can tell.
+        if !is_size_known
+            && self.scanned.end.sector == reader.sectors
+            && !self.is_begun(number + 1)?
+        {
+            let rule = "its header is damaged, and it may have lost its end";
+            return Err(Stop::Damage(self.scanned.end, Fault::Segment { rule }));
+        }
         Ok(self.scanned.end.sector)
     }
 
-    /// Begins as if the segment did at this record.
+    /// Returns true if this segment has a header.
+    fn is_begun(&self, number: u32) -> std::io::Result<bool> {
+        if !self.disk.list()?.contains(&file_name(number)) {
+            return Ok(false);
+        }
+        let mut reader = SegmentReader::open(self.disk, self.meta, number, Access::Read)?;
+        Ok(reader.sectors > 0 && matches!(reader.sector(0)?, Sector::Good(_)))
+    }
+
+    /// Begins as if the segment did at this record. Returns false if its header is damaged.
     fn resume(
         &mut self,
         reader: &mut SegmentReader<D::File>,
         from: Resumption,
-    ) -> Result<(), Stop> {
-        // Unless it is the damaged part, the header shows whether the file has lost its end.
-        if let Sector::Good(good) = reader.sector(0)?
-            && let Ok(header) = SegmentHeader::decode(&self.meta.identity, good.content)
-        {
+    ) -> Result<bool, Stop> {
+        // The header shows whether the file has lost its end.
+        let header = match reader.sector(0)? {
+            Sector::Good(good) => SegmentHeader::decode(&self.meta.identity, good.content).ok(),
+            Sector::Unwritten | Sector::Bad(_) => None,
+        };
+        if let Some(header) = header {
             reader.expect_sectors(header.sectors);
         }
         let (number, sectors, tail) = (reader.number, reader.sectors, from.tail);
         (self.scanned.tail, self.scanned.end) = (tail, from.place);
         self.visitor.segment(&SegmentHeader { number, sectors, tail });
-        Ok(())
+        Ok(header.is_some())
     }
 
     /// Reads the header of a segment. Returns `false` if there is none.
@@ -333,16 +379,20 @@ impl<D: Disk> Scan<'_, D> {
     /// Checks the sectors after the last whole record of a segment. Returns the sector after the
     /// last written one, if there is any.
     fn check_after_end(
-        &self,
+        &mut self,
         reader: &mut SegmentReader<D::File>,
         end: u32,
     ) -> Result<Option<u32>, Stop> {
         let missing = self.scanned.tail.sequence.saturating_add(1);
-        let mut written_until = None;
+        let (mut written_until, mut strays) = (None, Vec::new());
         for sector in end..reader.sectors {
             let place = Place::new(reader.number, sector);
             match reader.sector(sector)? {
                 Sector::Unwritten => continue,
+                Sector::Bad(bad) if self.is_lenient && sector > end => {
+                    strays.push((place, bad));
+                    continue;
+                }
                 Sector::Bad(bad) => return Err(Stop::Damage(place, Fault::Sector(bad))),
                 Sector::Good(good) => {
                     let proof = proof_in(self.meta, place, good);
@@ -359,6 +409,11 @@ impl<D: Disk> Scan<'_, D> {
             }
             written_until = Some(sector + 1);
         }
+        // Beside written sectors, a bad one may have been the proof of a loss.
+        if let (Some((place, bad)), Some(_)) = (strays.first(), written_until) {
+            return Err(Stop::Damage(*place, Fault::Sector(*bad)));
+        }
+        self.scanned.strays.extend(strays.iter().map(|(place, _)| *place));
         Ok(written_until)
     }
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use raft_core::{Index, Write};
-use raft_storage::{Disk, Fault, Log, OpenError, Options, RepairError, discard_damage, repair};
+use raft_storage::{
+    Disk, Fault, Log, OpenError, Options, RepairError, discard_damage, repair, skip_damage,
+};
 
 use crate::common::{
     SECTOR, SimDisk, all_entries, at, filler, is_kept, matches, model_of, new_disk, noop, open,
@@ -232,9 +234,13 @@ fn damage_is_discarded_exactly_if_the_state_has_every_lost_entry() {
             });
             let (before, position) = (disk.content(), writes[applied - 1].entries[0].at);
             let needed = usize::from(lost.unwrap_or(before_segment));
+            let rest = skip_damage(&disk, &options, position).expect("no error");
+            let last = rest.map(|(_, recovered)| recovered.last);
+            assert_eq!(disk.content(), before, "skipping changes nothing");
             let is_discarded = discard_damage(&disk, &options, position).expect("no error");
             // Nothing says what the last record had.
             assert_eq!(is_discarded, needed <= applied && needed < 11, "{name} {sector} {applied}");
+            assert_eq!(last, is_discarded.then_some(at(3, 11)));
             if is_discarded {
                 check_discarded(&disk, &options, &writes, applied);
             } else {
@@ -257,6 +263,45 @@ fn no_damage_is_discarded_for_another_history_or_if_the_end_is_lost_too() {
         Disk::remove(&disk, name).expect("removed");
         assert!(!discard_damage(&disk, &options, at(2, 7)).expect("no error"), "{name}");
     }
+}
+
+#[test]
+fn a_segment_without_its_header_and_its_end_is_not_taken_for_whole() {
+    let (disk, options) = (new_disk(), options(16));
+    let (mut log, _) = open(&disk, &options);
+    for n in 1..=8 {
+        log.append(&[write(1, n - 1, vec![filler(1, n, 300)])]).expect("written");
+    }
+    drop(log);
+    disk.corrupt(FIRST, |bytes| {
+        bytes[40] ^= 4;
+        bytes.truncate(6 * SECTOR);
+    });
+    assert!(!discard_damage(&disk, &options, at(1, 3)).expect("no error"));
+}
+
+#[test]
+fn damage_where_nothing_was_written_costs_no_entry() {
+    let (good, options, writes) = written();
+    // The last record is in sector 1. The next one could have been in sector 2.
+    for (sector, is_harmless) in [(2, false), (3, true), (5, true)] {
+        let disk = good.copy();
+        disk.corrupt("00000003.log", |bytes| bytes[sector * SECTOR + 7] ^= 1);
+        assert_eq!(discard_damage(&disk, &options, at(0, 0)).expect("no error"), is_harmless);
+        if is_harmless {
+            check_discarded(&disk.crash(|_| false, 0), &options, &writes, 0);
+        }
+    }
+    // With a written sector nearby, the bad one may have shown that a lost record was durable.
+    let (mut log, _) = open(&good, &options);
+    let batch = [12, 13, 14].map(|n| write(3, 11, vec![filler(3, n, 300)]));
+    log.append(&batch).expect("written");
+    drop(log);
+    good.corrupt("00000003.log", |bytes| {
+        bytes[2 * SECTOR..3 * SECTOR].fill(0);
+        bytes[4 * SECTOR + 7] ^= 1;
+    });
+    assert!(!discard_damage(&good, &options, at(2, 7)).expect("no error"));
 }
 
 #[test]
