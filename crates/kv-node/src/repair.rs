@@ -1,16 +1,27 @@
 //! A node whose state is [damaged](kv_store::StoreError::is_damage) gets a new one by itself.
 //!
-//! * If its log has what the state lacks, it [applies that again](kv_store::damaged::leave_to_log).
+//! * If its log has what the state lacks, it [applies that again](leave_to_log).
 //! * Otherwise it runs the [`replica`] of this module, which serves no client, until a member has
 //!   sent a snapshot. Only then are the damaged files replaced, and the node starts as usual.
 
-use kv_store::Store;
+use kv_store::damaged::{self, Rebuilt};
+use kv_store::{StateDisk, Store, StoreError};
 use raft_core::{ClusterConfig, Config, Index, Raft, Time};
 use raft_node::replica::LogRetention;
 use raft_storage::Recovered;
 
 use crate::replica::{KvApplication, MemberAddresses, Replica};
 use crate::snapshots::boot;
+
+/// Makes the state one that can be opened, if the log has the entries that it then lacks. Otherwise
+/// it changes nothing, and returns `None`.
+pub fn leave_to_log(disk: impl StateDisk, log: &Recovered) -> Result<Option<Rebuilt>, StoreError> {
+    // The log has lost its end, so the state may hold the only copy of those entries.
+    if log.hard_state.recovering {
+        return Ok(None);
+    }
+    damaged::leave_to_log(disk, log.start.index.get()..=log.last.index.get())
+}
 
 /// Returns the replica for the [remains](kv_store::damaged::remains) of a state.
 pub fn replica(

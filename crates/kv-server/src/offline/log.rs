@@ -7,6 +7,7 @@ use raft_storage::inspect::inspect as print;
 use raft_storage::{FileDisk, Recovered, Verified};
 
 use super::OfflineError;
+use super::recover::after_harmless_damage;
 use crate::log_messages;
 
 /// Prints every record of the log in `dir`.
@@ -22,8 +23,8 @@ pub fn inspect(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
 /// If there is no log, it is damaged, or `out` cannot be written. For a damaged log, the summary
 /// covers the part before the damage.
 pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    let Verified { identity, segments, records, recovered } =
-        raft_storage::verify(&FileDisk::existing(dir)?)?;
+    let disk = FileDisk::existing(dir)?;
+    let Verified { identity, segments, records, recovered } = raft_storage::verify(&disk)?;
     let Recovered { start, last, commit, hard_state, torn, damage, .. } = &recovered;
     let (verdict, of_what) = match damage {
         None => ("intact", "it holds"),
@@ -46,6 +47,16 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
             "the log ends with a torn write at byte {} of {}; it was never acknowledged, and is \
              discarded at the next start",
             torn.offset_bytes, torn.file
+        )?;
+    }
+    // This fails while a node runs there, which leaves the damage as the result.
+    if let Some(Ok(Some((_, rest)))) =
+        damage.as_ref().map(|_| after_harmless_damage(&disk, &identity))
+    {
+        writeln!(
+            out,
+            "no entry that the state lacks is damaged: a start or 'recover' keeps the log up to {}",
+            rest.last
         )?;
     }
     check_damage(&recovered)

@@ -20,8 +20,11 @@ use std::path::{Path, PathBuf};
 
 use kv_node::members::Members;
 use kv_node::snapshots::position;
+use kv_proto::MemberRecord;
 use kv_store::salvage::Salvage;
-use kv_store::{Position as StorePosition, Retention, Store, StoreError, Timeline, released};
+use kv_store::{
+    Position as StorePosition, Retention, Store, StoreError, Timeline, damaged, released,
+};
 use raft_core::{Index, Payload};
 use raft_lifecycle::Marks;
 use raft_node::life_cycle::Markers;
@@ -74,6 +77,14 @@ pub(crate) fn has_no_data(dir: &Path) -> bool {
     verified().is_some_and(is_empty) && lock(dir).is_ok_and(|_lock| !has_state())
 }
 
+/// Returns true if the node's cluster has added a member that has never started. Errors are left
+/// to the start of the node.
+pub(crate) fn has_announced_member(dir: &Path) -> bool {
+    let has_one = |store: Store| store.member_records().0.values().any(MemberRecord::is_announced);
+    !released::is_in(dir)
+        && lock(dir).is_ok_and(|_lock| Store::open(dir, &store_options()).is_ok_and(has_one))
+}
+
 /// Describes the data of the survivor, asks for confirmation, and creates the new cluster.
 ///
 /// # Errors
@@ -94,7 +105,7 @@ pub fn run(
                 dir.display()
             )));
         }
-        let mut survivor = Survivor::open(dir)?.without_harmless_damage(out)?;
+        let mut survivor = Survivor::open(dir)?;
         let mut ask = |survivor: &Survivor<'_>, losses: &str| {
             survivor.describe(out)?;
             out.write_all(losses.as_bytes())?;
@@ -154,6 +165,15 @@ fn log_options(identity: &LogIdentity) -> Options {
     Options { background: false, ..Options::new(*node_id, *cluster_id, description.clone()) }
 }
 
+/// Opens the end of a damaged log for reading, if the state has all entries before that.
+pub(super) fn after_harmless_damage(
+    disk: &FileDisk,
+    identity: &LogIdentity,
+) -> Result<Option<(Log<FileDisk>, Recovered)>, OpenError> {
+    let stored = position(damaged::remains(disk.clone(), 0).position());
+    raft_storage::skip_damage(disk, &log_options(identity), stored)
+}
+
 /// The only remaining node of the old cluster.
 struct Survivor<'a> {
     dir: &'a Path,
@@ -168,22 +188,13 @@ impl<'a> Survivor<'a> {
     /// Opens the log, which locks the directory.
     fn open(dir: &'a Path) -> Result<Self, OfflineError> {
         let disk = FileDisk::existing(dir)?;
-        let Verified { identity, .. } = raft_storage::verify(&disk)?;
-        let (log, recovered) = Log::open(disk, &log_options(&identity))?;
+        let Verified { identity, recovered, .. } = raft_storage::verify(&disk)?;
+        let rest = recovered.damage.map(|_| after_harmless_damage(&disk, &identity)).transpose()?;
+        let (log, recovered) = match rest.flatten() {
+            Some(rest) => rest,
+            None => Log::open(disk, &log_options(&identity))?,
+        };
         Ok(Self { dir, identity, log, recovered, stored: StorePosition::default() })
-    }
-
-    /// Does what a start would do, or the intact entries after the damage would be lost.
-    fn without_harmless_damage(mut self, out: &mut impl Write) -> Result<Self, OfflineError> {
-        let damage = self.recovered.damage.clone().filter(|_| !released::is_in(self.dir));
-        let Some(damage) = damage.filter(|_| self.check_state().is_ok()) else { return Ok(self) };
-        let Self { dir, identity, log, stored, .. } = self;
-        drop(log);
-        let (disk, options) = (FileDisk::existing(dir)?, log_options(&identity));
-        if raft_storage::discard_damage(&disk, &options, position(stored))? {
-            writeln!(out, "{damage}. The state has those entries, so they were discarded.")?;
-        }
-        Self::open(dir)
     }
 
     /// Reads the position of the state, and verifies every value.

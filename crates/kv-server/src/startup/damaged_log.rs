@@ -5,7 +5,7 @@
 //! 3. Otherwise the rest of the log is the only copy, so nothing is changed.
 
 use kv_node::snapshots::{position, read_members};
-use kv_store::{Store, released};
+use kv_store::{Store, damaged, released};
 use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
@@ -23,26 +23,24 @@ pub(super) fn repair(
     recovered: &Recovered,
 ) -> Result<(), StartError> {
     let Some(damage) = recovered.damage.clone() else { return Ok(()) };
-    let (applied, members) = stored(settings, recovered).unzip();
+    let applied = stored(settings, recovered);
     // It holds the lock that a repair needs.
     drop(log);
     if let Some(applied) = applied
         && raft_storage::discard_damage(disk, options, applied)?
     {
         warn!(
-            "{damage}. Nothing is lost, because the state has those entries: the log now begins \
-             after index {}. Damage is a sign of a failing disk",
-            applied.index
+            "{damage}. Nothing is lost: this node does not need that part of its log, and has \
+             discarded it. Damage is a sign of a failing disk"
         );
         return Ok(());
     }
-    let logged = recovered.configs.last().filter(|(at, _)| Some(*at) > applied.map(|it| it.index));
-    let members = logged.map(|(_, members)| &**members).or(members.as_ref());
+    let members = members(settings, disk, recovered);
     let has_other_voter = |members: &ClusterConfig| {
         let mut voters = members.voters.iter().chain(members.outgoing.iter().flatten());
         voters.any(|id| *id != options.node_id)
     };
-    if !members.map_or_else(|| has_peers(settings), has_other_voter) {
+    if !members.as_ref().map_or_else(|| has_peers(settings), has_other_voter) {
         return Err(StartError::Damaged { damage, dir: settings.data_dir.display().to_string() });
     }
     if let Some(Repaired { damage, kept, set_aside }) = raft_storage::repair(disk, options)? {
@@ -57,8 +55,8 @@ pub(super) fn repair(
     Ok(())
 }
 
-/// Returns the position and the members of the state, if that is intact and has applied anything.
-fn stored(settings: &Settings, recovered: &Recovered) -> Option<(Position, ClusterConfig)> {
+/// Returns the position of the state, if that is intact and has applied anything.
+fn stored(settings: &Settings, recovered: &Recovered) -> Option<Position> {
     // Opening the state must neither convert it nor create an empty one.
     if released::is_in(&settings.data_dir) {
         return None;
@@ -68,6 +66,16 @@ fn stored(settings: &Settings, recovered: &Recovered) -> Option<(Position, Clust
     let store = Store::open(&settings.data_dir, &options).ok()?;
     // The log is about to lose what the state could be rebuilt from.
     store.scrub().ok()?;
-    let members = read_members(store.members(), &settings.bootstrap_members()).ok()?;
-    Some((position(store.position()), members))
+    Some(position(store.position()))
+}
+
+/// Returns the members, unless only the part of the log before the damage names them. That may be
+/// any time ago.
+fn members(settings: &Settings, disk: &FileDisk, recovered: &Recovered) -> Option<ClusterConfig> {
+    let state = damaged::remains(disk.clone(), recovered.start.index.get());
+    let applied = Some(state.applied_index()).filter(|it| *it > 0)?;
+    match recovered.configs.last().filter(|(at, _)| at.get() > applied) {
+        Some((_, members)) => Some(ClusterConfig::clone(members)),
+        None => read_members(state.members(), &settings.bootstrap_members()).ok(),
+    }
 }

@@ -200,7 +200,7 @@ fn open_store(
     let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
     let store = match open(dir.clone()) {
         Err(damage) if damage.is_damage() => {
-            match damaged::leave_to_log(disk.clone(), log_start..=recovered.last.index.get())? {
+            match kv_node::repair::leave_to_log(disk.clone(), recovered)? {
                 None => return Err(StartError::StateLost { damage, log_start }),
                 Some(Rebuilt::After(index)) => {
                     warn!("{damage}. Rebuilding the state from the log, after index {index}");

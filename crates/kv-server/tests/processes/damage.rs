@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kv_proto::MemberCommand;
 
 use crate::crashes::{assert_all_there, put_all};
 use crate::node::{Cluster, refused, run, server, wait_for};
+use crate::repairs::damage_value;
 use crate::snapshots::wait_until_equal;
 
 const WRITES: u32 = 200;
@@ -49,7 +50,11 @@ fn damage(data: &Path, percent: usize, how: Damage) {
 
 /// Leaves the log as the only copy of its entries, as it is shortly after they were written.
 fn forget_state(data: &Path) {
-    fs::remove_file(data.join("state.manifest")).unwrap();
+    for file in fs::read_dir(data).unwrap().map(Result::unwrap) {
+        if kv_store::is_state_file(file.file_name().to_str().unwrap()) {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
 }
 
 /// The positions, in percent of the written part, and the kinds of damage: in different contents
@@ -184,11 +189,54 @@ fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
             }
         }
     }
+    let (_, intact, _) = run(server().args(["log", "verify"]).arg(&data));
+    let end = intact.split(" up to ").nth(1).unwrap().split(' ').next().unwrap();
     flip_bit(&data, 20);
+    let (_, damaged, _) = run(server().args(["log", "verify"]).arg(&data));
+    assert!(damaged.contains(&format!("keeps the log up to {end}\n")), "{intact}{damaged}");
+    let log = fs::read(data.join("00000001.log")).unwrap();
+    let (_, said) =
+        refused(server().args(["recover", "--data-dir"]).arg(&data).stdin(Stdio::null()));
+    assert!(said.contains("nothing was changed"), "{said}");
+    assert!(fs::read(data.join("00000001.log")).unwrap() == log);
     let (code, out, said) = run(server().args(["recover", "--yes", "--data-dir"]).arg(&data));
     assert_eq!(code, Some(0), "{out}{said}");
     cluster.restart(1);
     assert_all_there(&cluster, WRITES + 10);
+}
+
+#[test]
+fn a_start_destroys_nothing_of_a_damaged_state_beside_a_damaged_log() {
+    let value = b"the value that is damaged";
+    for is_alone in [true, false] {
+        let mut cluster = Cluster::start_with(2, &["--verbose"]);
+        put_all(&cluster, 0, WRITES);
+        cluster.client().put(b"victim", value).unwrap();
+        wait_until_equal(&cluster, 2);
+        if is_alone {
+            cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
+        }
+        cluster.stop(1);
+        cluster.kill(2);
+        flip_bit(&cluster.data(1), 10);
+        damage_value(&cluster.data(1), value);
+        if is_alone {
+            cluster.spawn(1);
+            wait_for("its exit", || cluster.said(1).contains("no other voter").then_some(()));
+            cluster.wait_for_end(1);
+        } else {
+            cluster.spawn(1);
+            wait_for("a repair", || {
+                cluster.said(1).contains("is fetching the state").then_some(())
+            });
+            cluster.kill(1);
+        }
+        let flags = ["recover", "--yes", "--skip-damaged", "--data-dir"];
+        let (code, out, said) = run(server().args(flags).arg(cluster.data(1)));
+        assert_eq!(code, Some(0), "{out}{said}");
+        cluster.restart(1);
+        assert_all_there(&cluster, WRITES);
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn with_compacted_logs(size: usize) -> Cluster {
 }
 
 /// Flips a bit in a value of the first segment.
-fn damage_value(dir: &Path, value: &[u8]) {
+pub(crate) fn damage_value(dir: &Path, value: &[u8]) {
     let segment = state_segments(dir).remove(0);
     let at =
         fs::read(&segment).unwrap().windows(value.len()).position(|part| part == value).unwrap();

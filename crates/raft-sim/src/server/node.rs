@@ -285,8 +285,7 @@ impl Node {
         match open_store(&self.disk, plan, log_start) {
             Err(Refusal::Damaged(damage)) if !self.is_damaged => Err(broken(damage.to_string())),
             Err(Refusal::Damaged(_)) => {
-                let log = log_start..=recovered.last.index.get();
-                if damaged::leave_to_log(self.disk.clone(), log)?.is_some() {
+                if kv_node::repair::leave_to_log(self.disk.clone(), recovered)?.is_some() {
                     return Ok((open_store(&self.disk, plan, log_start)?, None));
                 }
                 let remains = damaged::remains(self.disk.clone(), log_start);
