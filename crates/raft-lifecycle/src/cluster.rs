@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft_core::{NodeId, Position};
 
 use crate::intent::{Intent, differ};
-use crate::marks::{Marks, Resolution};
+use crate::marks::{Former, Marks, Resolution};
 use crate::reason::Reason;
 use crate::roster::{DirectoryId, Roster, RosterPeer};
 use crate::survey::{Response, Survey};
@@ -170,6 +170,12 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Returns the evidence that the node was this member.
+    pub(crate) fn former(&self, seat: &RosterPeer) -> Former {
+        let Roster { cluster_id, timeline, ref address, .. } = *self.source;
+        Former { timeline, ..Former::new(seat.id, cluster_id, address) }
+    }
+
     /// Returns false while its founders wait for their first leader.
     pub(crate) fn exists(&self) -> bool {
         self.source.has_history()
@@ -259,6 +265,22 @@ impl<'a> Cluster<'a> {
         }
         let mut silent = members.clone();
         silent.retain(|id, address| !is_present(*id, address));
-        if silent.is_empty() { Ok(members) } else { Err(Reason::MembersSilent(silent)) }
+        if !silent.is_empty() {
+            return Err(Reason::MembersSilent(silent));
+        }
+        if self.can_elect_without(seat) { Ok(members) } else { Err(Reason::NoLeaderWithout) }
+    }
+
+    /// Returns true if the other members can elect the leader that ends a rejoin. Otherwise it
+    /// would only lock out the lost directory, which may be the one way to a leader.
+    fn can_elect_without(&self, seat: &RosterPeer) -> bool {
+        let source = self.source;
+        let roles = source.peers.iter().map(|peer| (peer.id, peer.is_voter));
+        let roles = roles.chain([(source.node_id, source.is_voter)]);
+        let voters: Vec<_> = roles.filter(|(_, is_voter)| *is_voter != Some(false)).collect();
+        let is_recovering = |id| self.current.iter().any(|it| it.node_id == id && it.is_recovering);
+        let intact = voters.iter().filter(|(id, _)| *id != seat.id && !is_recovering(*id)).count();
+        // One of two voters is elected with the help of a recovering one.
+        2 * intact > voters.len() || (intact, voters.len()) == (1, 2)
     }
 }

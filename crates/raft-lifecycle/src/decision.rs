@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 
+use crate::claim::{Claim, claims};
 use crate::cluster::{Cluster, Standing, clusters};
 use crate::intent::{Bootstrap, Intent, differ};
 use crate::marks::{Former, Marks, Resolution};
@@ -85,37 +86,13 @@ pub struct Decision {
     pub plan: Plan,
     /// To be stored as [`Marks::former`] first.
     pub former: Option<Former>,
-    /// With [`Plan::Join`]: a running cluster that has a member at this node's address. The node
-    /// must not join any other, except one that has replaced it.
-    pub claim: Option<Claim>,
-}
-
-/// A cluster that misses a member at this node's address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
-    cluster_id: u64,
-    timeline: Option<u64>,
-    /// The address of one of its nodes.
-    pub address: String,
-}
-
-impl Claim {
-    /// Returns true if the node may join this cluster.
-    pub fn admits(
-        &self,
-        cluster_id: u64,
-        timeline: Option<u64>,
-        lineage: Option<&Lineage>,
-    ) -> bool {
-        // Every cluster that was founded alone at one address has the same id.
-        cluster_id == self.cluster_id && !differ(self.timeline, timeline)
-            || lineage.is_some_and(|it| it.predecessors.contains(&self.cluster_id))
-    }
+    /// With [`Plan::Join`]: unless this is empty, one of these must admit the contact.
+    pub claims: Vec<Claim>,
 }
 
 impl From<Plan> for Decision {
     fn from(plan: Plan) -> Self {
-        Self { plan, former: None, claim: None }
+        Self { plan, former: None, claims: Vec::new() }
     }
 }
 
@@ -171,23 +148,16 @@ impl<'a> EmptyNode<'a> {
 
     /// Decides for a node that has contacts. Their addresses may belong to another cluster by now.
     fn join(&self) -> Decision {
-        let is_here = |peer: &RosterPeer| {
-            peer.was_met && self.intent.address.as_ref().is_some_and(|at| peer.is_at(at))
-        };
-        let claims =
-            |it: &&Cluster<'_>| it.reaches_majority() && it.source.peers.iter().any(is_here);
-        let claim = self.clusters.iter().find(claims).map(|it| Claim {
-            cluster_id: it.source.cluster_id,
-            timeline: it.source.timeline,
-            address: it.source.address.clone(),
-        });
+        let claims = claims(self.intent, self.marks, &self.clusters);
+        let running = claims.iter().find(|it| it.is_running);
         let is_unasked = |address| !self.survey.current.contains_key(address);
         let is_known = self.survey.has_listened
             && !self.survey.addresses(self.intent, self.marks).iter().any(is_unasked);
-        if claim.is_none() && !is_known {
+        if running.is_none() && !is_known {
             return Plan::Wait(Reason::Asking).into();
         }
-        Decision { claim, ..Plan::Join(None).into() }
+        let former = running.filter(|_| self.marks.former.is_none()).map(|it| it.member.clone());
+        Decision { plan: Plan::Join(None), former, claims }
     }
 
     /// Applies the rules, from the strongest evidence to none.
@@ -464,8 +434,6 @@ impl<'a> EmptyNode<'a> {
     }
 
     fn as_former((cluster, seat): Seat<'_>, plan: Plan) -> Decision {
-        let source = cluster.source;
-        let former = Former::new(seat.id, source.cluster_id, &source.address);
-        Decision { former: Some(Former { timeline: source.timeline, ..former }), ..plan.into() }
+        Decision { former: Some(cluster.former(seat)), ..plan.into() }
     }
 }

@@ -23,6 +23,7 @@
 
 mod address_book;
 mod admission;
+mod claim;
 mod cluster;
 mod decision;
 mod intent;
@@ -37,7 +38,8 @@ mod survey;
 
 pub use address_book::{AddressBook, Addresses};
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
-pub use decision::{Claim, Contents, Decision, Place, Plan, decide};
+pub use claim::Claim;
+pub use decision::{Contents, Decision, Place, Plan, decide};
 pub use intent::{Bootstrap, Intent};
 pub use joining::{HOST_GENERATION, WantedId, choose_id};
 pub use marks::{Former, Marks, Resolution};

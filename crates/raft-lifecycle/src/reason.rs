@@ -18,6 +18,8 @@ pub enum Reason {
     NoCluster,
     /// It has lost its data directory, and these members have not responded.
     MembersSilent(BTreeMap<NodeId, String>),
+    /// It has lost its data directory, and the other members cannot elect a leader without it.
+    NoLeaderWithout,
     /// No responding member has met it, but these may have.
     SeatUnconfirmed(BTreeMap<NodeId, String>),
     /// A member is connected to another process with its id.
@@ -92,6 +94,11 @@ impl fmt::Display for Reason {
                 f,
                 "rejoining requires a response from every other member, but {} did not respond",
                 list(silent)
+            ),
+            Self::NoLeaderWithout => write!(
+                f,
+                "rejoining requires a leader, but too few of the other members are voters with all \
+                 their data"
             ),
             Self::SeatUnconfirmed(silent) => write!(
                 f,

@@ -76,6 +76,9 @@ pub struct Roster {
     pub directory: Option<DirectoryId>,
     /// Whether it votes, if it says so.
     pub is_voter: Option<bool>,
+    /// Whether it has lost entries, and does not vote until it has them again. Version 0.1.2 does
+    /// not report it.
+    pub is_recovering: bool,
     /// Where its cluster comes from.
     pub lineage: Lineage,
 }
@@ -112,6 +115,7 @@ impl Roster {
             peers: Vec::new(),
             directory: None,
             is_voter: None,
+            is_recovering: false,
             lineage: Lineage::default(),
         }
     }

@@ -82,6 +82,8 @@ pub struct Discovery {
     /// Whether the data directory was created by a rejoin, so that all members at that time know
     /// it.
     pub has_rejoined: bool,
+    /// Whether the node is [recovering](raft_core::HardState::recovering) at startup.
+    pub is_recovering: bool,
     /// Whether the node was added to its cluster after the founding.
     pub has_joined: bool,
     /// The names that the members have announced, at startup.
@@ -127,6 +129,13 @@ impl Progress {
     pub fn note_last(&self, last: Position) {
         if let Some(discoverer) = &self.0.discoverer {
             lock(&discoverer.state).last = last;
+        }
+    }
+
+    /// Records whether the node is [recovering](raft_core::HardState::recovering).
+    pub fn note_recovering(&self, is_recovering: bool) {
+        if let Some(discoverer) = &self.0.discoverer {
+            lock(&discoverer.state).is_recovering = is_recovering;
         }
     }
 
@@ -291,7 +300,8 @@ impl Discoverer {
     }
 
     fn roster(&self, shared: &Shared) -> Roster {
-        let Discovery { applied, names, members, marks, .. } = lock(&self.state).clone();
+        let Discovery { applied, names, members, marks, is_recovering, .. } =
+            lock(&self.state).clone();
         // A node that has just joined has no configuration yet.
         let members = members.filter(|members| !members.voters.is_empty());
         let is_voter = |id| members.as_ref().map(|members| members.is_voter(id));
@@ -300,6 +310,7 @@ impl Discoverer {
         roster.applied = applied;
         roster.directory = shared.me.claim.directory;
         roster.is_voter = is_voter(shared.me.node_id);
+        roster.is_recovering = is_recovering;
         roster.lineage = marks.lineage;
         for link in shared.links.all().iter().filter(|link| !link.is_guest()) {
             let mut peer = RosterPeer::new(link.peer, link.addresses());

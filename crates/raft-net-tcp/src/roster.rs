@@ -44,6 +44,7 @@ enum WireState {
         lineage: Lineage,
         /// For each peer of the roster: its directory, whether it votes, and its name.
         peers: Vec<(Option<DirectoryId>, Option<bool>, Option<String>)>,
+        is_recovering: bool,
     },
     New {
         id: u64,
@@ -168,7 +169,8 @@ pub(crate) fn ask(
         return Ok(Response::Running(roster));
     }
     Ok(match codec::decode(rest).map(|(state, _)| state) {
-        Ok(WireState::Running { directory, is_voter, lineage, peers }) => {
+        Ok(WireState::Running { directory, is_voter, lineage, peers, is_recovering }) => {
+            roster.is_recovering = is_recovering;
             roster.directory = directory;
             roster.is_voter = is_voter;
             roster.lineage = lineage;
@@ -239,10 +241,12 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
                 ((id.get(), addresses, was_met, is_connected), further)
             };
             let (peers, further) = roster.peers.into_iter().map(split).unzip();
-            let Roster { cluster_id, timeline, directory, is_voter, lineage, .. } = roster;
+            let Roster {
+                cluster_id, timeline, directory, is_voter, lineage, is_recovering, ..
+            } = roster;
             let (node_id, applied) = (roster.node_id.get(), roster.applied.into());
             wire = WireRoster { node_id, cluster_id, timeline, applied, peers };
-            WireState::Running { directory, is_voter, lineage, peers: further }
+            WireState::Running { directory, is_voter, lineage, peers: further, is_recovering }
         }
         Response::New { id, cluster_id, token } => {
             WireState::New { id: id.get(), cluster_id, token }

@@ -102,6 +102,7 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
         if let Some(last) = write.entries.last_position() {
             self.progress.note_last(last);
         }
+        self.progress.note_recovering(write.hard_state.recovering);
         request(self.log.requests(), LogRequest::Write(write));
     }
 
@@ -230,6 +231,7 @@ impl<B: Backend> Engine<B> {
         let known = peers.network.peers.iter().map(|(id, _)| *id).collect();
         let known = Arc::new(Mutex::new(known));
         discovery.last = status.last;
+        discovery.is_recovering = status.recovering;
         discovery.members = Some(Arc::clone(&status.cluster));
         discovery.has_rejoined = status.boots >= FIRST_BOOTS;
         let network = peers::start(

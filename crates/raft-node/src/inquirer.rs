@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 use raft_lifecycle::{
-    Caller, Contents, Decision, Intent, Marks, Plan, Reason, Resolution, Response, Survey, decide,
+    Caller, Contents, Decision, Intent, Marks, Plan, Reason, Response, Survey, decide,
 };
 use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
+
+use crate::markers::is_overruled;
 
 /// The longest pause between two attempts to connect to a peer that is down.
 const MAX_REDIAL: Duration = Duration::from_millis(500);
@@ -110,12 +112,7 @@ impl Inquirer {
 
     /// Starts over when the operator has overruled the evidence.
     fn follow(&mut self, marks: &Marks) {
-        let is_overruled = self.marks.replace(marks.clone()).is_some_and(|before| {
-            marks.resolution == Some(Resolution::Separate)
-                && marks.former.is_none()
-                && (before.resolution != marks.resolution || before.former.is_some())
-        });
-        if is_overruled {
+        if self.marks.replace(marks.clone()).is_some_and(|before| is_overruled(&before, marks)) {
             self.survey = Survey::default();
         }
     }

@@ -65,6 +65,13 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
     markers.remove(SUPERSEDED)
 }
 
+/// Returns true if the operator has dismissed the evidence between these two readings of the marks.
+pub(crate) fn is_overruled(before: &Marks, now: &Marks) -> bool {
+    now.resolution == Some(Resolution::Separate)
+        && now.former.is_none()
+        && (before.resolution != now.resolution || before.former.is_some())
+}
+
 #[expect(clippy::missing_errors_doc, reason = "each fails if the disk does")]
 impl Markers {
     /// The files that hold no data, and do not keep a backup from being restored.
@@ -139,6 +146,12 @@ impl Markers {
         }
         marks.former = Some(former);
         self.store(&marks)
+    }
+
+    /// The same for evidence from a round of inquiries that began with the marks `before`. If the
+    /// operator has used [`resolve`] since then, that overrules the evidence.
+    pub fn remember_since(&self, before: &Marks, former: Former) -> io::Result<()> {
+        if is_overruled(before, &self.marks()?) { Ok(()) } else { self.remember(former) }
     }
 
     /// Replaces the marks of a node that takes a place, but keeps the evidence that it had one. A

@@ -43,34 +43,38 @@ pub(super) enum Joined {
 pub(super) fn join(
     settings: &Settings,
     contact: Option<&str>,
-    claim: Option<&Claim>,
+    claims: &[Claim],
 ) -> Result<Joined, StartError> {
     let contact = contact.map(str::parse::<Address>).transpose().map_err(|why| why.to_string())?;
     let contacts = contact.map_or_else(|| settings.contacts.clone(), |contact| vec![contact]);
     let mut obstacles = Vec::new();
     for contact in &contacts {
-        match attempt(settings, contact, claim) {
+        match attempt(settings, contact, claims) {
             Ok(Joined::NotYet(why)) => obstacles.push(format!("{contact}: {why}")),
             Ok(joined) => return Ok(joined),
             Err(why) => return Err(format!("this node cannot join the cluster: {why}").into()),
         }
     }
     let flag = if settings.has_etcd_layout() { "--initial-cluster" } else { "--join" };
-    let is_contact = |claim: &&Claim| contacts.iter().any(|it| it.to_string() == claim.address);
-    obstacles.extend(claim.filter(|it| !is_contact(it)).map(|Claim { address, .. }| {
-        format!(
-            "the cluster of {address} has a member at this node's address: if this is that member, \
-             add {address} to {flag}, and otherwise remove the member from that cluster"
-        )
+    let is_contact = |it: &Claim| contacts.iter().any(|at| at.to_string() == it.member.source);
+    obstacles.extend(claims.iter().filter(|it| !(it.is_running && is_contact(it))).map(|claim| {
+        let (address, dir) = (&claim.member.source, settings.data_dir.display());
+        if claim.is_running {
+            format!(
+                "the cluster of {address} has a member at this node's address: if this is that \
+                 member, add {address} to {flag}, and otherwise remove the member from that cluster"
+            )
+        } else {
+            format!(
+                "this node was a member of a cluster at {address}, which has no majority now: \
+                 start its members or, if it is gone, run 'kv-server resolve {dir} --separate'"
+            )
+        }
     }));
     Ok(Joined::NotYet(obstacles.join("; ")))
 }
 
-fn attempt(
-    settings: &Settings,
-    contact: &Address,
-    claim: Option<&Claim>,
-) -> Result<Joined, StartError> {
+fn attempt(settings: &Settings, contact: &Address, claims: &[Claim]) -> Result<Joined, StartError> {
     let security = settings.tls.security();
     let view = match View::of(contact, settings.client_port_offset, &security) {
         Ok(view) => view,
@@ -80,9 +84,9 @@ fn attempt(
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
     // An operator who has announced the node there has chosen that cluster.
     let record = at_address.and_then(|member| view.records.get(&member.id));
-    let claim = claim.filter(|_| !record.is_some_and(MemberRecord::is_announced));
+    let is_chosen = claims.is_empty() || record.is_some_and(MemberRecord::is_announced);
     let lineage = view.roster.as_ref().map(|it| &it.lineage);
-    if claim.is_some_and(|it| !it.admits(view.cluster_id, view.timeline(), lineage)) {
+    if !is_chosen && !claims.iter().any(|it| it.admits(view.cluster_id, view.timeline(), lineage)) {
         return Ok(Joined::NotYet("it belongs to another cluster".into()));
     }
     if settings.has_etcd_layout() && at_address.is_none() {

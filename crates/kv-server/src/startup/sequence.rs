@@ -10,6 +10,7 @@ use std::{fs, io, thread};
 use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::{Caller, Contents, Decision, Intent, Marks, Place, Plan, Reason};
+use raft_node::Rejoin;
 use raft_node::life_cycle::{Inquirer, Markers};
 use raft_storage::{FileDisk, META_FILE};
 
@@ -115,10 +116,10 @@ impl Start<'_> {
                 let dir = self.settings.data_dir.display();
                 return Err(format!("etcd's files have appeared in {dir}: start again").into());
             }
-            let Decision { mut plan, claim, .. } =
+            let Decision { mut plan, claims, .. } =
                 self.decide(&mut port, &self.intent, contents)?;
             if let Plan::Join(contact) = &plan {
-                plan = match join::join(&self.settings, contact.as_deref(), claim.as_ref())? {
+                plan = match join::join(&self.settings, contact.as_deref(), &claims)? {
                     Joined::Added(id, members) => {
                         self.settings.place(id, members);
                         break;
@@ -182,9 +183,20 @@ impl Start<'_> {
         }
         Ok(match self.markers.contents(|command| is_of_client(command, settings))? {
             Contents::Log { has_peers } => {
-                Contents::Log { has_peers: has_peers || settings.members.iter().count() > 1 }
+                let has_peers = has_peers
+                    || settings.members.iter().count() > 1
+                    || self.intent.recovers && recover::has_announced_member(dir);
+                Contents::Log { has_peers }
             }
             Contents::Empty if takeover::is_due(settings) => Contents::Convertible,
+            Contents::Empty if settings.state_file().exists() && Rejoin::is_unfinished(dir) => {
+                return Err(format!(
+                    "{} has a state, and the file 'rejoining' of an interrupted rejoin: empty it \
+                     before you copy a node's files there",
+                    dir.display()
+                )
+                .into());
+            }
             Contents::Empty if settings.state_file().exists() => {
                 return Err(StartError::LogMissing { file: settings.state_file() });
             }
@@ -200,12 +212,14 @@ impl Start<'_> {
     ) -> Result<Decision, StartError> {
         let marks = self.markers.marks_of_empty(intent)?;
         let mut decision = port.inquirer.decide(intent, contents, &marks);
-        decision.former.take().map(|former| self.markers.remember(former)).transpose()?;
+        decision.former.take().map(|it| self.markers.remember_since(&marks, it)).transpose()?;
         Ok(decision)
     }
 
     /// Takes a place that needs no terms. `has_joined` says that the log will name the members.
     fn take(&mut self, place: &Place, has_joined: bool) -> Result<(), StartError> {
+        // The cluster that it was rejoining has been replaced.
+        Rejoin::abandon(&self.settings.data_dir)?;
         self.markers.set_joined(has_joined.then_some(place.id.get()))?;
         self.markers.store(&place.marks)?;
         if has_joined {

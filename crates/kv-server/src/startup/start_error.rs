@@ -193,10 +193,10 @@ impl fmt::Display for StartError {
             Self::Store(error) => error.fmt(f),
             Self::StateLost { damage, log_start } => write!(
                 f,
-                "{damage}. The log begins after index {log_start}, so it cannot rebuild the state, \
-                 and no other member has a copy. Nothing was changed. Put the right file back, or \
-                 restore a backup. As a last resort, 'kv-server recover --skip-damaged' saves what \
-                 is intact, and lists what is lost"
+                "{damage}. The log, which begins after index {log_start}, cannot rebuild the \
+                 state, and no other member has a copy. Nothing was changed. Put the right file \
+                 back, or restore a backup. As a last resort, 'kv-server recover --skip-damaged' \
+                 saves what is intact, and lists what is lost"
             ),
             Self::LogMissing { file } => write!(
                 f,
@@ -213,6 +213,7 @@ impl fmt::Display for StartError {
                     Reason::OtherCluster { .. } => "correct --cluster and --cluster-id",
                     Reason::NoMember { .. } => "it can only join with a new ID, with --join",
                     Reason::InUse { .. } => "stop that process, or give this node its own ID",
+                    Reason::NoLeaderWithout => "put its volume back, or recover another node",
                     _ => "start the others first, then try again",
                 };
                 write!(f, "--rejoin has failed: {reason}: {remedy}")

@@ -69,9 +69,10 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
     let separate = resolve("separate");
     let state = match reason {
         Reason::Suspended => "is suspended",
-        Reason::MembersSilent(_) | Reason::InUse { .. } | Reason::WasMember { .. } => {
-            "has lost its data directory and is waiting to rejoin"
-        }
+        Reason::MembersSilent(_)
+        | Reason::NoLeaderWithout
+        | Reason::InUse { .. }
+        | Reason::WasMember { .. } => "has lost its data directory and is waiting to rejoin",
         _ => "has an empty data directory and is waiting",
     };
     let remedy = match reason {
@@ -86,6 +87,11 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
              with 'kv-cli member remove' or, without a quorum, run 'kv-server recover' on a node \
              that has the data. If their cluster is a leftover, stop it and run {separate}"
         ),
+        Reason::NoLeaderWithout => {
+            "Put this node's volume back. If it is lost and no leader appears, \
+            run 'kv-server recover' on the node with the most data, or restore a backup"
+                .into()
+        }
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
         Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),

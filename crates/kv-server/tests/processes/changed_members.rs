@@ -187,15 +187,21 @@ fn an_emptied_member_joins_no_other_cluster_at_the_address_of_its_contact() {
     wipe(&mut cluster, 1);
     cluster.restart_as(1, machine(&cluster, 1));
     wipe(&mut cluster, 4);
-    let mut usual = joiner(&cluster, 4, &[]);
-    let log = cluster.folder().join("joiner.log");
-    usual.env("RUST_LOG", "warn").stderr(fs::File::create(&log).unwrap());
-    cluster.spawn_as(4, usual);
-    wait_for("its reason", || {
-        assert_eq!(cluster.client_of(1).membership().ok()?.reply.voters, [1]);
-        fs::read_to_string(&log).unwrap().contains("belongs to another cluster").then_some(())
-    });
-    cluster.kill(4);
+    let assert_waits = |cluster: &mut Cluster, reason: &str| {
+        let mut usual = joiner(cluster, 4, &[]);
+        let log = cluster.folder().join("joiner.log");
+        usual.env("RUST_LOG", "warn").stderr(fs::File::create(&log).unwrap());
+        cluster.spawn_as(4, usual);
+        wait_for("its reason", || {
+            assert_eq!(cluster.client_of(1).membership().ok()?.reply.voters, [1]);
+            fs::read_to_string(&log).unwrap().contains(reason).then_some(())
+        });
+        cluster.kill(4);
+    };
+    assert_waits(&mut cluster, "has a member at this node's address");
+    cluster.kill(3);
+    assert_waits(&mut cluster, "has no majority now");
+    cluster.restart_as(3, joiner(&cluster, 3, &[]));
     cluster.restart_as(4, joiner(&cluster, 4, &["--join", &cluster.raft_address(2)]));
     let revision = client.put(b"key", b"value").unwrap().header.revision;
     assert_eq!(cluster.client_of(4).get(b"key").unwrap().header.revision, revision);

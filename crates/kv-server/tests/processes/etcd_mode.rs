@@ -218,6 +218,19 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
     }
 }
 
+#[test]
+fn a_forced_cluster_has_no_member_that_was_added_and_never_started() {
+    let site = Site::new();
+    let mut node = site.start('a', "a", &[]).ready();
+    let add = MemberAddRequest { peer_urls: vec![site.url('b', 0)], is_learner: false };
+    let mut client = Client::connect(&site.address('a', 1)).unwrap();
+    client.call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
+    assert_eq!(site.members('a').len(), 2);
+    assert!(terminate(&mut node.0, "-TERM").success());
+    let _node = site.start('a', "a", &["--force-new-cluster"]).ready();
+    assert_eq!(site.members('a').len(), 1);
+}
+
 /// The list of an installer has the members in another order than their ids, or only this one.
 #[test]
 fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_founder() {

@@ -151,6 +151,41 @@ fn wiped_former_founders_found_nothing_even_when_the_cluster_is_down() {
 }
 
 #[test]
+fn waiting_nodes_forget_a_member_that_is_gone_when_they_are_told_to() {
+    let mut machines = founded_by_three();
+    (1..=3).for_each(|at| machines.kill(at));
+    machines.start(3);
+    for at in [1, 2] {
+        machines.empty(at);
+        machines.start(at);
+        assert_waits(&mut machines, at, "rejoining requires a response from every other member");
+    }
+    machines.kill(3);
+    for at in [1, 2] {
+        resolve(&machines, at, "--separate");
+    }
+    assert!(!has_key(&machines, 1, PRECIOUS));
+}
+
+#[test]
+fn a_node_does_not_lock_out_its_volume_for_a_rejoin_that_cannot_finish() {
+    let mut machines = founded_by_three();
+    (1..=3).for_each(|at| machines.assert_follows(at));
+    (1..=3).for_each(|at| machines.kill(at));
+    // Without the end of its log, node 3 is recovering, as it is while it copies a snapshot.
+    let log = fs::File::options().write(true).open(machines.data(3).join("00000001.log"));
+    log.unwrap().set_len(1536).unwrap();
+    let volume = machines.data(2).with_extension("real");
+    fs::rename(machines.data(2), &volume).unwrap();
+    (1..=3).for_each(|at| machines.start(at));
+    assert_waits(&mut machines, 2, "rejoining requires a leader");
+    machines.empty(2);
+    fs::rename(&volume, machines.data(2)).unwrap();
+    machines.start(2);
+    assert_is_back(&mut machines, 2, 2);
+}
+
+#[test]
 fn with_all_an_emptied_majority_waits_for_the_last_founder() {
     let mut machines = pods(3);
     install(&mut machines, 3);
@@ -206,6 +241,9 @@ fn one_restored_founder_is_enough_and_the_empty_ones_elect_none_of_themselves() 
     let (backup, dir) = (backup.to_str().unwrap(), machines.data(2));
     let place = ["--node-id", "2", "--cluster", &list, "--data-dir", dir.to_str().unwrap()];
     offline("restore", &[&["--snapshot", backup], &place[..]].concat());
+    // This one was in the middle of a rejoin when its cluster was lost.
+    fs::create_dir_all(machines.data(3)).unwrap();
+    fs::write(machines.data(3).join("rejoining"), "").unwrap();
     (1..=3).for_each(|at| machines.start(at));
     (1..=3).for_each(|at| assert_is_back(&mut machines, at, at as u64));
 }

@@ -135,6 +135,7 @@ impl World {
         roster.applied = log.state.at;
         roster.directory = Some(log.directory);
         roster.is_voter = is_voter(log.id);
+        roster.is_recovering = log.is_recovering;
         roster.lineage = machine.volume.marks.lineage.clone();
         if log.origin == Origin::Restored && !machine.flags().list.is_empty() {
             roster.lineage.succeed(machine.flags().intent.cluster_id);

@@ -71,7 +71,11 @@ pub(super) fn arrive(
         if is_restored && (decision.former.is_some() || intent.rejoins) {
             return Err(RejoinError::StateIsThere { file: file.path().to_owned() }.into());
         }
-        decision.former.map(|former| markers.remember(former)).transpose()?;
+        decision.former.map(|former| markers.remember_since(&marks, former)).transpose()?;
+        if matches!(decision.plan, Plan::Found(_) | Plan::Enter(_)) {
+            // The cluster that it was rejoining has been replaced.
+            Rejoin::abandon(dir)?;
+        }
         let reason = match decision.plan {
             Plan::Found(mut place) | Plan::Enter(mut place) if is_restored => {
                 let unreadable = |source| StartError::State { file: file.path().into(), source };

@@ -1,0 +1,78 @@
+//! [`Claim`]: keeps an emptied node with contacts from joining another cluster than its own.
+//!
+//! The address of a contact may belong to another cluster by now. So a cluster with a majority that
+//! has met a member at the node's address *claims* the node. That is stored, and ends only when a
+//! majority of that cluster no longer has such a member, or the operator says so.
+
+use crate::cluster::Cluster;
+use crate::intent::Intent;
+use crate::marks::{Former, Marks, Resolution};
+use crate::roster::{Lineage, RosterPeer};
+
+/// A cluster that misses a member at this node's address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The member, its cluster, and the address of one of its nodes.
+    pub member: Former,
+    /// Whether the cluster has a majority now.
+    pub is_running: bool,
+}
+
+impl Claim {
+    /// Returns true if the node may join this cluster.
+    pub fn admits(
+        &self,
+        cluster_id: u64,
+        timeline: Option<u64>,
+        lineage: Option<&Lineage>,
+    ) -> bool {
+        let own = &self.member;
+        // Every cluster that was founded alone at one address has the same id, and at first no
+        // timeline.
+        let is_same =
+            cluster_id == own.cluster_id && own.timeline.is_none_or(|it| Some(it) == timeline);
+        // Beside a running original, a successor is only a copy.
+        is_same
+            || !self.is_running
+                && lineage.is_some_and(|it| it.predecessors.contains(&own.cluster_id))
+    }
+}
+
+/// Returns the claims of the responding clusters, and the stored one.
+pub(crate) fn claims(intent: &Intent, marks: &Marks, clusters: &[Cluster<'_>]) -> Vec<Claim> {
+    let is_here = |peer: &&RosterPeer| {
+        peer.was_met && intent.address.as_ref().is_some_and(|at| peer.is_at(at))
+    };
+    let running = || clusters.iter().filter(|it| it.reaches_majority());
+    let of_running = running().filter_map(|cluster| {
+        let member = cluster.former(cluster.source.peers.iter().find(is_here)?);
+        Some(Claim { member, is_running: true })
+    });
+    let is_heeded = marks.resolution != Some(Resolution::Separate);
+    // Without a timeline, the mark may only repeat what the flags say.
+    let stored = marks.former.clone().filter(|former| {
+        former.timeline.is_some() && running().all(|it| it.source.timeline != former.timeline)
+    });
+    let stored = stored.map(|member| Claim { member, is_running: false });
+    of_running.chain(stored).filter(|_| is_heeded).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn only_the_same_timeline_or_the_successor_of_a_stopped_cluster_is_admitted() {
+        let member = Former { timeline: Some(7), ..Former::new(NodeId::new(2), 1, "a:1") };
+        let successor = Lineage { predecessors: vec![1], ..Lineage::default() };
+        for is_running in [true, false] {
+            let claim = Claim { member: member.clone(), is_running };
+            assert!(claim.admits(1, Some(7), None));
+            assert!(!claim.admits(1, Some(8), None) && !claim.admits(1, None, None));
+            assert_eq!(claim.admits(9, Some(8), Some(&successor)), !is_running);
+        }
+    }
+}
