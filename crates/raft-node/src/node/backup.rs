@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
 
 use raft_core::{ClusterConfig, Index, Position, Term};
-use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered};
+use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered, skip_damage};
 
 use super::levels::SUBMISSIONS;
 use super::replicated::Replicated;
@@ -124,10 +124,13 @@ fn with_timeline(old: &Checkpoint, new: &Checkpoint) -> Records {
 pub struct Recovery {
     /// The last index that the node knew to be committed.
     pub committed: Index,
-    /// The last index in the backup. If the node's log was damaged, the entries end there.
+    /// The last index in the backup.
     pub last: Index,
     /// The term of that entry.
     pub last_term: Term,
+    /// Whether the node has lost the end of its log, through damage now or earlier. Commands that
+    /// it had acknowledged may then be missing.
+    pub has_lost_entries: bool,
 }
 
 /// Writes a backup from the data directory of a stopped node, for a cluster that has lost its
@@ -150,24 +153,32 @@ pub fn recover<S: StateStore>(
     state: S,
     backup: impl AsRef<Path>,
 ) -> Result<Recovery, BackupError> {
-    let (replicated, committed) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
+    let (replicated, log) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
     replicated.save(&StateFile::at(backup.as_ref())).map_err(in_file(backup.as_ref()))?;
     let Position { term: last_term, index: last } = replicated.checkpoint.at.at;
-    Ok(Recovery { committed, last, last_term })
+    let has_lost_entries = log.damage.is_some() || log.hard_state.recovering;
+    Ok(Recovery { committed: log.commit, last, last_term, has_lost_entries })
 }
 
-/// Returns the state after the whole log, and the last index that is known to be committed.
-fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Index)> {
+/// Returns the state after the whole log, and what that log had.
+fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Recovered)> {
     let disk = FileDisk::existing(dir).map_err(io::Error::other)?;
     let identity = raft_storage::identity(&disk).map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| io::Error::other("it holds no log"))?;
     let checkpoint = Checkpoint::at_the_beginning(identity.cluster_id, ClusterConfig::default());
     let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
     options.background = false;
-    let (mut log, recovered) = Log::open(disk, &options).map_err(io::Error::other)?;
+    let (mut log, mut recovered) = Log::open(disk.clone(), &options).map_err(io::Error::other)?;
     let mut replicated = Replicated::new(state, checkpoint);
     let resumed = replicated.resume(&StateFile::new(dir))?;
     let at = replicated.checkpoint.at.at;
+    if recovered.damage.is_some() {
+        // It holds the lock.
+        drop(log);
+        let rest = skip_damage(&disk, &options, at).map_err(io::Error::other)?;
+        (log, recovered) =
+            rest.map_or_else(|| Log::open(disk, &options), Ok).map_err(io::Error::other)?;
+    }
     if resumed.is_none() || at.index < recovered.start.index {
         return Err(io::Error::other("it has no state that reaches the beginning of its log"));
     }
@@ -177,7 +188,8 @@ fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Ind
         let entries = log.read(replicated.checkpoint.index().next(), last, READ_BYTES);
         replicated.apply(&entries.map_err(io::Error::other)?).map_err(io::Error::other)?;
     }
-    Ok((replicated, recovered.commit.max(at.index)))
+    recovered.commit = recovered.commit.max(at.index);
+    Ok((replicated, recovered))
 }
 
 /// Returns true if the log has this position, or begins after it.

@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use log::{error, info};
+use log::{error, info, warn};
 use raft_core::{Index, NodeId, Raft, RoleKind, Time};
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
-use raft_storage::{FileDisk, Options};
+use raft_storage::{FileDisk, Options, discard_damage};
 
 use super::Node;
 use super::arrive::{Start, arrive};
@@ -63,7 +63,19 @@ impl<S: StateStore> Node<S> {
         let Checkpoint { at, records, .. } = replicated.checkpoint.clone();
         let peers = records.peers(id, &at.cluster, &settings.members);
         let disk = FileDisk::create(&settings.dir).map_err(OpenLogError::Open)?;
-        let opened = open_log(&disk, &log_options, !peers.is_empty())?;
+        let opened = match open_log(&disk, &log_options, false) {
+            Err(OpenLogError::Damaged(damage)) => {
+                // After a kill, a database may have transactions that a power failure would undo.
+                if S::IS_DURABLE {
+                    replicated.state.sync()?;
+                }
+                if discard_damage(&disk, &log_options, at.at).map_err(OpenLogError::Open)? {
+                    warn!("{damage}: nothing is lost, because this node does not need that part");
+                }
+                open_log(&disk, &log_options, !peers.is_empty())
+            }
+            opened => opened,
+        }?;
         if let Some(repaired) = &opened.repaired {
             error!("{}: this node will recover the lost entries from its peers", repaired.damage);
         }

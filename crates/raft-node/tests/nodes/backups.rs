@@ -131,6 +131,35 @@ fn a_survivor_is_recovered_with_its_whole_log() {
     new.write_everywhere();
 }
 
+#[test]
+fn damage_to_commands_that_the_state_has_loses_none_of_the_later_ones() {
+    let mut cluster = Cluster::start(1);
+    cluster.write("saved ");
+    cluster.stop(1);
+    let (state, segment) = (cluster.dir(1).join("state"), cluster.dir(1).join("00000001.log"));
+    let saved = std::fs::read(&state).unwrap();
+    cluster.start_node(1, |_| {});
+    cluster.write("logged");
+    cluster.stop(1);
+    std::fs::write(state, saved).unwrap();
+    let flip = |text: &[u8]| {
+        let mut log = std::fs::read(&segment).unwrap();
+        let at = log.windows(text.len()).position(|it| it == text).unwrap();
+        log[at] ^= 1;
+        std::fs::write(&segment, log).unwrap();
+    };
+    let backup = cluster.dir(9);
+    let recover = || raft_node::recover(cluster.dir(1), Text::default(), &backup).unwrap();
+    let whole = recover();
+    flip(b"saved ");
+    assert_eq!(recover(), whole);
+    flip(b"logged");
+    assert!(recover().has_lost_entries && !whole.has_lost_entries);
+    flip(b"mogged");
+    cluster.start_node(1, |_| {});
+    assert_eq!(cluster.write("!"), "saved logged!".len());
+}
+
 fn open(settings: &Settings) -> DiskMap {
     DiskMap::open(&settings.dir.with_extension("database")).unwrap()
 }

@@ -15,6 +15,7 @@ use super::{File, SECTOR_BYTES, SimDisk, State, set_name, told};
 
 /// What a write does when the disk is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum WhenFull {
     /// It fails without effect if the file would grow. Every file takes at least one sector.
     #[default]
