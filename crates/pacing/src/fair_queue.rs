@@ -38,6 +38,7 @@ struct Place {
 struct Item<T> {
     flow: u64,
     bytes: usize,
+    cost: usize,
     value: T,
 }
 
@@ -56,13 +57,18 @@ impl<T> Default for FairQueue<T> {
 impl<T> FairQueue<T> {
     /// Adds an item of this size behind the others of its flow.
     pub fn push(&mut self, flow: u64, bytes: usize, value: T) {
+        self.push_with_cost(flow, bytes, bytes, value);
+    }
+
+    /// Like [`push`](Self::push), for an item that takes a turn as if its size were `cost`.
+    pub fn push_with_cost(&mut self, flow: u64, bytes: usize, cost: usize, value: T) {
         let own = self.flows.entry(flow).or_default();
         own.items += 1;
-        own.last_turn = own.last_turn.max(self.turn) + bytes as u64;
+        own.last_turn = own.last_turn.max(self.turn) + cost as u64;
         self.pushed += 1;
         self.bytes += bytes;
         let place = Place { turn: own.last_turn, arrival: self.pushed };
-        self.items.insert(place, Item { flow, bytes, value });
+        self.items.insert(place, Item { flow, bytes, cost, value });
     }
 
     /// Removes the item whose turn it is.
@@ -104,14 +110,14 @@ impl<T> FairQueue<T> {
         self.bytes
     }
 
-    fn release(&mut self, place: Place, Item { flow, bytes, value }: Item<T>) -> T {
+    fn release(&mut self, place: Place, Item { flow, bytes, cost, value }: Item<T>) -> T {
         self.bytes -= bytes;
         match self.flows.get_mut(&flow) {
             Some(own) if own.items > 1 => {
                 own.items -= 1;
                 // A flow does not pay for an item that was dropped from its end.
                 if own.last_turn == place.turn && place.turn > self.turn {
-                    own.last_turn -= bytes as u64;
+                    own.last_turn -= cost as u64;
                 }
             }
             _ => _ = self.flows.remove(&flow),
@@ -123,6 +129,14 @@ impl<T> FairQueue<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cost_delays_an_item_and_takes_no_space() {
+        let mut queue = FairQueue::default();
+        queue.push_with_cost(1, 10, 1000, "costly");
+        queue.push(2, 20, "plain");
+        assert_eq!((queue.bytes(), queue.pop()), (30, Some("plain")));
+    }
 
     fn drain(queue: &mut FairQueue<u64>) -> Vec<u64> {
         std::iter::from_fn(|| queue.pop()).collect()

@@ -48,6 +48,8 @@ pub trait Application: Debug + Send + 'static {
     /// Returns how many bytes applying a write may store beyond its own, such as those of
     /// values that it copies. They count towards the [backlog](super::ApplyLimits), so that the
     /// leader learns of a full disk before it accepts many such writes.
+    ///
+    /// Such a write needs a [flow](Self::flow). Otherwise it could starve the writes that have one.
     fn extra_bytes(&self, _waiter: &Self::Waiter) -> u64 {
         0
     }

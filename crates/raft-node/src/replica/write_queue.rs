@@ -208,7 +208,9 @@ impl<A: Application> Replica<A> {
         };
         let cost_bytes = self.cost_bytes(&waiter, &command);
         let deadline = Deadline::new(now, timeout.min(LONGEST_TIMEOUT));
-        self.write_queue.waiting.push(flow, cost_bytes, QueuedWrite { waiter, command, deadline });
+        let bytes = command.len() + WRITE_OVERHEAD_BYTES;
+        let write = QueuedWrite { waiter, command, deadline };
+        self.write_queue.waiting.push_with_cost(flow, bytes, cost_bytes, write);
     }
 
     fn cost_bytes(&self, waiter: &A::Waiter, command: &Command) -> usize {
