@@ -39,7 +39,8 @@ pub trait Node: Sync {
         look: impl Fn(&Store) -> T + Send + Sync + 'static,
     ) -> std::result::Result<T, RpcError>;
 
-    /// Lets `ask` send requests to a member. They have the rights of the node, not of the caller.
+    /// Lets `ask` send requests to a member. They have the rights of the node, except that another
+    /// member makes a report with keys or users for the caller.
     ///
     /// # Errors
     ///

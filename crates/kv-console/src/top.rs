@@ -46,7 +46,7 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
     let missing: Value = missing.collect();
     let mut reports: Vec<_> = asked.into_iter().flatten().collect();
 
-    // The members have told this node everything.
+    // This node's own report has everything.
     let (auth, viewer) = (node.inspect(|store| store.auth().clone())?, node.principal());
     auth.authorize(viewer, Need::AnyUser)?;
     if auth.authorize(viewer, Need::Root).is_err() {

@@ -115,8 +115,12 @@ pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failur
         let file = if which.is_dir() { which.join(IDENTITY_FILE) } else { which.into() };
         let found = inspect(&file)?;
         let ids = client.keyring_status()?.authorities;
-        let is_ours = ids.iter().any(|id| is_issued_by(&found, id));
-        if !ids.is_empty() && (!is_ours || !found.hosts.is_empty()) {
+        if ids.is_empty() {
+            let why = "this cluster has no authority of its own: list the certificate in the \
+                       nodes' --client-crl-file";
+            return Err(Failure::Usage(why.into()));
+        }
+        if !ids.iter().any(|id| is_issued_by(&found, id)) || !found.hosts.is_empty() {
             let why = "is not a certificate that a current authority has issued to a user";
             return Err(Failure::Usage(format!("{} {why}", file.display())));
         }

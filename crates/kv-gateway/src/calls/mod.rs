@@ -246,11 +246,22 @@ impl<N: Node> Calls<N> {
         }
     }
 
-    /// Waits until this node has every write that any node has acknowledged.
+    /// Waits until this node has every write that any node has acknowledged. A node that is far
+    /// behind only makes sure that there is a leader.
     pub(crate) async fn confirm(&self) -> Result<(), RpcError> {
-        let mut nothing = Range::key(*b"\0");
-        nothing.options.count_only = true;
-        self.as_node().read(nothing.into()).await.map(|_| ())
+        self.as_node().read(nothing().into()).await.map(|_| ())
+    }
+
+    /// Does the same, but fails on a node that stays behind.
+    pub(crate) async fn confirm_here(&self) -> Result<(), RpcError> {
+        let (node, deadline) = (self.as_node(), Instant::now() + self.shared.timeout);
+        loop {
+            match node.call_here(Rpc::Range(nothing())).await {
+                Err(error) if error.is_temporary() && Instant::now() < deadline => {}
+                result => return result.map(drop),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Runs a check of the caller's rights. A denial counts only after this node has caught up,
@@ -441,6 +452,11 @@ impl<N: Node> Calls<N> {
 
     /// Waits as [`confirm`](Self::confirm) does, but gives up as soon as there is no leader.
     pub(crate) async fn confirm_while_led(&self) {
+        self.while_led(self.confirm()).await;
+    }
+
+    /// Returns the result of `work`, or `None` as soon as there is no leader.
+    pub(crate) async fn while_led<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let leader_lost = async {
             sleep(POLL_INTERVAL).await;
             while self.has_leader().await {
@@ -448,8 +464,8 @@ impl<N: Node> Calls<N> {
             }
         };
         tokio::select! {
-            _ = self.confirm() => {}
-            () = leader_lost => {}
+            result = work => Some(result),
+            () = leader_lost => None,
         }
     }
 
@@ -465,6 +481,13 @@ pub(crate) fn raise(maximum: &AtomicU64, value: u64) -> u64 {
         known if known >= value => known,
         _ => maximum.fetch_max(value, Ordering::AcqRel).max(value),
     }
+}
+
+/// Returns a linearizable read that costs nothing.
+fn nothing() -> Range {
+    let mut nothing = Range::key(*b"\0");
+    nothing.options.count_only = true;
+    nothing
 }
 
 /// The error for a reply that does not match its request.

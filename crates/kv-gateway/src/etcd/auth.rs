@@ -122,7 +122,7 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn authorize(&self, action: Action) -> std::result::Result<(), RpcError> {
         // Nothing decides again later, and this node may not have applied a revocation yet.
         if action != Action::Observe {
-            self.calls.confirm_while_led().await;
+            self.calls.while_led(self.calls.confirm_here()).await.transpose()?;
         }
         let name = if action == Action::Observe { "status" } else { "administration" };
         tokio::select! {

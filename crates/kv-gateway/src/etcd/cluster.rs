@@ -46,7 +46,7 @@ impl<N: Node> Etcd<N> {
         request: MemberListRequest,
     ) -> Result<MemberListResponse> {
         if request.linearizable {
-            self.calls.confirm().await?;
+            self.calls.confirm_here().await?;
         }
         let (header, members) = self.members().await?;
         Ok(MemberListResponse { header: Some(header), members })

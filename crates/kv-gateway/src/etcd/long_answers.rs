@@ -12,9 +12,9 @@ use std::collections::HashMap;
 
 use kv_proto::span::Span;
 use kv_proto::{
-    Command, Delete, DeleteReply, Header, KeyValue, Operation, OperationReply, Part, PutReply,
-    Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Transaction, TransactionReply,
-    Write, WriteOutcome,
+    Bytes, Command, Delete, DeleteReply, Filters, Header, KeyValue, Operation, OperationReply,
+    Part, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Transaction,
+    TransactionReply, Write, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 
@@ -165,6 +165,9 @@ pub(super) fn revision_before(header: &Header, is_change: bool) -> Revision {
     Revision::new(header.revision.get().saturating_sub(u64::from(is_change)))
 }
 
+/// The most keys whose values are read together, when only some of them are returned.
+const KEYS_PER_READ: usize = 128;
+
 /// Goes through the operations of an applied transaction, and reads what each of them saw.
 struct Replay<'a, N: Node> {
     calls: &'a Calls<N>,
@@ -235,25 +238,42 @@ impl<'a, N: Node> Replay<'a, N> {
         let has_values = !options.keys_only && !options.count_only;
         // The values of the whole range may take far more memory than the response.
         let mut whole = Range::new(range.key.clone(), range.range_end.clone());
-        whole.options.keys_only = options.sort_by != SortBy::Value
-            && (!has_values || options.limit.is_some() && options.sort_by == SortBy::Key);
+        let is_whole = options.limit.is_none() && *filters == Filters::default();
+        whole.options.keys_only = options.sort_by != SortBy::Value && !(has_values && is_whole);
         let needs_values = has_values && whole.options.keys_only;
         let mut kvs = self.current(whole).await?;
         let count = kvs.len() as u64;
+        let all: Vec<_> = kvs.iter().filter(|_| needs_values).map(|it| it.key.clone()).collect();
         kvs.retain(|pair| {
             !options.count_only && filters.admit(pair.create_revision, pair.mod_revision)
         });
         let mut reply = sort_and_cut(RangeReply { kvs, count, ..RangeReply::default() }, options);
-        let keys = || reply.kvs.iter().map(|pair| &pair.key).filter(|_| needs_values);
-        if let Some((first, last)) = keys().min().zip(keys().max()) {
-            let pairs = self.current(Range::new(first.to_vec(), [last, &[0][..]].concat())).await?;
-            let mut values: HashMap<_, _> =
-                pairs.into_iter().map(|it| (it.key, it.value)).collect();
-            for pair in &mut reply.kvs {
-                pair.value = values.remove(&pair.key).ok_or_else(unexpected)?;
-            }
+        if needs_values {
+            self.fill_values(&mut reply.kvs, all).await?;
         }
         Ok(reply)
+    }
+
+    /// Reads the values of `pairs`, which are a selection from the keys `all`.
+    async fn fill_values(
+        &self,
+        pairs: &mut [KeyValue],
+        mut all: Vec<Bytes>,
+    ) -> Result<(), RpcError> {
+        all.sort_unstable();
+        let mut missing: HashMap<_, _> = pairs.iter_mut().map(|it| (it.key.clone(), it)).collect();
+        for keys in all.chunks(KEYS_PER_READ) {
+            let mut selected = keys.iter().filter(|key| missing.contains_key(*key));
+            let Some(first) = selected.next() else { continue };
+            let end = [selected.next_back().unwrap_or(first), &[0][..]].concat();
+            for found in self.current(Range::new(first.to_vec(), end)).await? {
+                if let Some(pair) = missing.remove(&found.key) {
+                    // A copy, because it may share its buffer with the values around it.
+                    pair.value = found.value.to_vec().into();
+                }
+            }
+        }
+        if missing.is_empty() { Ok(()) } else { Err(unexpected()) }
     }
 
     /// Returns the pairs as they are after the operations so far, in no order.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use kv_client::{Connection, Deadline};
 use kv_console::Peer;
-use kv_proto::{Header, Member, Rpc, RpcReply, Welcome};
+use kv_proto::admin::ReportTopic;
+use kv_proto::{AdminCall, Caller, Forward, Header, Member, Origin, Rpc, RpcReply, Welcome};
 
 use crate::cluster::node_calls::NodeCalls;
 
@@ -29,13 +30,14 @@ impl Members {
     pub(super) fn ask<T>(
         &self,
         member: &Member,
+        caller: Caller,
         ask: impl Fn(&mut dyn Peer) -> Result<T, String>,
     ) -> Result<T, String> {
         if member.id == self.calls.node_id {
             return ask(&mut Own(self));
         }
         let ask_over = |connection| {
-            let mut other = Other { connection, timeout: self.timeout };
+            let mut other = Other { connection, caller, timeout: self.timeout };
             ask(&mut other).inspect(|_| drop(self.idle().insert(member.id, other.connection)))
         };
         let idle = self.idle().remove(&member.id);
@@ -68,6 +70,7 @@ impl Peer for Own<'_> {
 
 struct Other {
     connection: Connection,
+    caller: Caller,
     timeout: Duration,
 }
 
@@ -77,6 +80,17 @@ impl Peer for Other {
     }
 
     fn call(&mut self, call: Rpc<'_>) -> Result<(Header, RpcReply), String> {
+        let (mut origin, body) = (Vec::new(), call.to_body().map_err(|why| why.to_string())?);
+        // This node may be behind, so the member decides who may see its keys and users.
+        let call = match call {
+            Rpc::Admin(AdminCall::Report(topic))
+                if !matches!(topic, ReportTopic::Metrics | ReportTopic::Trends) =>
+            {
+                Origin::new(self.caller.principal(), self.caller.source(), 0).encode(&mut origin);
+                Rpc::Forward(Forward::on_behalf_of(&origin, &body))
+            }
+            call => call,
+        };
         let answer = self.connection.call(call, &Deadline::after(self.timeout));
         answer.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
     }

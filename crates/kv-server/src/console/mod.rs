@@ -129,7 +129,7 @@ impl kv_console::Node for Call {
         member: &Member,
         ask: impl Fn(&mut dyn Peer) -> Result<T, String>,
     ) -> Result<T, String> {
-        self.console.members.ask(member, ask)
+        self.console.members.ask(member, self.caller, ask)
     }
 
     fn is_paced(&self) -> bool {

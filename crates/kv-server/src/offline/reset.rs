@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use kv_node::auth::hash;
 use kv_proto::auth::Secret;
 use raft_storage::META_FILE;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::OfflineError;
 use crate::config::CREDENTIALS_DIR;
@@ -87,7 +87,7 @@ fn take_turn(dir: &Path) -> Result<File, OfflineError> {
 fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
     // After a rollback, release 0.1.2 would execute a request that was left behind.
     let is_interrupted = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
+    for signal in [SIGINT, SIGQUIT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
     }
     let _lock =

@@ -8,12 +8,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use kv_client::{Client, Connection, Deadline, Kv};
-use kv_gateway::etcd::messages::CompactionRequest;
+use kv_gateway::etcd::messages::{
+    AlarmAction, AlarmRequest, AlarmType, CompactionRequest, MemberListRequest,
+};
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{
     Compact, DiskState, LeaseCommand, Outcome, Put, Rpc, RpcResponse, Setting, Transaction, Write,
 };
+use serde_json::json;
 
+use crate::console;
 use crate::crashes::{assert_all_there, put_all, put_surely};
 use crate::etcd::client::Client as EtcdClient;
 use crate::etcd::json::ask_with;
@@ -215,6 +219,39 @@ fn the_first_node_with_a_full_disk_still_forms_a_majority_with_the_next_leader()
     disks.iter().for_each(SmallDisk::free);
     put_all(&cluster, 50, 60);
     cluster.kill_all();
+}
+
+#[test]
+fn a_node_that_is_stuck_before_a_change_of_rights_gives_nothing_away() {
+    let Some(OnSmallDisks { cluster, disks }) = start(3, &["--verbose"]) else { return };
+    let (cluster, mut root) = add_users(cluster, 3);
+    let full = cluster.leader() % 3 + 1;
+    disks[full - 1].fill();
+    let mut rounds = 0;
+    wait_for("it to fall behind", || {
+        let before = cluster.applied(full);
+        put_surely(&mut root, b"large", &vec![7; 256 << 10]);
+        rounds = if cluster.applied(full) == before { rounds + 1 } else { 0 };
+        (rounds > 10 && disk_state(&cluster, full)? == DiskState::Full).then_some(())
+    });
+    root.change_auth(AuthCommand::Enable).unwrap();
+    put_surely(&mut root, b"later", b"");
+
+    let address = cluster.client_address(full);
+    let ask = json!({ "prefix": "", "order": "requests", "seconds": 60 });
+    let (status, top) = console::call(&address, None, "top", &ask);
+    assert_eq!((status, top["missing"].as_array().unwrap().len()), (200, 2), "{top}");
+    let (_, slow) = console::call(&address, None, "slow", &json!({}));
+    assert_eq!(slow.as_object().unwrap().values().filter(|it| it.is_null()).count(), 2, "{slow}");
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate as _,
+        alarm: AlarmType::Corrupt as _,
+        ..AlarmRequest::default()
+    };
+    let mut etcd = EtcdClient::connect(&address).unwrap();
+    assert_ne!(code(&mut etcd, "/etcdserverpb.Maintenance/Alarm", None, &disarm), 0);
+    let list = MemberListRequest { linearizable: true };
+    assert_ne!(code(&mut etcd, "/etcdserverpb.Cluster/MemberList", None, &list), 0);
 }
 
 #[test]

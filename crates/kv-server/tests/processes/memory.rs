@@ -263,8 +263,11 @@ fn a_transaction_reads_no_more_values_than_it_returns() {
     cluster.restart(1);
     wait_long("read", || client.get(b"key/").is_ok());
     let before = peak_memory_bytes(cluster.pid(1));
+    let newest = r#""limit":600,"sort_target":"MOD","sort_order":"DESCEND""#;
     // Each exceeds what the node returns for a write. The range is from "key/" to "key0".
-    for (option, has_values) in [(r#""keys_only":true"#, false), (r#""limit":600"#, true)] {
+    for (option, has_values) in
+        [(r#""keys_only":true"#, false), (r#""limit":600"#, true), (newest, true)]
+    {
         let range = format!(r#"{{"key":"a2V5Lw==","range_end":"a2V5MA==",{option}}}"#);
         let txn = format!(
             r#"{{"success":[{{"request_put":{{"key":"YQ=="}}}},{{"request_range":{range}}}]}}"#
