@@ -180,9 +180,7 @@ fn with_current_libraries(
     let members = release.programs.iter().map(|program| format!("\"crates/{program}\""));
     let members = members.collect::<Vec<_>>().join(", ");
     let mut text = format!("[workspace]\nresolver = \"3\"\nmembers = [{members}]\n\n");
-    // A lock file cannot have a released crate and the current one with the same version.
-    let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"), "\"");
-    text += &manifest[start..].replacen(version, "\nversion = \"0.1.0\"", 1);
+    text += &manifest[start..];
     for library in release.libraries {
         let path = format!("crates/{library}");
         let current = format!("\"{}\"", root.join(&path).display());

@@ -53,3 +53,6 @@ pub mod shared;
 pub mod snapshots;
 mod state_machine;
 pub mod watches;
+
+/// The version of the product, which a node reports.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -100,7 +100,7 @@ pub(super) fn status(status: &replica::NodeStatus, addresses: &MemberAddresses) 
         applied_index: 0,
         last_index: raft.last.index.get(),
         state_digest: 0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::VERSION.to_owned(),
         disk,
         sending: Vec::new(),
     };

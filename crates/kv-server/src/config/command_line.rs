@@ -17,9 +17,8 @@ use super::timing::TimingMode;
 const DEFAULT_DIR_VARIABLE: &str = "KV_DEFAULT_DATA_DIR";
 
 /// What `--version` prints after the name of the binary.
-static VERSION: LazyLock<String> = LazyLock::new(|| {
-    format!("{} (Quorate, feature level {FEATURE_LEVEL})", env!("CARGO_PKG_VERSION"))
-});
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (Quorate, feature level {FEATURE_LEVEL})", kv_node::VERSION));
 
 /// Run a node of Quorate, a replicated key-value store
 ///

@@ -57,7 +57,7 @@ pub fn prepare(
     }
     if given.is_on("version") {
         // Installers compare the first line with the version that they want.
-        let (etcd, own) = (kv_gateway::etcd::VERSION, env!("CARGO_PKG_VERSION"));
+        let (etcd, own) = (kv_gateway::etcd::VERSION, kv_node::VERSION);
         let own = format!("Quorate Version: {own} (feature level {FEATURE_LEVEL})");
         return Ok(Start::Print(format!("etcd Version: {etcd}\n{own}")));
     }

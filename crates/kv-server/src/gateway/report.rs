@@ -41,7 +41,7 @@ impl Reporter {
         let (peers, peer_connections_refused) = self.peers(round_trips);
         let foreign_nodes = self.meters.network.foreign_nodes().into_iter();
         Report {
-            version: env!("CARGO_PKG_VERSION"),
+            version: kv_node::VERSION,
             peers,
             peer_connections_refused,
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),

@@ -395,7 +395,7 @@ fn send_failures(replies: &Replies, failed: Vec<(RequestId, RpcError)>) {
 }
 
 fn welcome(Header { cluster_id, node_id, .. }: Header, limits: Limits) -> Welcome {
-    let server = env!("CARGO_PKG_VERSION").to_owned();
+    let server = kv_node::VERSION.to_owned();
     Welcome { version: PROTOCOL_VERSION, cluster_id, node_id, limits, server }
 }
 

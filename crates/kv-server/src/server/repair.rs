@@ -69,8 +69,8 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
     let why = format!(
         "{damage}. This node is fetching the state from another member. Until then it votes and \
          accepts entries, but serves no client. This needs a running member with an intact state, \
-         of a release after 0.1.2, and disk space for a second state. If no such member exists any \
-         more, restore a backup, or stop this node and run 'kv-server recover --skip-damaged {}'",
+         of version 0.2.0 or later, and disk space for a second state. If no such member is left, \
+         restore a backup, or stop this node and run 'kv-server recover --skip-damaged {}'",
         settings.data_dir.display()
     );
     warn!("{why}");

@@ -240,7 +240,7 @@ fn respond(
         // calls from then on. etcd's client would not retry the writes among them.
         read_until(&*stream, &mut input, PAUSE_TIMEOUT, |it| has_request(it).then_some(()))?;
     }
-    let (version, started_at) = (env!("CARGO_PKG_VERSION"), notice.started_at);
+    let (version, started_at) = (kv_node::VERSION, notice.started_at);
     Waiting { reason, version, started_at }.serve(stream, http, input, HELLO_TIMEOUT)
 }
 

@@ -162,7 +162,7 @@ fn the_program_writes_its_manual_and_completions() {
 
 #[test]
 fn the_version_names_the_product_and_the_feature_level() {
-    let (version, level) = (env!("CARGO_PKG_VERSION"), kv_proto::FEATURE_LEVEL);
+    let (version, level) = (kv_node::VERSION, kv_proto::FEATURE_LEVEL);
     let (_, out, _) = run(server().arg("--version"));
     assert_eq!(out, format!("kv-server {version} (Quorate, feature level {level})\n"));
 }
