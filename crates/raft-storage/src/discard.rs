@@ -10,7 +10,7 @@
 //! 2. Replace the last segment atomically. It does not continue the one before, which is damage.
 //! 3. Make it the first segment. The next start removes the earlier ones.
 //!
-//! In a quiet log, most sectors were never written. A bad one among those is filled with zeros.
+//! In a quiet log, most sectors were never written. One with a flipped bit is filled with zeros.
 
 use std::io;
 

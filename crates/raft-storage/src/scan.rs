@@ -61,7 +61,7 @@ pub(crate) struct ScanResult {
     pub(crate) torn_until: Option<u32>,
     /// Segments after `end` that were never used.
     pub(crate) unused: Vec<u32>,
-    /// Bad sectors where nothing was written, which only [`Mode::Lenient`] tolerates.
+    /// Unwritten sectors with a flipped bit, which only [`Mode::Lenient`] tolerates.
     pub(crate) strays: Vec<Place>,
     /// The first thing that no crash explains.
     pub(crate) damage: Option<Damage>,
@@ -94,8 +94,8 @@ pub(crate) struct Resumption {
 pub(crate) enum Mode {
     /// Everything.
     Strict,
-    /// Nothing before this record, and no bad sector that is separated from the records of its
-    /// segment by an unwritten one, with no good one after them.
+    /// Nothing before this record, and no single flipped bit in the unwritten sectors after the
+    /// records of a segment.
     Lenient(Option<Resumption>),
 }
 
@@ -384,16 +384,18 @@ impl<D: Disk> Scan<'_, D> {
         end: u32,
     ) -> Result<Option<u32>, Stop> {
         let missing = self.scanned.tail.sequence.saturating_add(1);
-        let (mut written_until, mut strays) = (None, Vec::new());
+        let mut written_until = None;
         for sector in end..reader.sectors {
             let place = Place::new(reader.number, sector);
             match reader.sector(sector)? {
                 Sector::Unwritten => continue,
-                Sector::Bad(bad) if self.is_lenient && sector > end => {
-                    strays.push((place, bad));
+                Sector::Bad(bad) => {
+                    if !(self.is_lenient && reader.is_nearly_unwritten(sector)?) {
+                        return Err(Stop::Damage(place, Fault::Sector(bad)));
+                    }
+                    self.scanned.strays.push(place);
                     continue;
                 }
-                Sector::Bad(bad) => return Err(Stop::Damage(place, Fault::Sector(bad))),
                 Sector::Good(good) => {
                     let proof = proof_in(self.meta, place, good);
                     // The batch of this record was written after the missing record was synced. So
@@ -409,11 +411,6 @@ impl<D: Disk> Scan<'_, D> {
             }
             written_until = Some(sector + 1);
         }
-        // Beside written sectors, a bad one may have been the proof of a loss.
-        if let (Some((place, bad)), Some(_)) = (strays.first(), written_until) {
-            return Err(Stop::Damage(*place, Fault::Sector(*bad)));
-        }
-        self.scanned.strays.extend(strays.iter().map(|(place, _)| *place));
         Ok(written_until)
     }
 }

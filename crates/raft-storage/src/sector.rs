@@ -134,6 +134,20 @@ pub(crate) fn judge(
     Sector::Good(Good { content: &bytes[..CONTENT_BYTES], ordinal, checksum })
 }
 
+/// Returns true if one flipped bit is all that keeps a bad sector from being unwritten.
+pub(crate) fn is_nearly_unwritten(
+    log_id: u64,
+    first_segment: u32,
+    place: Place,
+    bytes: &SectorBytes,
+) -> bool {
+    (0..8 * SECTOR_BYTES).any(|bit| {
+        let mut corrected = *bytes;
+        corrected[bit / 8] ^= 1 << (bit % 8);
+        judge(log_id, first_segment, place, &corrected) == Sector::Unwritten
+    })
+}
+
 fn checksum_of(log_id: u64, bytes: &[u8]) -> u32 {
     wire::checksum_append(wire::checksum(&log_id.to_le_bytes()), &bytes[..CHECKSUM_AT])
 }

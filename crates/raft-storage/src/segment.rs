@@ -44,7 +44,7 @@ use crate::record::{
 };
 use crate::sector::{
     CONTENT_BYTES, Good, Place, SECTOR_BYTES, Sector, SectorBytes, add_checksum, finish_sector,
-    judge, offset_bytes, push_content,
+    is_nearly_unwritten, judge, offset_bytes, push_content,
 };
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSEG\0");
@@ -200,6 +200,12 @@ impl<F: DiskFile> SegmentReader<F> {
     pub(crate) fn sector(&mut self, n: u32) -> io::Result<Sector<'_>> {
         let (log_id, first, place) = (self.log_id, self.first_segment, Place::new(self.number, n));
         Ok(judge(log_id, first, place, self.bytes(n)?))
+    }
+
+    /// Returns true if the bad sector `n` is an unwritten one with a flipped bit.
+    pub(crate) fn is_nearly_unwritten(&mut self, n: u32) -> io::Result<bool> {
+        let (log_id, first, place) = (self.log_id, self.first_segment, Place::new(self.number, n));
+        Ok(is_nearly_unwritten(log_id, first, place, self.bytes(n)?))
     }
 
     fn bytes(&mut self, n: u32) -> io::Result<&SectorBytes> {

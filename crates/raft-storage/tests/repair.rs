@@ -234,13 +234,13 @@ fn damage_is_discarded_exactly_if_the_state_has_every_lost_entry() {
             });
             let (before, position) = (disk.content(), writes[applied - 1].entries[0].at);
             let needed = usize::from(lost.unwrap_or(before_segment));
-            let rest = skip_damage(&disk, &options, position).expect("no error");
-            let last = rest.map(|(_, recovered)| recovered.last);
+            let kept = skip_damage(&disk, &options, position).expect("no error");
+            let end = kept.map(|(_, recovered)| recovered.last);
             assert_eq!(disk.content(), before, "skipping changes nothing");
             let is_discarded = discard_damage(&disk, &options, position).expect("no error");
             // Nothing says what the last record had.
             assert_eq!(is_discarded, needed <= applied && needed < 11, "{name} {sector} {applied}");
-            assert_eq!(last, is_discarded.then_some(at(3, 11)));
+            assert_eq!(end, is_discarded.then_some(at(3, 11)));
             if is_discarded {
                 check_discarded(&disk, &options, &writes, applied);
             } else {
@@ -292,16 +292,17 @@ fn damage_where_nothing_was_written_costs_no_entry() {
             check_discarded(&disk.crash(|_| false, 0), &options, &writes, 0);
         }
     }
-    // With a written sector nearby, the bad one may have shown that a lost record was durable.
-    let (mut log, _) = open(&good, &options);
-    let batch = [12, 13, 14].map(|n| write(3, 11, vec![filler(3, n, 300)]));
-    log.append(&batch).expect("written");
-    drop(log);
-    good.corrupt("00000003.log", |bytes| {
-        bytes[2 * SECTOR..3 * SECTOR].fill(0);
-        bytes[4 * SECTOR + 7] ^= 1;
-    });
+    // Anything but a flipped bit may be what is left of acknowledged records.
+    good.corrupt("00000003.log", |bytes| bytes[3 * SECTOR..4 * SECTOR].fill(0x55));
     assert!(!discard_damage(&good, &options, at(2, 7)).expect("no error"));
+}
+
+#[test]
+fn a_damaged_first_header_costs_no_entry_even_without_a_state() {
+    let (disk, options, writes) = written();
+    disk.corrupt(FIRST, |bytes| bytes[40] ^= 4);
+    assert!(discard_damage(&disk, &options, at(0, 0)).expect("no error"));
+    check_discarded(&disk, &options, &writes, 0);
 }
 
 #[test]
