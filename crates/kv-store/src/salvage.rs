@@ -103,6 +103,18 @@ impl Salvage {
         Ok(Some(Self { store, placeholders, losses, has_diverged }))
     }
 
+    /// Returns the position of the last commit on `from` that a salvage can read. It needs the
+    /// empty disk `scratch`.
+    pub fn last_commit(
+        from: impl StateDisk,
+        scratch: impl StateDisk,
+    ) -> Result<Option<Position>, StoreError> {
+        let (from, scratch) = (Files::new(from), Files::new(scratch));
+        copy_corrected(&from, &scratch, CORRECTED_MANIFEST)?;
+        let last = Remains::read(&from, (&scratch, CORRECTED_MANIFEST), u64::MAX)?;
+        Ok(last.map(|it| it.state.checkpoint.position))
+    }
+
     /// The last applied entry.
     pub fn position(&self) -> Position {
         self.store.position()

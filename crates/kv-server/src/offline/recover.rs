@@ -170,7 +170,12 @@ pub(super) fn after_harmless_damage(
     disk: &FileDisk,
     identity: &LogIdentity,
 ) -> Result<Option<(Log<FileDisk>, Recovered)>, OpenError> {
-    let stored = position(damaged::remains(disk.clone(), 0).position());
+    let corrected = || {
+        let scratch = tempfile::tempdir().ok()?;
+        Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()?
+    };
+    let intact = Some(damaged::remains(disk.clone(), 0).position()).filter(|it| it.index > 0);
+    let stored = position(intact.or_else(corrected).unwrap_or_default());
     raft_storage::skip_damage(disk, &log_options(identity), stored)
 }
 

@@ -23,24 +23,24 @@ pub(super) fn repair(
     recovered: &Recovered,
 ) -> Result<(), StartError> {
     let Some(damage) = recovered.damage.clone() else { return Ok(()) };
-    let applied = stored(settings, recovered);
+    let state = damaged::remains(disk.clone(), recovered.start.index.get());
+    let has_other_voter = members(settings, &state, recovered).map_or_else(
+        || has_peers(settings),
+        |it| it.voters.iter().chain(it.outgoing.iter().flatten()).any(|id| *id != options.node_id),
+    );
+    // Another voter can replace a damaged state. Otherwise it may need every entry that is left.
+    let replaceable = has_other_voter.then(|| position(state.position()));
+    let applied = stored(settings, recovered).or(replaceable).unwrap_or(Position::ORIGIN);
     // It holds the lock that a repair needs.
     drop(log);
-    if let Some(applied) = applied
-        && raft_storage::discard_damage(disk, options, applied)?
-    {
+    if raft_storage::discard_damage(disk, options, applied)? {
         warn!(
             "{damage}. Nothing is lost: this node does not need that part of its log, and has \
              discarded it. Damage is a sign of a failing disk"
         );
         return Ok(());
     }
-    let members = members(settings, disk, recovered);
-    let has_other_voter = |members: &ClusterConfig| {
-        let mut voters = members.voters.iter().chain(members.outgoing.iter().flatten());
-        voters.any(|id| *id != options.node_id)
-    };
-    if !members.as_ref().map_or_else(|| has_peers(settings), has_other_voter) {
+    if !has_other_voter {
         return Err(StartError::Damaged { damage, dir: settings.data_dir.display().to_string() });
     }
     if let Some(Repaired { damage, kept, set_aside }) = raft_storage::repair(disk, options)? {
@@ -71,8 +71,7 @@ fn stored(settings: &Settings, recovered: &Recovered) -> Option<Position> {
 
 /// Returns the members, unless only the part of the log before the damage names them. That may be
 /// any time ago.
-fn members(settings: &Settings, disk: &FileDisk, recovered: &Recovered) -> Option<ClusterConfig> {
-    let state = damaged::remains(disk.clone(), recovered.start.index.get());
+fn members(settings: &Settings, state: &Store, recovered: &Recovered) -> Option<ClusterConfig> {
     let applied = Some(state.applied_index()).filter(|it| *it > 0)?;
     match recovered.configs.last().filter(|(at, _)| at.get() > applied) {
         Some((_, members)) => Some(ClusterConfig::clone(members)),

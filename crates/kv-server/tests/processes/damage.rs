@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use kv_proto::MemberCommand;
@@ -237,6 +238,53 @@ fn a_start_destroys_nothing_of_a_damaged_state_beside_a_damaged_log() {
         cluster.restart(1);
         assert_all_there(&cluster, WRITES);
     }
+}
+
+#[test]
+fn a_damaged_value_beside_old_damage_in_the_log_costs_no_vote() {
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
+    put_all(&cluster, 0, WRITES);
+    cluster.client().put(b"victim", b"damaged value").unwrap();
+    wait_until_equal(&cluster, 3);
+    cluster.stop(1);
+    cluster.kill(3);
+    flip_bit(&cluster.data(1), 10);
+    damage_value(&cluster.data(1), b"damaged value");
+    cluster.spawn(1);
+    put_all(&cluster, WRITES, WRITES + 1);
+    assert_all_there(&cluster, WRITES + 1);
+}
+
+#[test]
+fn the_state_of_a_lagging_member_does_not_replace_the_only_copy() {
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
+    put_all(&cluster, 0, WRITES / 2);
+    wait_until_equal(&cluster, 3);
+    cluster.stop(2);
+    put_all(&cluster, WRITES / 2, WRITES);
+    wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
+    cluster.stop(1);
+    cluster.kill(3);
+    let (data, manifest) = (cluster.data(1), cluster.data(1).join("state.manifest"));
+    flip_bit(&data, 10);
+    let mut bytes = fs::read(&manifest).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&manifest, bytes).unwrap();
+    let (_, verified, _) = run(server().args(["log", "verify"]).arg(&data));
+    assert!(verified.contains("keeps the log up to"), "{verified}");
+
+    cluster.restart(2);
+    cluster.spawn(1);
+    wait_for("a repair", || cluster.said(1).contains("is fetching the state").then_some(()));
+    // Nothing must happen: this is many times as long as a copy takes.
+    thread::sleep(Duration::from_secs(3));
+    cluster.kill_all();
+    let flags = ["recover", "--yes", "--skip-damaged", "--data-dir"];
+    let (code, out, said) = run(server().args(flags).arg(&data));
+    assert_eq!(code, Some(0), "{out}{said}");
+    cluster.restart(1);
+    assert_all_there(&cluster, WRITES);
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! sends no snapshot, and leads only to pass on entries that nobody else has.
 //!
 //! 1. Every state is committed, so any member can give one, also without a leader. It only has to
-//!    reach the start of this node's log.
+//!    reach the start of this node's log. But if the log has lost its end too, the damaged state
+//!    may be the only copy of those entries: it stays until a leader has sent them again.
 //! 2. The copy bypasses the core, whose own installation would empty the log. The node restarts
 //!    with it, and keeps every later entry.
 //! 3. The node asks one member again and again, for as long as that *promises* a snapshot. After a
@@ -100,9 +101,9 @@ impl<A: Application> Replica<A> {
             let next = fetch.peers.iter().find(|id| Some(**id) > last).or(fetch.peers.first());
             fetch.donor = next.map(|id| (*id, now + 2 * self.election_timeout_max));
         }
-        if let Some((donor, _)) = fetch.donor.filter(|_| !fetch.has_state) {
-            let log_start = self.raft.status().start.index;
-            effects.push(self.repair_message(donor, REQUEST_ID, log_start));
+        let log = self.raft.status();
+        if let Some((donor, _)) = fetch.donor.filter(|_| !fetch.has_state && !log.recovering) {
+            effects.push(self.repair_message(donor, REQUEST_ID, log.start.index));
         }
     }
 
@@ -158,7 +159,8 @@ impl<A: Application> Replica<A> {
     /// Installs a copy that has arrived, if this node needs it and the log can follow it.
     pub(super) fn on_copy_arrived(&mut self, message: Message, effects: &mut Vec<Effect<A>>) {
         let fits = |at: Position| {
-            at.index > self.raft.commit() || self.raft.term_at(at.index) == Some(at.term)
+            !self.raft.status().recovering
+                && (at.index > self.raft.commit() || self.raft.term_at(at.index) == Some(at.term))
         };
         match (message.body, &mut self.repair.fetch) {
             (Body::Snapshot(snapshot), Some(fetch)) if !fetch.has_state && fits(snapshot.at) => {
