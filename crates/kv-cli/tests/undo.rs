@@ -226,6 +226,25 @@ fn an_undo_loses_no_value_that_was_moved_from_a_key_that_stays_deleted() {
 }
 
 #[test]
+fn an_undo_loses_no_value_that_was_moved_from_a_key_with_a_new_holder() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 1f; kv lease grant 600 --id 2f; kv put app/a only --lease 1f");
+    desk.sh("kv put app/b other; kv mv app/a app/b --force; kv put app/a new --lease 2f");
+    desk.fails("kv undo app/ --prefix --revision 4", 3, "--force");
+    desk.expect("kv get app/b", "only\n");
+}
+
+#[test]
+fn an_undo_of_one_key_makes_no_lock_permanent() {
+    let desk = Desk::new();
+    desk.sh("kv lease grant 600 --id 1f; kv put lock/1f '' --lease 1f; kv lease revoke 1f");
+    desk.fails("kv undo lock/1f", 3, "--force");
+    desk.expect("kv list lock/", "");
+    desk.sh("kv undo lock/1f --force");
+    desk.expect("kv list lock/", "lock/1f\n");
+}
+
+#[test]
 fn an_undo_names_a_key_that_regains_a_lease() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");

@@ -111,6 +111,11 @@ pub(crate) fn undo(
     let had_lease = difference.before.as_ref().and_then(|pair| pair.lease);
     let (revision, lease) = match write(&difference) {
         Err(error) if is_lease_missing(&error) => {
+            if !is_forced && difference.before.as_ref().is_some_and(restore::is_lock) {
+                let why = "it looks like a lock whose lease has ended, which nobody would ever \
+                           release; to restore it without a lease, add --force";
+                return Err(Failure::Comparison(why.into()));
+            }
             difference.before.iter_mut().for_each(|pair| pair.lease = None);
             (write(&difference), None)
         }

@@ -1,6 +1,6 @@
 //! The write of `undo`: gives keys their earlier values, unless another client is faster.
 
-use kv_client::kv_proto::{self, Compare, Delete, Operation, Revision, Transaction};
+use kv_client::kv_proto::{self, Compare, Delete, KeyValue, Operation, Revision, Transaction};
 use kv_client::{Client, Error};
 
 use crate::keys::batch;
@@ -59,4 +59,9 @@ pub(super) fn warn_of_leases(reverted: &[Difference]) {
             escape::abridged(example.key())
         ));
     }
+}
+
+/// Returns true for the key of a lock or an election, which ends with the id of its lease.
+pub(super) fn is_lock(pair: &KeyValue) -> bool {
+    pair.lease.is_some_and(|id| pair.key.ends_with(format!("/{id}").as_bytes()))
 }

@@ -56,9 +56,12 @@ pub(crate) fn run(
         Revisions::From(_) => (since(kv, prefix, before, now)?, BTreeSet::new()),
         Revisions::Only(spans) => only(kv, &parts, (spans, is_forced), now)?,
     };
-    let (locks, expired) = (skip_locks(&mut all), skip_expired(&mut all, kv)?);
+    let held =
+        if matches!(revisions, Revisions::From(_)) { skip_held(&mut all) } else { Vec::new() };
+    let (expired, locks) = (skip_expired(&mut all, kv)?, skip_locks(&mut all));
     if !is_forced {
-        let skipped: BTreeSet<_> = locks.iter().chain(&expired).map(Difference::key).collect();
+        let skipped: BTreeSet<_> =
+            [&held, &expired, &locks].into_iter().flatten().map(Difference::key).collect();
         let is_restored = |key: &[u8]| {
             key.starts_with(prefix) && !overwritten.contains(key) && !skipped.contains(key)
         };
@@ -100,7 +103,8 @@ pub(crate) fn run(
     let mut reasons = Vec::from_iter(overwritten.first().map(|example| {
         format!(
             "{} of the keys stay as they are, because later revisions have changed them: see \
-             'history' for {} and the others; --force reverts those that have the same value again",
+             'history' for {} and the others; --force reverts those that have the same value \
+             again, even if that discards a value that was moved there",
             overwritten.len(),
             escape::abridged(example)
         )
@@ -166,17 +170,21 @@ fn since(
 ) -> Result<Vec<Difference>, Failure> {
     let mut all = differences(kv, prefix, before, now);
     all.compares_leases = true;
-    let mut all = all.collect::<Result<Vec<_>, _>>()?;
-    // A lock must not be taken from its holder.
+    Ok(all.collect::<Result<_, _>>()?)
+}
+
+/// Leaves out the keys that have a new lease, and returns them: a lock must not be taken from its
+/// holder.
+fn skip_held(all: &mut Vec<Difference>) -> Vec<Difference> {
     let is_held = |it: &mut Difference| {
         let Some(holder) = it.after.as_ref().and_then(|pair| pair.lease) else { return false };
         it.before.as_ref().is_none_or(|pair| pair.lease.is_some_and(|earlier| earlier != holder))
     };
-    let held = all.extract_if(.., is_held).count();
-    if held > 0 {
-        output::warn(&format!("{held} of the keys stay, because they have a new lease"));
+    let held: Vec<_> = all.extract_if(.., is_held).collect();
+    if !held.is_empty() {
+        output::warn(&format!("{} of the keys stay, because they have a new lease", held.len()));
     }
-    Ok(all)
+    held
 }
 
 /// Returns the keys that these revisions have changed, and apart from them those that other
@@ -240,14 +248,11 @@ fn only(
     Ok((all, overwritten))
 }
 
-/// Leaves out the keys of locks and elections, which end with the id of their lease, and returns
-/// them. A holder may not notice a deletion, and would never release a revived lock again.
+/// Leaves out the keys of locks and elections, and returns them. A holder may not notice a
+/// deletion, and would never release a revived lock again.
 fn skip_locks(all: &mut Vec<Difference>) -> Vec<Difference> {
-    let is_lock = |pair: &KeyValue| {
-        pair.lease.is_some_and(|id| pair.key.ends_with(format!("/{id}").as_bytes()))
-    };
     let skipped: Vec<_> =
-        all.extract_if(.., |it| it.before.iter().chain(&it.after).any(is_lock)).collect();
+        all.extract_if(.., |it| it.before.iter().chain(&it.after).any(restore::is_lock)).collect();
     if let Some(example) = skipped.first() {
         output::warn(&format!(
             "{} of the keys stay as they are, because they look like locks: 'undo KEY' reverts \
