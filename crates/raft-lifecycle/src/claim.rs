@@ -15,8 +15,20 @@ use crate::roster::{Lineage, RosterPeer};
 pub struct Claim {
     /// The member, its cluster, and the address of one of its nodes.
     pub member: Former,
-    /// Whether the cluster has a majority now.
-    pub is_running: bool,
+    /// How much of the cluster runs now.
+    pub presence: Presence,
+}
+
+/// How much of a cluster responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Presence {
+    /// No node.
+    Silent,
+    /// Too few nodes to know its members.
+    Minority,
+    /// A node that is connected to a majority.
+    Majority,
 }
 
 impl Claim {
@@ -32,9 +44,9 @@ impl Claim {
         // timeline.
         let is_same =
             cluster_id == own.cluster_id && own.timeline.is_none_or(|it| Some(it) == timeline);
-        // Beside a running original, a successor is only a copy.
+        // Beside any node of the original, a successor is only a copy.
         is_same
-            || !self.is_running
+            || self.presence == Presence::Silent
                 && lineage.is_some_and(|it| it.predecessors.contains(&own.cluster_id))
     }
 }
@@ -47,14 +59,18 @@ pub(crate) fn claims(intent: &Intent, marks: &Marks, clusters: &[Cluster<'_>]) -
     let running = || clusters.iter().filter(|it| it.reaches_majority());
     let of_running = running().filter_map(|cluster| {
         let member = cluster.former(cluster.source.peers.iter().find(is_here)?);
-        Some(Claim { member, is_running: true })
+        Some(Claim { member, presence: Presence::Majority })
     });
     let is_heeded = marks.resolution != Some(Resolution::Separate);
     // Without a timeline, the mark may only repeat what the flags say.
     let stored = marks.former.clone().filter(|former| {
         former.timeline.is_some() && running().all(|it| it.source.timeline != former.timeline)
     });
-    let stored = stored.map(|member| Claim { member, is_running: false });
+    let stored = stored.map(|member| {
+        let is_own = |it: &&Cluster<'_>| it.source.timeline == member.timeline;
+        let responds = clusters.iter().filter(is_own).any(|it| !it.current.is_empty());
+        Claim { presence: if responds { Presence::Minority } else { Presence::Silent }, member }
+    });
     of_running.chain(stored).filter(|_| is_heeded).collect()
 }
 
@@ -68,11 +84,11 @@ mod tests {
     fn only_the_same_timeline_or_the_successor_of_a_stopped_cluster_is_admitted() {
         let member = Former { timeline: Some(7), ..Former::new(NodeId::new(2), 1, "a:1") };
         let successor = Lineage { predecessors: vec![1], ..Lineage::default() };
-        for is_running in [true, false] {
-            let claim = Claim { member: member.clone(), is_running };
+        for presence in [Presence::Silent, Presence::Minority, Presence::Majority] {
+            let claim = Claim { member: member.clone(), presence };
             assert!(claim.admits(1, Some(7), None));
             assert!(!claim.admits(1, Some(8), None) && !claim.admits(1, None, None));
-            assert_eq!(claim.admits(9, Some(8), Some(&successor)), !is_running);
+            assert_eq!(claim.admits(9, Some(8), Some(&successor)), presence == Presence::Silent);
         }
     }
 }

@@ -277,10 +277,18 @@ impl<'a> Cluster<'a> {
         let source = self.source;
         let roles = source.peers.iter().map(|peer| (peer.id, peer.is_voter));
         let roles = roles.chain([(source.node_id, source.is_voter)]);
-        let voters: Vec<_> = roles.filter(|(_, is_voter)| *is_voter != Some(false)).collect();
-        let is_recovering = |id| self.current.iter().any(|it| it.node_id == id && it.is_recovering);
-        let intact = voters.iter().filter(|(id, _)| *id != seat.id && !is_recovering(*id)).count();
-        // One of two voters is elected with the help of a recovering one.
-        2 * intact > voters.len() || (intact, voters.len()) == (1, 2)
+        let roster_of = |id| self.current.iter().find(|it| it.node_id == id);
+        let is_intact = |id| id != seat.id && roster_of(id).is_none_or(|it| !it.is_recovering);
+        let last_of = |id| roster_of(id)?.last;
+        let (voters, learners): (Vec<_>, Vec<_>) =
+            roles.partition(|(_, is_voter)| *is_voter != Some(false));
+        let intact: Vec<_> = voters.iter().map(|it| it.0).filter(|id| is_intact(*id)).collect();
+        match intact[..] {
+            // A recovering voter helps to elect the other of two, if every learner grants its vote.
+            [other] if voters.len() == 2 => learners.iter().all(|(id, _)| {
+                is_intact(*id) && last_of(other).is_none_or(|last| last_of(*id) <= Some(last))
+            }),
+            _ => 2 * intact.len() > voters.len(),
+        }
     }
 }

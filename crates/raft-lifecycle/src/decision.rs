@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 
-use crate::claim::{Claim, claims};
+use crate::claim::{Claim, Presence, claims};
 use crate::cluster::{Cluster, Standing, clusters};
 use crate::intent::{Bootstrap, Intent, differ};
 use crate::marks::{Former, Marks, Resolution};
@@ -149,7 +149,7 @@ impl<'a> EmptyNode<'a> {
     /// Decides for a node that has contacts. Their addresses may belong to another cluster by now.
     fn join(&self) -> Decision {
         let claims = claims(self.intent, self.marks, &self.clusters);
-        let running = claims.iter().find(|it| it.is_running);
+        let running = claims.iter().find(|it| it.presence == Presence::Majority);
         let is_unasked = |address| !self.survey.current.contains_key(address);
         let is_known = self.survey.has_listened
             && !self.survey.addresses(self.intent, self.marks).iter().any(is_unasked);

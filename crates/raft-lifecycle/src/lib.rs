@@ -38,7 +38,7 @@ mod survey;
 
 pub use address_book::{AddressBook, Addresses};
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
-pub use claim::Claim;
+pub use claim::{Claim, Presence};
 pub use decision::{Contents, Decision, Place, Plan, decide};
 pub use intent::{Bootstrap, Intent};
 pub use joining::{HOST_GENERATION, WantedId, choose_id};

@@ -97,8 +97,8 @@ impl fmt::Display for Reason {
             ),
             Self::NoLeaderWithout => write!(
                 f,
-                "rejoining requires a leader, but too few of the other members are voters with all \
-                 their data"
+                "rejoining requires a leader, and the other members could not elect one without \
+                 this node"
             ),
             Self::SeatUnconfirmed(silent) => write!(
                 f,

@@ -70,6 +70,8 @@ pub struct Roster {
     pub timeline: Option<u64>,
     /// Its last applied entry. Of two rosters, the one with the later entry is more recent.
     pub applied: Position,
+    /// The last entry of its log. Version 0.1.2 does not report it.
+    pub last: Option<Position>,
     /// The other members, and the nodes that are about to join.
     pub peers: Vec<RosterPeer>,
     /// Its data directory. Version 0.1.2 does not report it.
@@ -112,6 +114,7 @@ impl Roster {
             cluster_id,
             timeline: None,
             applied: Position::ORIGIN,
+            last: None,
             peers: Vec::new(),
             directory: None,
             is_voter: None,

@@ -300,14 +300,14 @@ impl Discoverer {
     }
 
     fn roster(&self, shared: &Shared) -> Roster {
-        let Discovery { applied, names, members, marks, is_recovering, .. } =
+        let Discovery { applied, last, names, members, marks, is_recovering, .. } =
             lock(&self.state).clone();
         // A node that has just joined has no configuration yet.
         let members = members.filter(|members| !members.voters.is_empty());
         let is_voter = |id| members.as_ref().map(|members| members.is_voter(id));
         let mut roster = Roster::new(shared.me.node_id, "", shared.me.cluster_id);
         roster.timeline = shared.known_peers.profile().timeline;
-        roster.applied = applied;
+        (roster.applied, roster.last) = (applied, Some(last));
         roster.directory = shared.me.claim.directory;
         roster.is_voter = is_voter(shared.me.node_id);
         roster.is_recovering = is_recovering;

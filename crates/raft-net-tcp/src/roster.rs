@@ -45,6 +45,7 @@ enum WireState {
         /// For each peer of the roster: its directory, whether it votes, and its name.
         peers: Vec<(Option<DirectoryId>, Option<bool>, Option<String>)>,
         is_recovering: bool,
+        last: Option<WirePosition>,
     },
     New {
         id: u64,
@@ -169,7 +170,8 @@ pub(crate) fn ask(
         return Ok(Response::Running(roster));
     }
     Ok(match codec::decode(rest).map(|(state, _)| state) {
-        Ok(WireState::Running { directory, is_voter, lineage, peers, is_recovering }) => {
+        Ok(WireState::Running { directory, is_voter, lineage, peers, is_recovering, last }) => {
+            roster.last = last.map(Into::into);
             roster.is_recovering = is_recovering;
             roster.directory = directory;
             roster.is_voter = is_voter;
@@ -245,8 +247,9 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
                 cluster_id, timeline, directory, is_voter, lineage, is_recovering, ..
             } = roster;
             let (node_id, applied) = (roster.node_id.get(), roster.applied.into());
+            let last = roster.last.map(Into::into);
             wire = WireRoster { node_id, cluster_id, timeline, applied, peers };
-            WireState::Running { directory, is_voter, lineage, peers: further, is_recovering }
+            WireState::Running { directory, is_voter, lineage, peers: further, is_recovering, last }
         }
         Response::New { id, cluster_id, token } => {
             WireState::New { id: id.get(), cluster_id, token }

@@ -17,7 +17,7 @@ use kv_node::members::Members;
 use kv_proto::{MemberCommand, MemberRecord, NewMember, Outcome, Wanted};
 use log::info;
 use raft_core::NodeId;
-use raft_lifecycle::{Claim, Former, Intent, Marks, WantedId, choose_id};
+use raft_lifecycle::{Claim, Former, Intent, Marks, Presence, WantedId, choose_id};
 use raft_node::Rejoin;
 use raft_node::life_cycle::Markers;
 
@@ -57,19 +57,25 @@ pub(super) fn join(
     }
     let flag = if settings.has_etcd_layout() { "--initial-cluster" } else { "--join" };
     let is_contact = |it: &Claim| contacts.iter().any(|at| at.to_string() == it.member.source);
-    obstacles.extend(claims.iter().filter(|it| !(it.is_running && is_contact(it))).map(|claim| {
-        let (address, dir) = (&claim.member.source, settings.data_dir.display());
-        if claim.is_running {
-            format!(
-                "the cluster of {address} has a member at this node's address: if this is that \
-                 member, add {address} to {flag}, and otherwise remove the member from that cluster"
-            )
-        } else {
-            format!(
-                "this node was a member of a cluster at {address}, which has no majority now: \
-                 start its members or, if it is gone, run 'kv-server resolve {dir} --separate'"
-            )
-        }
+    let dir = settings.data_dir.display();
+    obstacles.extend(claims.iter().filter_map(|claim| {
+        let address = &claim.member.source;
+        let (what, remedy) = match claim.presence {
+            Presence::Majority if is_contact(claim) => return None,
+            Presence::Majority => {
+                return Some(format!(
+                    "the cluster of {address} has a member at this node's address: if this is that \
+                     member, add {address} to {flag}, and otherwise remove the member from that \
+                     cluster"
+                ));
+            }
+            Presence::Minority => ("has no majority now", "start its other members"),
+            _ => ("does not respond there", "start it"),
+        };
+        Some(format!(
+            "this node was a member of a cluster at {address}, which {what}: {remedy} or, if it is \
+             gone or was restored, run 'kv-server resolve {dir} --separate'"
+        ))
     }));
     Ok(Joined::NotYet(obstacles.join("; ")))
 }
@@ -84,7 +90,13 @@ fn attempt(settings: &Settings, contact: &Address, claims: &[Claim]) -> Result<J
     let at_address = view.members.iter().find(|it| it.raft_address == own.to_string());
     // An operator who has announced the node there has chosen that cluster.
     let record = at_address.and_then(|member| view.records.get(&member.id));
-    let is_chosen = claims.is_empty() || record.is_some_and(MemberRecord::is_announced);
+    let is_announced = record.is_some_and(MemberRecord::is_announced);
+    // So has one who has restored a cluster with a seat for it, in place of the silent claimant.
+    let seat = at_address.and_then(|it| view.roster.as_ref()?.peer(NodeId::new(it.id)));
+    let is_replaced =
+        |it: &Claim| it.presence == Presence::Silent && it.member.cluster_id != view.cluster_id;
+    let is_expected = seat.is_some_and(|it| !it.was_met) && claims.iter().all(is_replaced);
+    let is_chosen = claims.is_empty() || is_announced || is_expected;
     let lineage = view.roster.as_ref().map(|it| &it.lineage);
     if !is_chosen && !claims.iter().any(|it| it.admits(view.cluster_id, view.timeline(), lineage)) {
         return Ok(Joined::NotYet("it belongs to another cluster".into()));

@@ -87,11 +87,10 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
              with 'kv-cli member remove' or, without a quorum, run 'kv-server recover' on a node \
              that has the data. If their cluster is a leftover, stop it and run {separate}"
         ),
-        Reason::NoLeaderWithout => {
-            "Put this node's volume back. If it is lost and no leader appears, \
-            run 'kv-server recover' on the node with the most data, or restore a backup"
-                .into()
-        }
+        Reason::NoLeaderWithout => "Put this node's volume back, or let the other members catch \
+            up: 'kv-cli status' shows a full disk. Otherwise run 'kv-server recover' on the node \
+            with the most data, or restore a backup"
+            .into(),
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
         Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),

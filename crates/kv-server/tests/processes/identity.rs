@@ -69,6 +69,23 @@ fn resolve(machines: &Machines, at: usize, how: &str) {
     offline("resolve", &[machines.data(at).to_str().unwrap(), how]);
 }
 
+fn save_backup(machines: &Machines) -> String {
+    let backup = machines.data(1).with_extension("backup");
+    let pieces = machines.client_of(1).backup(kv_client::BackupOptions::default()).unwrap();
+    let bytes: Vec<u8> = pieces.flat_map(|piece| piece.unwrap().bytes.to_vec()).collect();
+    fs::write(&backup, bytes).unwrap();
+    backup.to_str().unwrap().to_owned()
+}
+
+/// Restores a machine as one of three members, and returns its flags.
+fn restore(machines: &Machines, at: usize, backup: &str) -> [String; 4] {
+    let (list, dir) = (machines.list([(1, 1), (2, 2), (3, 3)]), machines.data(at));
+    let place = ["--node-id", &at.to_string(), "--cluster", &list];
+    let files = ["--snapshot", backup, "--data-dir", dir.to_str().unwrap()];
+    offline("restore", &[place, files].concat());
+    place.map(str::to_owned)
+}
+
 fn copy_data(machines: &Machines, from: usize, to: usize) {
     let copied = Command::new("cp").arg("-a").args([from, to].map(|at| machines.data(at))).status();
     assert!(copied.unwrap().success());
@@ -172,17 +189,32 @@ fn a_node_does_not_lock_out_its_volume_for_a_rejoin_that_cannot_finish() {
     let mut machines = founded_by_three();
     (1..=3).for_each(|at| machines.assert_follows(at));
     (1..=3).for_each(|at| machines.kill(at));
-    // Without the end of its log, node 3 is recovering, as it is while it copies a snapshot.
-    let log = fs::File::options().write(true).open(machines.data(3).join("00000001.log"));
-    log.unwrap().set_len(1536).unwrap();
-    let volume = machines.data(2).with_extension("real");
-    fs::rename(machines.data(2), &volume).unwrap();
+    assert_waits_for_its_volume(&mut machines, 2, 3);
+}
+
+/// Starts three stopped machines, of which one lacks its volume and one is recovering.
+fn assert_waits_for_its_volume(machines: &mut Machines, at: usize, recovering: usize) {
+    // Without the end of its log, a node is recovering, as it is while it copies a snapshot.
+    let log = machines.data(recovering).join("00000001.log");
+    fs::File::options().write(true).open(log).unwrap().set_len(1536).unwrap();
+    let volume = machines.data(at).with_extension("real");
+    fs::rename(machines.data(at), &volume).unwrap();
     (1..=3).for_each(|at| machines.start(at));
-    assert_waits(&mut machines, 2, "rejoining requires a leader");
-    machines.empty(2);
-    fs::rename(&volume, machines.data(2)).unwrap();
-    machines.start(2);
-    assert_is_back(&mut machines, 2, 2);
+    assert_waits(machines, at, "rejoining requires a leader");
+    machines.empty(at);
+    fs::rename(&volume, machines.data(at)).unwrap();
+    machines.start(at);
+    assert_is_back(machines, at, at as u64);
+}
+
+#[test]
+fn one_of_two_voters_does_not_rejoin_beside_a_learner_that_prevents_an_election() {
+    let mut machines = Machines::found(2, &[]);
+    machines.client_of(1).put(PRECIOUS, b"").unwrap();
+    let learner = machines.join(&[1], &["--learner"]);
+    (1..=3).for_each(|at| machines.assert_follows(at));
+    (1..=3).for_each(|at| machines.kill(at));
+    assert_waits_for_its_volume(&mut machines, 2, learner);
 }
 
 #[test]
@@ -232,20 +264,32 @@ fn emptied_founders_find_a_recovered_pod_that_their_flags_do_not_list() {
 fn one_restored_founder_is_enough_and_the_empty_ones_elect_none_of_themselves() {
     let mut machines = pods(3);
     install(&mut machines, 3);
-    let backup = machines.data(1).with_extension("backup");
-    let pieces = machines.client_of(1).backup(kv_client::BackupOptions::default()).unwrap();
-    let bytes: Vec<u8> = pieces.flat_map(|piece| piece.unwrap().bytes.to_vec()).collect();
-    fs::write(&backup, bytes).unwrap();
+    let backup = save_backup(&machines);
     (1..=3).for_each(|at| machines.empty(at));
-    let list = machines.list([(1, 1), (2, 2), (3, 3)]);
-    let (backup, dir) = (backup.to_str().unwrap(), machines.data(2));
-    let place = ["--node-id", "2", "--cluster", &list, "--data-dir", dir.to_str().unwrap()];
-    offline("restore", &[&["--snapshot", backup], &place[..]].concat());
+    restore(&machines, 2, &backup);
     // This one was in the middle of a rejoin when its cluster was lost.
     fs::create_dir_all(machines.data(3)).unwrap();
     fs::write(machines.data(3).join("rejoining"), "").unwrap();
     (1..=3).for_each(|at| machines.start(at));
     (1..=3).for_each(|at| assert_is_back(&mut machines, at, at as u64));
+}
+
+#[test]
+fn a_node_that_waits_to_rejoin_takes_its_seat_in_a_restored_cluster() {
+    let mut machines = grown_to_three();
+    let backup = save_backup(&machines);
+    for at in [2, 3] {
+        machines.empty(at);
+    }
+    machines.start(3);
+    assert_waits(&mut machines, 3, "rejoining requires a response");
+    machines.empty(1);
+    for at in [1, 2] {
+        let flags = restore(&machines, at, &backup);
+        machines.set_flags(at, &flags.each_ref().map(String::as_str));
+        machines.start(at);
+    }
+    assert_is_back(&mut machines, 3, 3);
 }
 
 #[test]

@@ -132,7 +132,7 @@ impl World {
         let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
         let mut roster = Roster::new(log.id, address(at), log.cluster_id);
         roster.timeline = machine.timeline();
-        roster.applied = log.state.at;
+        (roster.applied, roster.last) = (log.state.at, Some(log.state.at));
         roster.directory = Some(log.directory);
         roster.is_voter = is_voter(log.id);
         roster.is_recovering = log.is_recovering;
