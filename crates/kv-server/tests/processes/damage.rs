@@ -59,11 +59,10 @@ fn forget_state(data: &Path) {
 }
 
 /// The positions, in percent of the written part, and the kinds of damage: in different contents
-/// and in each field of a record (`docs/format.md`). The last sector is left out, because a zero
-/// one cannot be told from one that was never written.
-const DAMAGES: [(usize, Damage); 13] = [
-    (0, Damage::Flip(50)),
-    (0, Damage::Zero),
+/// and in each field of a record (`docs/format.md`). The first sector is left out, because it has
+/// no entry. The last one is never zero, which cannot be told from one that was never written.
+const DAMAGES: [(usize, Damage); 12] = [
+    (5, Damage::Zero),
     (5, Damage::Flip(0)),
     (10, Damage::Flip(9)),
     (20, Damage::Zero),

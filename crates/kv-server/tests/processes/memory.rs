@@ -273,10 +273,10 @@ fn a_transaction_reads_no_more_values_than_it_returns() {
             r#"{{"success":[{{"request_put":{{"key":"YQ=="}}}},{{"request_range":{range}}}]}}"#
         );
         let (status, body) = ask_with(&cluster.client_address(1), "/v3/kv/txn", "", &txn);
-        assert_eq!(
-            (status, body.matches("\"value\"").count()),
-            (200, 600 * usize::from(has_values))
-        );
+        // A chunk may end within a name. The lines between the chunks have their sizes.
+        let json: String = body.split("\r\n").skip(1).step_by(2).collect();
+        let values = json.matches("\"value\"").count();
+        assert_eq!((status, values), (200, 600 * usize::from(has_values)), "{option}");
     }
     assert!(peak_memory_bytes(cluster.pid(1)) < before + (80 << 20));
 }
