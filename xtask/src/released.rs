@@ -180,7 +180,8 @@ fn with_current_libraries(
     let members = release.programs.iter().map(|program| format!("\"crates/{program}\""));
     let members = members.collect::<Vec<_>>().join(", ");
     let mut text = format!("[workspace]\nresolver = \"3\"\nmembers = [{members}]\n\n");
-    text += &manifest[start..];
+    // The released client uses this internal crate, whose version follows the product's.
+    text += &manifest[start..].replace("/kv-store\", version = \"0.1.0\"", "/kv-store\"");
     for library in release.libraries {
         let path = format!("crates/{library}");
         let current = format!("\"{}\"", root.join(&path).display());
