@@ -166,12 +166,14 @@ fn log_options(identity: &LogIdentity) -> Options {
 }
 
 /// Opens the end of a damaged log for reading, if the state has all entries before that.
-pub(super) fn after_harmless_damage(
+pub(crate) fn after_harmless_damage(
     disk: &FileDisk,
     identity: &LogIdentity,
 ) -> Result<Option<(Log<FileDisk>, Recovered)>, OpenError> {
     let corrected = || {
-        let scratch = tempfile::tempdir().ok()?;
+        // A container may have nothing else that can be written.
+        let scratch =
+            tempfile::tempdir().or_else(|_| tempfile::tempdir_in(disk.directory())).ok()?;
         Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()?
     };
     let intact = Some(damaged::remains(disk.clone(), 0).position()).filter(|it| it.index > 0);

@@ -13,6 +13,7 @@ use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 use super::recovery::{has_peers, store_options};
 use super::start_error::StartError;
 use crate::config::Settings;
+use crate::offline::recover::after_harmless_damage;
 
 /// Closes `log`, and makes it writable if it is damaged.
 pub(super) fn repair(
@@ -28,11 +29,17 @@ pub(super) fn repair(
         || has_peers(settings),
         |it| it.voters.iter().chain(it.outgoing.iter().flatten()).any(|id| *id != options.node_id),
     );
-    // Another voter can replace a damaged state. Otherwise it may need every entry that is left.
-    let replaceable = has_other_voter.then(|| position(state.position()));
-    let applied = stored(settings, recovered).or(replaceable).unwrap_or(Position::ORIGIN);
+    let applied = stored(settings, recovered);
     // It holds the lock that a repair needs.
     drop(log);
+    let applied = match (applied, raft_storage::identity(disk)?) {
+        (Some(applied), _) => applied,
+        // Another voter can replace a damaged state, but may lack entries: all intact ones stay.
+        (None, Some(identity)) if has_other_voter => {
+            after_harmless_damage(disk, &identity)?.map_or(Position::ORIGIN, |(_, rest)| rest.start)
+        }
+        (None, _) => Position::ORIGIN,
+    };
     if raft_storage::discard_damage(disk, options, applied)? {
         warn!(
             "{damage}. Nothing is lost: this node does not need that part of its log, and has \

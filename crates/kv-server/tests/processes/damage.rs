@@ -255,6 +255,25 @@ fn a_damaged_value_beside_old_damage_in_the_log_costs_no_vote() {
 }
 
 #[test]
+fn a_node_with_a_damaged_state_keeps_every_intact_entry_for_a_lagging_member() {
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
+    put_all(&cluster, 0, WRITES / 2);
+    wait_until_equal(&cluster, 3);
+    cluster.stop(2);
+    put_all(&cluster, WRITES / 2, WRITES);
+    cluster.client().put(b"victim", b"damaged value").unwrap();
+    wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
+    cluster.stop(1);
+    cluster.kill(3);
+    flip_bit(&cluster.data(1), 10);
+    damage_value(&cluster.data(1), b"damaged value");
+    cluster.restart(2);
+    cluster.spawn(1);
+    assert_all_there(&cluster, WRITES);
+    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
+}
+
+#[test]
 fn the_state_of_a_lagging_member_does_not_replace_the_only_copy() {
     let mut cluster = Cluster::start_with(3, &["--verbose"]);
     put_all(&cluster, 0, WRITES / 2);
@@ -270,8 +289,11 @@ fn the_state_of_a_lagging_member_does_not_replace_the_only_copy() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&manifest, bytes).unwrap();
-    let (_, verified, _) = run(server().args(["log", "verify"]).arg(&data));
+    let mut verify = server();
+    verify.args(["log", "verify"]).arg(&data).env("TMPDIR", cluster.folder().join("missing"));
+    let (_, verified, _) = run(&mut verify);
     assert!(verified.contains("keeps the log up to"), "{verified}");
+    flip_bit(&data, 100);
 
     cluster.restart(2);
     cluster.spawn(1);
