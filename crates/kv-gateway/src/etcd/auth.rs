@@ -118,11 +118,18 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    /// Checks that the caller may do what the gateway executes by itself.
-    pub(super) async fn authorize(&self, action: Action) -> std::result::Result<(), RpcError> {
-        // Nothing decides again later, and this node may not have applied a revocation yet.
-        if action != Action::Observe {
+    /// Checks that the caller may do what the gateway executes by itself. If the decision
+    /// `is_final`, because the leader makes no second one, a node that is behind fails.
+    pub(super) async fn authorize(
+        &self,
+        action: Action,
+        is_final: bool,
+    ) -> std::result::Result<(), RpcError> {
+        // This node may not have applied a revocation yet.
+        if action != Action::Observe && is_final {
             self.calls.while_led(self.calls.confirm_here()).await.transpose()?;
+        } else if action != Action::Observe {
+            self.calls.confirm_while_led().await;
         }
         let name = if action == Action::Observe { "status" } else { "administration" };
         tokio::select! {
@@ -137,7 +144,7 @@ impl<N: Node> Etcd<N> {
 
     /// As [`authorize`](Self::authorize) for root, and records the operation in the audit log.
     pub(super) async fn administer(&self, name: &'static str) -> std::result::Result<(), RpcError> {
-        self.authorize(Action::Administer).await?;
+        self.authorize(Action::Administer, true).await?;
         self.calls.node().audit(self.calls.caller, (name, None), None);
         Ok(())
     }

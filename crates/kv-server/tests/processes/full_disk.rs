@@ -236,6 +236,7 @@ fn a_node_that_is_stuck_before_a_change_of_rights_gives_nothing_away() {
     });
     root.change_auth(AuthCommand::Enable).unwrap();
     put_surely(&mut root, b"later", b"");
+    let compact = CompactionRequest { revision: 2, ..CompactionRequest::default() };
 
     let address = cluster.client_address(full);
     let ask = json!({ "prefix": "", "order": "requests", "seconds": 60 });
@@ -252,6 +253,8 @@ fn a_node_that_is_stuck_before_a_change_of_rights_gives_nothing_away() {
     assert_ne!(code(&mut etcd, "/etcdserverpb.Maintenance/Alarm", None, &disarm), 0);
     let list = MemberListRequest { linearizable: true };
     assert_ne!(code(&mut etcd, "/etcdserverpb.Cluster/MemberList", None, &list), 0);
+    // The leader decides about a compaction, so this node passes it on. The code is `Unavailable`.
+    assert_ne!(code(&mut etcd, "/etcdserverpb.KV/Compact", None, &compact), 14);
 }
 
 #[test]
