@@ -286,7 +286,8 @@ impl<'a> Cluster<'a> {
         match intact[..] {
             // A recovering voter helps to elect the other of two, if every learner grants its vote.
             [other] if voters.len() == 2 => learners.iter().all(|(id, _)| {
-                is_intact(*id) && last_of(other).is_none_or(|last| last_of(*id) <= Some(last))
+                let is_not_ahead = |own| last_of(other).is_none_or(|last| own <= last);
+                is_intact(*id) && last_of(*id).is_some_and(is_not_ahead)
             }),
             _ => 2 * intact.len() > voters.len(),
         }

@@ -218,6 +218,28 @@ fn one_of_two_voters_does_not_rejoin_beside_a_learner_that_prevents_an_election(
 }
 
 #[test]
+fn one_of_two_voters_does_not_rejoin_beside_a_member_that_has_never_started() {
+    let mut machines = Machines::found(2, &[]);
+    let mut client = machines.client_of(1);
+    client.put(PRECIOUS, b"").unwrap();
+    let (raft_address, client_address) = (free_address(), String::new());
+    let role = kv_proto::NewMember::Voter;
+    let add = kv_proto::MemberCommand::Add { id: 3, raft_address, client_address, role };
+    client.change_members(add).unwrap();
+    wait_for("the learner", || (client.membership().ok()?.reply.learners == [3]).then_some(()));
+    (1..=2).for_each(|at| machines.assert_follows(at));
+    machines.kill(2);
+    let volume = machines.data(2).with_extension("real");
+    fs::rename(machines.data(2), &volume).unwrap();
+    machines.start(2);
+    assert_waits(&mut machines, 2, "rejoining requires a leader");
+    machines.empty(2);
+    fs::rename(&volume, machines.data(2)).unwrap();
+    machines.start(2);
+    assert_is_back(&mut machines, 2, 2);
+}
+
+#[test]
 fn with_all_an_emptied_majority_waits_for_the_last_founder() {
     let mut machines = pods(3);
     install(&mut machines, 3);
