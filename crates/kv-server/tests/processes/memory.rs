@@ -226,9 +226,7 @@ fn a_restart_and_a_deletion_of_all_keys_need_little_more_memory_than_the_running
         for first in (0..keys).step_by(128) {
             put_keys(&mut client, first, key_bytes, &[7; 50]).unwrap();
         }
-        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        let running = resident.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10;
+        let running = crate::resources::memory_bytes(cluster.pid(1), "VmRSS:");
         let percent = |cluster: &Cluster| 100 * peak_memory_bytes(cluster.pid(1)) / running;
 
         cluster.kill(1);

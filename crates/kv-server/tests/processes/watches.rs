@@ -311,7 +311,5 @@ fn ten_thousand_connections_with_a_watch_each_get_their_events_in_little_memory(
 }
 
 pub(crate) fn resident_kib(cluster: &Cluster) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse().unwrap()
+    crate::resources::memory_bytes(cluster.pid(1), "VmRSS:") >> 10
 }

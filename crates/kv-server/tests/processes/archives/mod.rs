@@ -3,6 +3,7 @@
 mod clocks;
 mod damage;
 mod logins;
+mod memory;
 mod moments;
 mod pruning;
 mod rivals;
