@@ -32,6 +32,8 @@ func (s *site) measure() sample {
 		size, _ := run("du", "-sm", dir)
 		measured[m.name+" disk MiB"] = firstNumber(size)
 	}
+	// A failure is explained by the course of the figures, which the medians hide.
+	log.Print(measured)
 	return measured
 }
 

@@ -66,8 +66,8 @@ func soak() {
 	chaos := &chaos{site, rand.New(rand.NewPCG(*seed, 0)), map[string]int{}}
 	var samples []sample
 	for start := time.Now(); time.Since(start) < *duration; {
-		// A restart would hide a leak, so the same processes run for the last third.
-		endsProcesses := time.Since(start) < *duration*2/3
+		// A restart would hide a leak, so the same processes run for the second half.
+		endsProcesses := time.Since(start) < *duration/2
 		names := chaos.strike(endsProcesses)
 		healed := time.Now()
 		site.settle()
@@ -75,7 +75,8 @@ func soak() {
 		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
 			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
 		site.sleep(5 * time.Second)
-		if !endsProcesses {
+		// The caches and the allocator of a new process fill for a quarter of an hour.
+		if time.Since(start) > *duration*2/3 {
 			samples = append(samples, site.measure())
 		}
 	}
