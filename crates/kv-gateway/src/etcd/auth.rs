@@ -118,15 +118,15 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    /// Checks that the caller may do what the gateway executes by itself. If the decision
-    /// `is_final`, because the leader makes no second one, a node that is behind fails.
+    /// Checks that the caller may do what the gateway executes by itself. If the response
+    /// `needs_current_state`, a node that is behind fails. Otherwise the leader checks again.
     pub(super) async fn authorize(
         &self,
         action: Action,
-        is_final: bool,
+        needs_current_state: bool,
     ) -> std::result::Result<(), RpcError> {
         // This node may not have applied a revocation yet.
-        if action != Action::Observe && is_final {
+        if action != Action::Observe && needs_current_state {
             self.calls.while_led(self.calls.confirm_here()).await.transpose()?;
         } else if action != Action::Observe {
             self.calls.confirm_while_led().await;

@@ -276,7 +276,7 @@ impl<N: Node> Etcd<N> {
                 match (service, method) {
                     $($(($service, $method) => with(request, async |it| {
                         if let Some(action) = auth::action_of(service, method) {
-                            self.authorize(action, service.ends_with(".Maintenance")).await?;
+                            self.authorize(action, method != "Compact").await?;
                         }
                         self.$handler(it).await
                     }).await,)*)*

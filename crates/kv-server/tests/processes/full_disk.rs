@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_client::{Client, Connection, Deadline, Kv};
 use kv_gateway::etcd::messages::{
-    AlarmAction, AlarmRequest, AlarmType, CompactionRequest, MemberListRequest,
+    AlarmAction, AlarmRequest, AlarmType, CompactionRequest, MemberListRequest, MemberRemoveRequest,
 };
 use kv_proto::auth::{AuthCommand, ROOT};
 use kv_proto::{
@@ -253,8 +253,11 @@ fn a_node_that_is_stuck_before_a_change_of_rights_gives_nothing_away() {
     assert_ne!(code(&mut etcd, "/etcdserverpb.Maintenance/Alarm", None, &disarm), 0);
     let list = MemberListRequest { linearizable: true };
     assert_ne!(code(&mut etcd, "/etcdserverpb.Cluster/MemberList", None, &list), 0);
-    // The leader decides about a compaction, so this node passes it on. The code is `Unavailable`.
-    assert_ne!(code(&mut etcd, "/etcdserverpb.KV/Compact", None, &compact), 14);
+    // The leader decides about a compaction, so this node passes it on: `InvalidArgument`.
+    assert_eq!(code(&mut etcd, "/etcdserverpb.KV/Compact", None, &compact), 3);
+    // Its list of members may be old, so it must not say `NotFound`, but `Unavailable`.
+    let remove = MemberRemoveRequest { id: 9 };
+    assert_eq!(code(&mut etcd, "/etcdserverpb.Cluster/MemberRemove", None, &remove), 14);
 }
 
 #[test]
