@@ -55,7 +55,8 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     {
         writeln!(
             out,
-            "no entry that the state lacks is damaged: a start or 'recover' keeps the log up to {}",
+            "no entry that the state lacks is damaged: 'recover' keeps the log up to {}, and so \
+             does a start with an intact state",
             rest.last
         )?;
     }

@@ -170,12 +170,13 @@ pub(crate) fn after_harmless_damage(
     disk: &FileDisk,
     identity: &LogIdentity,
 ) -> Result<Option<(Log<FileDisk>, Recovered)>, OpenError> {
-    let corrected = || {
-        // A container may have nothing else that can be written.
-        let scratch =
-            tempfile::tempdir().or_else(|_| tempfile::tempdir_in(disk.directory())).ok()?;
+    let corrected_in = |parent: PathBuf| {
+        let scratch = tempfile::tempdir_in(parent).ok()?;
         Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()?
     };
+    // A container may have nothing else that can be written.
+    let corrected =
+        || corrected_in(std::env::temp_dir()).or_else(|| corrected_in(disk.directory().into()));
     let intact = Some(damaged::remains(disk.clone(), 0).position()).filter(|it| it.index > 0);
     let stored = position(intact.or_else(corrected).unwrap_or_default());
     raft_storage::skip_damage(disk, &log_options(identity), stored)

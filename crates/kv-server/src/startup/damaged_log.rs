@@ -15,6 +15,9 @@ use super::start_error::StartError;
 use crate::config::Settings;
 use crate::offline::recover::after_harmless_damage;
 
+/// The size of a segment of the log.
+const MAX_COPIED_BYTES: usize = 16 << 20;
+
 /// Closes `log`, and makes it writable if it is damaged.
 pub(super) fn repair(
     settings: &Settings,
@@ -32,18 +35,16 @@ pub(super) fn repair(
     let applied = stored(settings, recovered);
     // It holds the lock that a repair needs.
     drop(log);
-    let applied = match (applied, raft_storage::identity(disk)?) {
-        (Some(applied), _) => applied,
-        // Another voter can replace a damaged state, but may lack entries: all intact ones stay.
-        (None, Some(identity)) if has_other_voter => {
-            after_harmless_damage(disk, &identity)?.map_or(Position::ORIGIN, |(_, rest)| rest.start)
-        }
-        (None, _) => Position::ORIGIN,
+    let last_discarded = match applied {
+        // Another voter can replace a damaged state, but may lack the entries after the damage.
+        None if has_other_voter => start_of_small_rest(disk)?,
+        _ => applied,
     };
-    if raft_storage::discard_damage(disk, options, applied)? {
+    if raft_storage::discard_damage(disk, options, last_discarded.unwrap_or(Position::ORIGIN))? {
+        let assurance = if applied.is_some() { "Nothing is lost. " } else { "" };
         warn!(
-            "{damage}. Nothing is lost: this node does not need that part of its log, and has \
-             discarded it. Damage is a sign of a failing disk"
+            "{damage}. {assurance}This node does not need that part of its log, and has discarded \
+             it. Damage is a sign of a failing disk"
         );
         return Ok(());
     }
@@ -60,6 +61,16 @@ pub(super) fn repair(
         );
     }
     Ok(())
+}
+
+/// Returns the position before the intact end of the log, if that end fits into a segment. To
+/// discard the damage, a start copies it, and a long log would need as much memory and space again.
+fn start_of_small_rest(disk: &FileDisk) -> Result<Option<Position>, StartError> {
+    let Some(identity) = raft_storage::identity(disk)? else { return Ok(None) };
+    let Some((mut log, rest)) = after_harmless_damage(disk, &identity)? else { return Ok(None) };
+    let read = log.read(rest.start.index.next(), rest.last.index, MAX_COPIED_BYTES);
+    let last_read = read.ok().and_then(|entries| entries.last_position());
+    Ok((last_read.unwrap_or(rest.start) == rest.last).then_some(rest.start))
 }
 
 /// Returns the position of the state, if that is intact and has applied anything.
