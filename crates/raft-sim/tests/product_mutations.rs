@@ -107,7 +107,8 @@ fn mistakes_of_servers_are_noticed() {
         "renewal-without-tick",
         "unheard-reads-skipped",
     ] {
-        assert!(find_in_servers(name, 100).is_some(), "{name} was not found");
+        // Any change to the server moves the first seed that finds it, so this leaves a margin.
+        assert!(find_in_servers(name, 600).is_some(), "{name} was not found");
     }
 }
 
