@@ -28,6 +28,9 @@ const SERVER: &str = "kv-server";
 const CLI: &str = "kv-cli";
 const BACKUP: &str = "kv-backup";
 
+/// The crate that is published only because other libraries need it.
+const INTERNAL: &str = "raft-lifecycle";
+
 /// Time limit of a request. A node can take long to start on a busy machine.
 const TIMEOUT: &str = "60s";
 
@@ -133,10 +136,7 @@ impl Ways {
         let mut manifest = "[package]\nname = \"dependent\"\nedition = \"2024\"\n\n[workspace]\n\n\
                             [dependencies]\n"
             .to_owned();
-        // Only published packages are meant for other projects.
-        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
-            let readme = library.manifest_path.with_file_name("README.md");
-            let line = line_of(readme.as_std_path(), &format!("{} = ", library.name))?;
+        for line in dependency_lines(metadata)? {
             let _ = writeln!(manifest, "{}", line.replace(ADDRESS, address));
         }
         let project = self.folder.join("dependent");
@@ -182,6 +182,17 @@ impl Ways {
         let copied = fs::copy(self.root.join("Cargo.lock"), folder.join("Cargo.lock"));
         copied.context(|| "cannot copy Cargo.lock".into()).map(drop)
     }
+}
+
+/// Returns the dependency line from the README of each library that is meant for other projects.
+fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
+    let packages = metadata.workspace_packages();
+    let libraries = packages.iter().filter(|it| it.publish.is_none() && it.name != INTERNAL);
+    let line = |library: &&Package| {
+        let readme = library.manifest_path.with_file_name("README.md");
+        line_of(readme.as_std_path(), &format!("{} = ", library.name))
+    };
+    libraries.map(line).collect()
 }
 
 /// Returns this crate and every crate of the workspace that it needs.
@@ -283,6 +294,13 @@ mod tests {
         for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
             assert!(line.split(' ').any(|word| library.name == word), "{}", library.name);
         }
+    }
+
+    #[test]
+    fn every_library_says_how_to_depend_on_it() {
+        let metadata = workspace::metadata().expect("cargo describes the workspace");
+        let lines = dependency_lines(&metadata).expect("each README has one");
+        assert!(lines.iter().any(|line| line.starts_with("raft-core = ")), "{lines:?}");
     }
 
     #[test]
