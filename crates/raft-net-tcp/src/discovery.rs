@@ -314,12 +314,21 @@ impl Discoverer {
         roster.lineage = marks.lineage;
         for link in shared.links.all().iter().filter(|link| !link.is_guest()) {
             let mut peer = RosterPeer::new(link.peer, link.addresses());
-            peer.directory = shared.known_peers.directory_of(link.peer);
-            peer.was_met = peer.directory.is_some();
             peer.is_connected = link.is_connected();
-            peer.is_voter = is_voter(link.peer);
-            peer.name = names.get(&link.peer).cloned();
             roster.peers.push(peer);
+        }
+        // A member gets a link only when its address is applied, which a start may have to repeat.
+        // An emptied node must not overlook it meanwhile.
+        for id in members.iter().flat_map(|members| members.members()) {
+            if id != roster.node_id && roster.peer(id).is_none() {
+                roster.peers.push(RosterPeer::new(id, Vec::new()));
+            }
+        }
+        for peer in &mut roster.peers {
+            peer.directory = shared.known_peers.directory_of(peer.id);
+            peer.was_met = peer.directory.is_some();
+            peer.is_voter = is_voter(peer.id);
+            peer.name = names.get(&peer.id).cloned();
         }
         roster
     }

@@ -61,6 +61,18 @@ fn refusal(node: &Node) -> RefusalCode {
 }
 
 #[test]
+fn a_roster_has_the_members_of_the_log_whose_addresses_are_not_applied_yet() {
+    let started = start(1, &[], 7, 10);
+    let mut members = raft_core::ClusterConfig::of_voters([id(1)]);
+    members.learners.insert(id(3));
+    started.node.network.progress().note_members(members.into());
+    let address = started.node.address().to_string();
+    let roster = inquire(&address, &Security::default(), PATIENCE).unwrap();
+    let peers: Vec<_> = roster.peers.iter().map(|it| (it.id, it.is_voter)).collect();
+    assert_eq!(peers, [(id(3), Some(false))]);
+}
+
+#[test]
 fn an_unknown_caller_that_knows_more_gets_messages_and_nothing_else() {
     let behind = start(1, &[], 7, 10);
     behind.node.network.requests().accept(|_, _| {});
