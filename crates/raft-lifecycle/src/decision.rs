@@ -424,10 +424,13 @@ impl<'a> EmptyNode<'a> {
     fn place_in(&self, (cluster, seat): Seat<'_>) -> Place {
         let source = cluster.source;
         let lineage = source.lineage.clone();
+        let mut peers = cluster.members(self.intent, seat.id);
+        // The source may not have applied the address of a member yet. The log brings it later.
+        peers.retain(|_, address| !address.is_empty());
         Place {
             id: seat.id,
             cluster_id: source.cluster_id,
-            peers: cluster.members(self.intent, seat.id),
+            peers,
             source: Some(source.address.clone()),
             marks: Marks { timeline: source.timeline, lineage, ..Marks::default() },
         }

@@ -91,7 +91,8 @@ pub struct Roster {
 pub struct RosterPeer {
     /// Its id.
     pub id: NodeId,
-    /// Its candidate addresses. If it is connected, the first is the one in use.
+    /// Its candidate addresses. If it is connected, the first is the one in use. There is none if
+    /// it was not copied with its cluster, or while the entry with its address is not applied.
     pub addresses: Vec<String>,
     /// Whether its data directory is on record, so that it may have voted or acknowledged entries.
     pub was_met: bool,
