@@ -55,8 +55,7 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     {
         writeln!(
             out,
-            "no entry that the state lacks is damaged: 'recover' keeps the log up to {}, and so \
-             does a start with an intact state",
+            "no entry that the state lacks is damaged: a start or 'recover' keeps the log up to {}",
             rest.last
         )?;
     }

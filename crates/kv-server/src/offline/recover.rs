@@ -25,7 +25,7 @@ use kv_store::salvage::Salvage;
 use kv_store::{
     Position as StorePosition, Retention, Store, StoreError, Timeline, damaged, released,
 };
-use raft_core::{Index, Payload};
+use raft_core::{Index, Payload, Position};
 use raft_lifecycle::Marks;
 use raft_node::life_cycle::Markers;
 use raft_storage::{
@@ -170,6 +170,11 @@ pub(crate) fn after_harmless_damage(
     disk: &FileDisk,
     identity: &LogIdentity,
 ) -> Result<Option<(Log<FileDisk>, Recovered)>, OpenError> {
+    raft_storage::skip_damage(disk, &log_options(identity), stored_position(disk))
+}
+
+/// Returns the position of a state that may be damaged, or the origin if that is lost.
+pub(crate) fn stored_position(disk: &FileDisk) -> Position {
     let corrected_in = |parent: PathBuf| {
         let scratch = tempfile::tempdir_in(parent).ok()?;
         Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()?
@@ -178,8 +183,7 @@ pub(crate) fn after_harmless_damage(
     let corrected =
         || corrected_in(std::env::temp_dir()).or_else(|| corrected_in(disk.directory().into()));
     let intact = Some(damaged::remains(disk.clone(), 0).position()).filter(|it| it.index > 0);
-    let stored = position(intact.or_else(corrected).unwrap_or_default());
-    raft_storage::skip_damage(disk, &log_options(identity), stored)
+    position(intact.or_else(corrected).unwrap_or_default())
 }
 
 /// The only remaining node of the old cluster.

@@ -4,6 +4,8 @@
 //! 2. Otherwise, if there is another voter, the log is cut at the damage, and the node recovers.
 //! 3. Otherwise the rest of the log is the only copy, so nothing is changed.
 
+use std::iter::successors;
+
 use kv_node::snapshots::{position, read_members};
 use kv_store::{Store, damaged, released};
 use log::{error, warn};
@@ -13,10 +15,10 @@ use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 use super::recovery::{has_peers, store_options};
 use super::start_error::StartError;
 use crate::config::Settings;
-use crate::offline::recover::after_harmless_damage;
+use crate::offline::recover::stored_position;
 
-/// The size of a segment of the log.
-const MAX_COPIED_BYTES: usize = 16 << 20;
+/// Beside a damaged state, the log keeps two such pieces of the entries that the state has.
+const PIECE_BYTES: usize = 8 << 20;
 
 /// Closes `log`, and makes it writable if it is damaged.
 pub(super) fn repair(
@@ -37,7 +39,7 @@ pub(super) fn repair(
     drop(log);
     let last_discarded = match applied {
         // Another voter can replace a damaged state, but may lack the entries after the damage.
-        None if has_other_voter => start_of_small_rest(disk)?,
+        None if has_other_voter => start_of_kept_end(disk, options)?,
         _ => applied,
     };
     if raft_storage::discard_damage(disk, options, last_discarded.unwrap_or(Position::ORIGIN))? {
@@ -63,14 +65,19 @@ pub(super) fn repair(
     Ok(())
 }
 
-/// Returns the position before the intact end of the log, if that end fits into a segment. To
-/// discard the damage, a start copies it, and a long log would need as much memory and space again.
-fn start_of_small_rest(disk: &FileDisk) -> Result<Option<Position>, StartError> {
-    let Some(identity) = raft_storage::identity(disk)? else { return Ok(None) };
-    let Some((mut log, rest)) = after_harmless_damage(disk, &identity)? else { return Ok(None) };
-    let read = log.read(rest.start.index.next(), rest.last.index, MAX_COPIED_BYTES);
-    let last_read = read.ok().and_then(|entries| entries.last_position());
-    Ok((last_read.unwrap_or(rest.start) == rest.last).then_some(rest.start))
+/// Returns the position after which the log is kept beside a damaged state. That includes all
+/// entries that the state lacks, but only the newest of the others: to discard the damage, a start
+/// copies what it keeps, and a long log would need as much memory and space again.
+fn start_of_kept_end(disk: &FileDisk, options: &Options) -> Result<Option<Position>, StartError> {
+    let stored = stored_position(disk);
+    let Some((mut log, rest)) = raft_storage::skip_damage(disk, options, stored)? else {
+        return Ok(None);
+    };
+    let end_of_next_piece = |end: &Position| {
+        log.read(end.index.next(), stored.index, PIECE_BYTES).ok()?.last_position()
+    };
+    let ends: Vec<_> = successors(Some(rest.start), end_of_next_piece).collect();
+    Ok(Some(ends[ends.len().saturating_sub(3)]))
 }
 
 /// Returns the position of the state, if that is intact and has applied anything.

@@ -193,7 +193,7 @@ fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
     let end = intact.split(" up to ").nth(1).unwrap().split(' ').next().unwrap();
     flip_bit(&data, 20);
     let (_, damaged, _) = run(server().args(["log", "verify"]).arg(&data));
-    assert!(damaged.contains(&format!("keeps the log up to {end},")), "{intact}{damaged}");
+    assert!(damaged.contains(&format!("keeps the log up to {end}\n")), "{intact}{damaged}");
     let log = fs::read(data.join("00000001.log")).unwrap();
     let (_, said) =
         refused(server().args(["recover", "--data-dir"]).arg(&data).stdin(Stdio::null()));
@@ -255,43 +255,36 @@ fn a_damaged_value_beside_old_damage_in_the_log_costs_no_vote() {
 }
 
 #[test]
-fn a_long_log_beside_a_damaged_state_is_set_aside_instead_of_copied() {
-    let mut cluster = Cluster::start_with(3, &["--verbose"]);
-    put_all(&cluster, 0, WRITES);
-    let mut client = cluster.client();
-    client.put(b"victim", b"damaged value").unwrap();
-    for number in 0..24 {
-        client.put(b"large", &incompressible(number, 1_000_000)).unwrap();
-    }
-    wait_until_equal(&cluster, 3);
-    cluster.stop(1);
-    flip_bit(&cluster.data(1), 10);
-    damage_value(&cluster.data(1), b"damaged value");
-    cluster.spawn(1);
-    wait_until_equal(&cluster, 3);
-    assert!(cluster.said(1).contains("kept for inspection"), "{}", cluster.said(1));
-    cluster.kill(3);
-    put_all(&cluster, WRITES, WRITES + 1);
-    assert_all_there(&cluster, WRITES + 1);
-}
-
-#[test]
 fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
-    let mut cluster = Cluster::start_with(3, &["--verbose"]);
-    put_all(&cluster, 0, WRITES / 2);
-    wait_until_equal(&cluster, 3);
-    cluster.stop(2);
-    put_all(&cluster, WRITES / 2, WRITES);
-    cluster.client().put(b"victim", b"damaged value").unwrap();
-    wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
-    cluster.stop(1);
-    cluster.kill(3);
-    flip_bit(&cluster.data(1), 10);
-    damage_value(&cluster.data(1), b"damaged value");
-    cluster.restart(2);
-    cluster.spawn(1);
-    assert_all_there(&cluster, WRITES);
-    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
+    // At 0 %, the damage is in the header of the segment, and every entry is intact.
+    for (megabytes, percent) in [(0, 10), (24, 10), (24, 0)] {
+        let mut cluster = Cluster::start_with(3, &["--verbose"]);
+        put_all(&cluster, 0, WRITES / 2);
+        for number in 0..megabytes {
+            cluster.client().put(b"large", &incompressible(number, 1_000_000)).unwrap();
+        }
+        wait_until_equal(&cluster, 3);
+        cluster.stop(2);
+        put_all(&cluster, WRITES / 2, WRITES);
+        cluster.client().put(b"victim", b"damaged value").unwrap();
+        wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
+        cluster.stop(1);
+        cluster.kill(3);
+        flip_bit(&cluster.data(1), percent);
+        damage_value(&cluster.data(1), b"damaged value");
+        cluster.restart(2);
+        cluster.spawn(1);
+        assert_all_there(&cluster, WRITES);
+        let victim = cluster.client().get(b"victim").unwrap().reply.unwrap();
+        assert_eq!(&*victim.value, b"damaged value");
+
+        cluster.stop(1);
+        let files = fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().path());
+        for segment in files.filter(|it| it.extension().is_some_and(|it| it == "log")) {
+            let bytes = segment.metadata().unwrap().len();
+            assert!(bytes < 20_000_000, "the whole log was copied into {}", segment.display());
+        }
+    }
 }
 
 #[test]

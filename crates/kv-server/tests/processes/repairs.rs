@@ -30,11 +30,13 @@ fn with_compacted_logs(size: usize) -> Cluster {
     cluster
 }
 
-/// Flips a bit in a value of the first segment.
+/// Flips a bit in the first occurrence of a value.
 pub(crate) fn damage_value(dir: &Path, value: &[u8]) {
-    let segment = state_segments(dir).remove(0);
-    let at =
-        fs::read(&segment).unwrap().windows(value.len()).position(|part| part == value).unwrap();
+    let find = |segment| {
+        let at = fs::read(&segment).unwrap().windows(value.len()).position(|part| part == value);
+        Some((segment, at?))
+    };
+    let (segment, at) = state_segments(dir).into_iter().find_map(find).unwrap();
     let file = fs::OpenOptions::new().write(true).open(segment).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[value[0] ^ 1], at as u64).unwrap();
 }
