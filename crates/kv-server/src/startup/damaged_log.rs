@@ -73,6 +73,10 @@ fn start_of_kept_end(disk: &FileDisk, options: &Options) -> Result<Option<Positi
     let Some((mut log, rest)) = raft_storage::skip_damage(disk, options, stored)? else {
         return Ok(None);
     };
+    // A complete log can rebuild the whole state, and may be the only thing that can.
+    if rest.start == Position::ORIGIN {
+        return Ok(Some(rest.start));
+    }
     let end_of_next_piece = |end: &Position| {
         log.read(end.index.next(), stored.index, PIECE_BYTES).ok()?.last_position()
     };

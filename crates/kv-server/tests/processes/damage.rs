@@ -256,8 +256,7 @@ fn a_damaged_value_beside_old_damage_in_the_log_costs_no_vote() {
 
 #[test]
 fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
-    // At 0 %, the damage is in the header of the segment, and every entry is intact.
-    for (megabytes, percent) in [(0, 10), (24, 10), (24, 0)] {
+    for megabytes in [0, 24] {
         let mut cluster = Cluster::start_with(3, &["--verbose"]);
         put_all(&cluster, 0, WRITES / 2);
         for number in 0..megabytes {
@@ -270,7 +269,7 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
         wait_for("node 1", || (cluster.applied(1)? == cluster.applied(3)?).then_some(()));
         cluster.stop(1);
         cluster.kill(3);
-        flip_bit(&cluster.data(1), percent);
+        flip_bit(&cluster.data(1), 10);
         damage_value(&cluster.data(1), b"damaged value");
         cluster.restart(2);
         cluster.spawn(1);
@@ -285,6 +284,25 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
             assert!(bytes < 20_000_000, "the whole log was copied into {}", segment.display());
         }
     }
+}
+
+#[test]
+fn a_long_log_with_every_entry_rebuilds_a_damaged_state_without_a_peer() {
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
+    cluster.client().put(b"victim", b"damaged value").unwrap();
+    for number in 0..24 {
+        cluster.client().put(b"large", &incompressible(number, 1_000_000)).unwrap();
+    }
+    wait_until_equal(&cluster, 3);
+    cluster.stop(1);
+    cluster.kill_all();
+    // The first sector is the header of the segment.
+    flip_bit(&cluster.data(1), 0);
+    damage_value(&cluster.data(1), b"damaged value");
+    cluster.restart(1);
+    assert!(cluster.said(1).contains("state from the log"), "{}", cluster.said(1));
+    cluster.restart(2);
+    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
 }
 
 #[test]
