@@ -75,7 +75,7 @@ func soak() {
 		log.Printf("%s: recovered in %.1f s, longest pause of writes %.1f s", names,
 			time.Since(healed).Seconds(), traffic.takeLongestPause().Seconds())
 		site.sleep(5 * time.Second)
-		// The caches and the allocator of a new process fill for a quarter of an hour.
+		// A new process grows while its caches and its allocator's arenas fill.
 		if time.Since(start) > *duration*2/3 {
 			samples = append(samples, site.measure())
 		}
