@@ -21,7 +21,7 @@ use crate::console;
 use crate::crashes::{assert_all_there, put_all, put_surely};
 use crate::etcd::client::Client as EtcdClient;
 use crate::etcd::json::ask_with;
-use crate::node::{Cluster, TIMEOUT, wait_for};
+use crate::node::{Cluster, ETCD_TIMING, TIMEOUT, wait_for};
 use crate::skip::skip;
 use crate::snapshots::{
     MANY, SHORT_LOG, assert_there, installs, is_log_cut, is_receiving, put_many, wait_until_equal,
@@ -223,7 +223,9 @@ fn the_first_node_with_a_full_disk_still_forms_a_majority_with_the_next_leader()
 
 #[test]
 fn a_node_that_is_stuck_before_a_change_of_rights_gives_nothing_away() {
-    let Some(OnSmallDisks { cluster, disks }) = start(3, &["--verbose"]) else { return };
+    // If the node missed its leader for a moment, it would decide by its own users.
+    let flags = [&["--verbose"], &ETCD_TIMING[..]].concat();
+    let Some(OnSmallDisks { cluster, disks }) = start(3, &flags) else { return };
     let (cluster, mut root) = add_users(cluster, 3);
     let full = cluster.leader() % 3 + 1;
     disks[full - 1].fill();

@@ -13,15 +13,11 @@ use kv_proto::{Compact, Delete, Operation, Put, Transaction};
 use crate::etcd::json::ask_with;
 use crate::full_disk::SmallDisk;
 use crate::http::metrics;
-use crate::node::{Cluster, free_ports, ready, server, wait_for};
+use crate::node::{Cluster, ETCD_TIMING, free_ports, ready, server, wait_for};
 use crate::resources::peak_memory_bytes;
 use crate::snapshots::incompressible;
 
 const ALL: Delete<'static> = Delete { key: b"key/", range_end: b"key0", prev: false };
-
-/// That of etcd, so that a busy machine holds no elections.
-const TIMING: [&str; 3] =
-    ["--heartbeat-interval=100ms", "--election-timeout-min=1s", "--election-timeout-max=2s"];
 
 /// Puts 128 keys of this length, from the number `first` on.
 fn put_keys(
@@ -157,7 +153,7 @@ fn live_at_the_limit(
     let [raft, address] = ports.collect::<Vec<_>>().try_into().unwrap();
     let mut command = wrapper(4);
     command.arg(server().get_program()).arg("--data-dir").arg(cluster.data(4));
-    command.args(["--bind", &raft, "--client-bind", &address]).args(TIMING);
+    command.args(["--bind", &raft, "--client-bind", &address]).args(ETCD_TIMING);
     command.args(["--join", &cluster.raft_address(1)]).stdout(Stdio::piped());
     let mut fourth = Killed(ready(&mut command).0);
     wait_long("fourth voter", || client.membership().is_ok_and(|it| it.reply.voters.len() == 4));
@@ -185,7 +181,7 @@ impl Drop for Killed {
 }
 
 fn patient_cluster(size: usize) -> Cluster {
-    Cluster::unstarted(size).with_flags(&TIMING)
+    Cluster::unstarted(size).with_flags(&ETCD_TIMING)
 }
 
 fn is_full_size() -> bool {

@@ -18,6 +18,10 @@ use tempfile::TempDir;
 /// The timeout of operations that should take a moment.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// With these flags, a busy machine holds no elections.
+pub(crate) const ETCD_TIMING: [&str; 3] =
+    ["--heartbeat-interval=100ms", "--election-timeout-min=1s", "--election-timeout-max=2s"];
+
 /// With the default sizes, every node begins by writing and syncing 48 MiB of zeros. For the
 /// hundreds of nodes of these tests, that stalls the disk for longer than an election timeout.
 /// Flags override these variables.
