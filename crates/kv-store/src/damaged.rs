@@ -61,7 +61,8 @@ fn give_up(files: &Files, log_end: u64) -> Result<Rebuilt, StoreError> {
         let mut earlier = files.names()?;
         earlier.retain(|name| name.strip_prefix(KEPT_PREFIX).is_some_and(crate::is_state_file));
         earlier.iter().try_for_each(|name| files.remove(name))?;
-        for name in files.segment_names()?.iter().map(String::as_str).chain([MANIFEST_FILE]) {
+        let manifest = files.has(MANIFEST_FILE)?.then_some(MANIFEST_FILE);
+        for name in files.segment_names()?.iter().map(String::as_str).chain(manifest) {
             files.rename(name, &format!("{KEPT_PREFIX}{name}"))?;
         }
     } else {

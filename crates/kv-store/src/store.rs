@@ -282,8 +282,8 @@ impl Store {
         store.retention_by_log = options.retention_by_log;
         released::convert_files(files, |_| {})?;
         if !files.has(MANIFEST_FILE)? {
-            // An empty state would hide that entries are missing.
-            if options.log_start > 0 {
+            // An empty state would hide that entries are missing, and would remove the segments.
+            if options.log_start > 0 || !files.segment_names()?.is_empty() {
                 return Err(StoreError::damaged(&files.path(MANIFEST_FILE), "it is missing"));
             }
             Draft::begin(files)?.finish(&store.state())?;
