@@ -16,8 +16,8 @@ use std::ops::RangeInclusive;
 
 use kv_proto::span::Span;
 use kv_proto::{
-    Bytes, Command, Compare, KeyValue, LeaseChange, LogCommand, Operation, Put, Range, Revision,
-    Target, Transaction, Write,
+    Bytes, Command, Compare, KeyValue, LeaseChange, Limits, LogCommand, Operation, Put, Range,
+    Revision, Target, Transaction, Write,
 };
 
 use crate::error::StoreError;
@@ -103,16 +103,16 @@ impl Salvage {
         Ok(Some(Self { store, placeholders, losses, has_diverged }))
     }
 
-    /// Returns the position of the last commit on `from` that a salvage can read. It needs the
-    /// empty disk `scratch`.
-    pub fn last_commit(
-        from: impl StateDisk,
-        scratch: impl StateDisk,
-    ) -> Result<Option<Position>, StoreError> {
+    /// As [`remains`](crate::damaged::remains), for the last commit on `from` that a salvage can
+    /// read. It needs the empty disk `scratch`.
+    pub fn last_commit(from: impl StateDisk, scratch: impl StateDisk) -> Result<Store, StoreError> {
         let (from, scratch) = (Files::new(from), Files::new(scratch));
         copy_corrected(&from, &scratch, CORRECTED_MANIFEST)?;
-        let last = Remains::read(&from, (&scratch, CORRECTED_MANIFEST), u64::MAX)?;
-        Ok(last.map(|it| it.state.checkpoint.position))
+        let mut store = Store::new(Limits::default());
+        if let Some(last) = Remains::read(&from, (&scratch, CORRECTED_MANIFEST), u64::MAX)? {
+            store.adopt_state(&last.state, last.file())?;
+        }
+        Ok(store)
     }
 
     /// The last applied entry.

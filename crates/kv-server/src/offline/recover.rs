@@ -175,15 +175,23 @@ pub(crate) fn after_harmless_damage(
 
 /// Returns the position of a state that may be damaged, or the origin if that is lost.
 pub(crate) fn stored_position(disk: &FileDisk) -> Position {
+    position(corrected_remains(disk).position())
+}
+
+/// Returns the [remains](damaged::remains) of a state, even if bits of its manifest have flipped.
+pub(crate) fn corrected_remains(disk: &FileDisk) -> Store {
+    let intact = damaged::remains(disk.clone(), 0);
+    if intact.applied_index() > 0 {
+        return intact;
+    }
     let corrected_in = |parent: PathBuf| {
         let scratch = tempfile::tempdir_in(parent).ok()?;
-        Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()?
+        Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()
     };
     // A container may have nothing else that can be written.
-    let corrected =
-        || corrected_in(std::env::temp_dir()).or_else(|| corrected_in(disk.directory().into()));
-    let intact = Some(damaged::remains(disk.clone(), 0).position()).filter(|it| it.index > 0);
-    position(intact.or_else(corrected).unwrap_or_default())
+    corrected_in(std::env::temp_dir())
+        .or_else(|| corrected_in(disk.directory().into()))
+        .unwrap_or(intact)
 }
 
 /// The only remaining node of the old cluster.

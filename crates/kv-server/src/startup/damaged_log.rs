@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use kv_node::snapshots::{position, read_members};
-use kv_store::{Store, damaged, released};
+use kv_store::{Store, released};
 use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
@@ -15,7 +15,7 @@ use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 use super::recovery::{has_peers, store_options};
 use super::start_error::StartError;
 use crate::config::Settings;
-use crate::offline::recover::stored_position;
+use crate::offline::recover::corrected_remains;
 
 /// Beside a damaged state, the log keeps two such pieces of the entries that the state has.
 const PIECE_BYTES: usize = 8 << 20;
@@ -29,25 +29,26 @@ pub(super) fn repair(
     recovered: &Recovered,
 ) -> Result<(), StartError> {
     let Some(damage) = recovered.damage.clone() else { return Ok(()) };
-    let state = damaged::remains(disk.clone(), recovered.start.index.get());
-    let has_other_voter = members(settings, &state, recovered).map_or_else(
+    let (state, applied) = (corrected_remains(disk), stored(settings, recovered));
+    // It holds the lock that a repair needs.
+    drop(log);
+    let state_end = position(state.position());
+    let (rest, after_damage) = raft_storage::skip_damage(disk, options, state_end)?.unzip();
+    let members = members(settings, &state, after_damage.as_ref().unwrap_or(recovered));
+    let has_other_voter = members.map_or_else(
         || has_peers(settings),
         |it| it.voters.iter().chain(it.outgoing.iter().flatten()).any(|id| *id != options.node_id),
     );
-    let applied = stored(settings, recovered);
-    // It holds the lock that a repair needs.
-    drop(log);
-    let last_discarded = match applied {
-        // Another voter can replace a damaged state, but may lack the entries after the damage.
-        None if has_other_voter => start_of_kept_end(disk, options)?,
-        _ => applied,
-    };
-    if raft_storage::discard_damage(disk, options, last_discarded.unwrap_or(Position::ORIGIN))? {
-        let assurance = if applied.is_some() { "Nothing is lost. " } else { "" };
-        warn!(
-            "{damage}. {assurance}This node does not need that part of its log, and has discarded \
-             it. Damage is a sign of a failing disk"
-        );
+    // Another voter can replace a damaged state, but may lack the entries after the damage.
+    let rest = rest.filter(|_| applied.is_none() && has_other_voter);
+    let kept_after = rest.map(|log| start_of_kept_end(log, state_end, settings.memory_bytes));
+    let last_discarded = applied.or(kept_after).unwrap_or(Position::ORIGIN);
+    if raft_storage::discard_damage(disk, options, last_discarded)? {
+        let effect = match applied {
+            Some(_) => "Nothing is lost. This node does not need that part of its log",
+            None => "This node keeps every entry that its state lacks",
+        };
+        warn!("{damage}. {effect}, and has discarded the damage. It is a sign of a failing disk");
         return Ok(());
     }
     if !has_other_voter {
@@ -68,20 +69,19 @@ pub(super) fn repair(
 /// Returns the position after which the log is kept beside a damaged state. That includes all
 /// entries that the state lacks, but only the newest of the others: to discard the damage, a start
 /// copies what it keeps, and a long log would need as much memory and space again.
-fn start_of_kept_end(disk: &FileDisk, options: &Options) -> Result<Option<Position>, StartError> {
-    let stored = stored_position(disk);
-    let Some((mut log, rest)) = raft_storage::skip_damage(disk, options, stored)? else {
-        return Ok(None);
-    };
-    // A complete log can rebuild the whole state, and may be the only thing that can.
-    if rest.start == Position::ORIGIN {
-        return Ok(Some(rest.start));
-    }
+fn start_of_kept_end(mut log: Log<FileDisk>, stored: Position, memory: Option<u64>) -> Position {
+    let start = log.start();
     let end_of_next_piece = |end: &Position| {
         log.read(end.index.next(), stored.index, PIECE_BYTES).ok()?.last_position()
     };
-    let ends: Vec<_> = successors(Some(rest.start), end_of_next_piece).collect();
-    Ok(Some(ends[ends.len().saturating_sub(3)]))
+    let ends: Vec<_> = successors(Some(start), end_of_next_piece).collect();
+    // A complete log can rebuild the whole state, and may be the only thing that can. Its copy is
+    // one segment, which is built in memory.
+    let room = memory.unwrap_or(u64::MAX).min(Options::MAX_SEGMENT_BYTES) / 2;
+    if start == Position::ORIGIN && ((ends.len() - 1) * PIECE_BYTES) as u64 <= room {
+        return start;
+    }
+    ends[ends.len().saturating_sub(3)]
 }
 
 /// Returns the position of the state, if that is intact and has applied anything.
@@ -98,10 +98,11 @@ fn stored(settings: &Settings, recovered: &Recovered) -> Option<Position> {
     Some(position(store.position()))
 }
 
-/// Returns the members, unless only the part of the log before the damage names them. That may be
-/// any time ago.
+/// Returns the members, unless the state is lost or outdated. The part of the log that is left may
+/// name those of any time ago.
 fn members(settings: &Settings, state: &Store, recovered: &Recovered) -> Option<ClusterConfig> {
-    let applied = Some(state.applied_index()).filter(|it| *it > 0)?;
+    let applied =
+        Some(state.applied_index()).filter(|it| *it >= recovered.start.index.get().max(1))?;
     match recovered.configs.last().filter(|(at, _)| at.get() > applied) {
         Some((_, members)) => Some(ClusterConfig::clone(members)),
         None => read_members(state.members(), &settings.bootstrap_members()).ok(),

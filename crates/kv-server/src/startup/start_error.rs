@@ -169,7 +169,7 @@ impl fmt::Display for StartError {
             Self::Damaged { damage, dir } => write!(
                 f,
                 "{damage}. Writes that this node acknowledged may be lost, and the cluster has no \
-                 other voter to get them from, so the node cannot start. Nothing was changed. \
+                 other voter to get them from, so the node cannot start. No data was removed. \
                  Examine the log with 'kv-server log inspect {dir}'. Then restore a backup, or \
                  keep what precedes the damage with 'kv-server recover --data-dir {dir}'"
             ),
@@ -194,7 +194,7 @@ impl fmt::Display for StartError {
             Self::StateLost { damage, log_start } => write!(
                 f,
                 "{damage}. The log, which begins after index {log_start}, cannot rebuild the \
-                 state, and no other member has a copy. Nothing was changed. Put the right file \
+                 state, and no other member has a copy. No data was removed. Put the right file \
                  back, or restore a backup. As a last resort, 'kv-server recover --skip-damaged' \
                  saves what is intact, and lists what is lost"
             ),

@@ -169,6 +169,38 @@ fn the_last_voter_of_a_cluster_that_has_shrunk_keeps_its_damaged_log() {
     assert!(fs::read(cluster.data(1).join("00000001.log")).unwrap() == log);
 }
 
+/// Its flags name a second voter, and so does the log before the damage.
+#[test]
+fn the_last_voter_keeps_its_damaged_log_beside_a_damaged_manifest() {
+    // In the second case, only the log after the damage has the removal.
+    for is_manifest_older in [false, true] {
+        let mut cluster = Cluster::start_with(2, &["--verbose"]);
+        let (data, manifest) = (cluster.data(1), cluster.data(1).join("state.manifest"));
+        cluster.client().put(b"old", b"damaged entry").unwrap();
+        put_all(&cluster, 0, WRITES);
+        cluster.stop(1);
+        let older = fs::read(&manifest).unwrap();
+        cluster.restart(1);
+        cluster.client().change_members(MemberCommand::Remove { id: 2 }).unwrap();
+        cluster.stop(1);
+        let mut bytes = if is_manifest_older { older } else { fs::read(&manifest).unwrap() };
+        let end = bytes.len();
+        bytes[end - 20] ^= 1;
+        fs::write(&manifest, bytes).unwrap();
+        let segment = data.join("00000001.log");
+        let mut log = fs::read(&segment).unwrap();
+        let entry = log.windows(13).position(|it| it == b"damaged entry").unwrap();
+        log[entry] ^= 1;
+        fs::write(&segment, &log).unwrap();
+
+        cluster.spawn(1);
+        wait_for("a verdict", || cluster.said(1).contains("00000001.log").then_some(()));
+        assert!(cluster.said(1).contains("no other voter"), "{}", cluster.said(1));
+        cluster.wait_for_end(1);
+        assert!(fs::read(&segment).unwrap() == log);
+    }
+}
+
 #[test]
 fn recover_keeps_the_entries_after_damage_that_the_state_covers() {
     let mut cluster = Cluster::start(1);
@@ -288,6 +320,24 @@ fn a_node_with_a_damaged_state_keeps_the_end_of_its_log_for_a_lagging_member() {
 
 #[test]
 fn a_long_log_with_every_entry_rebuilds_a_damaged_state_without_a_peer() {
+    let mut cluster = with_damaged_state_and_long_log();
+    cluster.restart(1);
+    assert!(cluster.said(1).contains("state from the log"), "{}", cluster.said(1));
+    cluster.restart(2);
+    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
+}
+
+#[test]
+fn a_log_that_is_too_long_to_copy_leaves_the_damaged_state_to_a_peer() {
+    let mut cluster = with_damaged_state_and_long_log();
+    cluster.restart(2);
+    cluster.restart_with(1, &["--memory", "32MiB"]);
+    assert!(cluster.said(1).contains("repaired the state with"), "{}", cluster.said(1));
+    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
+}
+
+/// Returns a stopped cluster. The log of node 1 is damaged, but has every entry.
+fn with_damaged_state_and_long_log() -> Cluster {
     let mut cluster = Cluster::start_with(3, &["--verbose"]);
     cluster.client().put(b"victim", b"damaged value").unwrap();
     for number in 0..24 {
@@ -299,10 +349,7 @@ fn a_long_log_with_every_entry_rebuilds_a_damaged_state_without_a_peer() {
     // The first sector is the header of the segment.
     flip_bit(&cluster.data(1), 0);
     damage_value(&cluster.data(1), b"damaged value");
-    cluster.restart(1);
-    assert!(cluster.said(1).contains("state from the log"), "{}", cluster.said(1));
-    cluster.restart(2);
-    assert_eq!(&*cluster.client().get(b"victim").unwrap().reply.unwrap().value, b"damaged value");
+    cluster
 }
 
 #[test]

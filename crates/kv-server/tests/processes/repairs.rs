@@ -123,6 +123,46 @@ fn a_missing_or_outdated_manifest_is_repaired_without_knowing_the_members() {
     assert_eq!(cluster.said(2).matches(REPAIRED).count(), 2);
 }
 
+/// Without its first header, the log looks like one that was never compacted.
+#[test]
+fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
+    let mut cluster = with_compacted_logs(3);
+    cluster.stop(1);
+    cluster.kill_all();
+    let dir = cluster.data(1);
+    fs::remove_file(dir.join("state.manifest")).unwrap();
+    let files = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path());
+    for segment in files.filter(|it| it.extension() == Some("log".as_ref())) {
+        fs::write(segment, [1; 1024]).unwrap();
+    }
+    let segments = state_segments(&dir);
+    cluster.spawn(1);
+    wait_until_said(&cluster, 1, FETCHING, 1);
+    assert_eq!(state_segments(&dir), segments);
+
+    cluster.restart(2);
+    cluster.restart(3);
+    wait_until_equal(&cluster, 3);
+}
+
+#[test]
+fn a_state_that_is_rebuilt_without_a_quorum_has_all_that_it_had() {
+    let mut cluster = Cluster::start_with(3, &["--verbose"]);
+    cluster.client().put(b"victim", b"damaged value").unwrap();
+    cluster.client().put(b"last", b"write").unwrap();
+    wait_until_equal(&cluster, 3);
+    // The leader would write to its log again before it stops.
+    let victim = cluster.leader() % 3 + 1;
+    cluster.stop(victim);
+    cluster.kill_all();
+    damage_value(&cluster.data(victim), b"damaged value");
+    cluster.restart(victim);
+    wait_until_said(&cluster, victim, "state from the log", 1);
+    let mut range = Range::key("last");
+    range.options.consistency = Consistency::Stale;
+    assert_eq!(cluster.client_of(victim).range(&range).unwrap().reply.kvs.len(), 1);
+}
+
 #[test]
 fn a_single_node_without_a_copy_changes_nothing_and_says_so() {
     let mut cluster = with_compacted_logs(1);

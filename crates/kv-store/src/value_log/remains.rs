@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use super::checkpoint::State;
-use super::files::{Files, in_memory, segment_name};
+use super::files::{Files, StateFile, in_memory, segment_name};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::manifest::{JournalPlace, Manifest};
 use super::segment::Extent;
@@ -57,6 +57,10 @@ impl Remains {
         garbage.dedup();
         let files = files.clone();
         Ok(contents.state.map(|state| Self { state, files, manifest, extents, garbage }))
+    }
+
+    pub(crate) fn file(&self) -> &StateFile {
+        &self.manifest.file
     }
 
     /// Returns whether no later commit is known to have been durable.
