@@ -6,7 +6,7 @@
 
 use kv_store::damaged::{self, Rebuilt};
 use kv_store::{StateDisk, Store, StoreError};
-use raft_core::{ClusterConfig, Config, Index, Position, Raft, Time};
+use raft_core::{ClusterConfig, Config, Index, Raft, Time};
 use raft_node::replica::LogRetention;
 use raft_storage::Recovered;
 
@@ -14,21 +14,11 @@ use crate::replica::{KvApplication, MemberAddresses, Replica};
 use crate::snapshots::boot;
 
 /// Makes the state one that can be opened, if the log has the entries that it then lacks. Otherwise
-/// it changes no file, and returns `None`. The damaged state ends at `applied`.
-pub fn leave_to_log(
-    disk: impl StateDisk,
-    log: &mut Recovered,
-    applied: Position,
-) -> Result<Option<Rebuilt>, StoreError> {
+/// it changes nothing, and returns `None`.
+pub fn leave_to_log(disk: impl StateDisk, log: &Recovered) -> Result<Option<Rebuilt>, StoreError> {
     // The log has lost its end, so the state may hold the only copy of those entries.
     if log.hard_state.recovering {
         return Ok(None);
-    }
-    // The log learns of a commit later than the state. With the log's index alone, a node without a
-    // quorum would serve an older state than before, in which a revoked right may be back.
-    let term = log.term_starts.iter().rfind(|it| it.index <= applied.index).map(|it| it.term);
-    if applied.index <= log.last.index && term == Some(applied.term) {
-        log.commit = log.commit.max(applied.index);
     }
     damaged::leave_to_log(disk, log.start.index.get()..=log.last.index.get())
 }

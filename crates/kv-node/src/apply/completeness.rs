@@ -4,8 +4,9 @@
 //! makes clients delete their copies. So a node serves stale reads and watches only from a complete
 //! state:
 //!
-//! 1. A node that starts without any state is incomplete until it has caught up with a leader. Its
-//!    host keeps that in mind across restarts.
+//! 1. A node that starts without any state is incomplete until it has caught up with a leader. So
+//!    is one with a damaged state, whose replacement may be older and lack the revocation of a
+//!    right. Its host keeps that in mind across restarts.
 //! 2. Any other node is complete once it has replayed what its own log knows to be committed. That
 //!    needs no quorum.
 

@@ -302,7 +302,10 @@ impl<'a> Survivor<'a> {
     /// Gives the new node a copy of the state, with the rest of the log applied.
     fn copy_state(&mut self) -> Result<Store, OfflineError> {
         let partial = self.begin_partial()?;
-        files::copy_all(self.dir, &partial, kv_store::is_state_file)?;
+        // Segments are of no use without their manifest, and the log then has every entry.
+        if state_file(self.dir).exists() {
+            files::copy_all(self.dir, &partial, kv_store::is_state_file)?;
+        }
         let mut store = Store::open(&partial, &store_options())?;
         self.apply_after(store.applied_index(), |at, command| match command {
             // The result is dropped, because no client waits for it.

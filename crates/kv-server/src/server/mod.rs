@@ -49,7 +49,7 @@ use crate::startup::{
     follow_records, layout, network_config, recover, restart_if_superseded,
 };
 use crate::system::SystemClock;
-use crate::threads::{BackendParts, KvBackend, WatchThread, completeness};
+use crate::threads::{BackendParts, KvBackend, WatchThread, incomplete};
 use crate::timeline::Recorder;
 
 /// Further requests for reports are rejected as busy.
@@ -154,7 +154,7 @@ impl Server {
             tokens: Tokens::with_max_age(settings.token_max_age),
             ..Shared::new(Arc::new(SystemClock(clock)), in_force, memory)
         };
-        let completeness = completeness(&settings.data_dir, &store, &mut replica);
+        let completeness = incomplete::completeness(&settings.data_dir, &store, &mut replica);
         let logged = replica.raft().status().last.index;
         let watch_thread = WatchThread::start(
             &store,

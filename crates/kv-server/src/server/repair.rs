@@ -39,7 +39,8 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
         kv_node::repair::replica(&config, &recovered, &remains, founders, addresses, Time::ZERO);
     let replica = replica.map_err(StartError::Members)?;
     let members = replica.raft().cluster();
-    let are_unknown = members.voters.is_empty();
+    // The end that a log has lost may have added members.
+    let are_unknown = members.voters.is_empty() || recovered.hard_state.recovering;
     if !(members.members().any(|id| id != config.id) || are_unknown && has_peers(settings)) {
         return Ok(false);
     }

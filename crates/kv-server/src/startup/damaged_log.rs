@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use kv_node::snapshots::{position, read_members};
-use kv_store::{Store, released};
+use kv_store::{Store, damaged, released};
 use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
@@ -34,7 +34,11 @@ pub(super) fn repair(
     drop(log);
     let state_end = position(state.position());
     let (rest, after_damage) = raft_storage::skip_damage(disk, options, state_end)?.unzip();
-    let members = members(settings, &state, after_damage.as_ref().unwrap_or(recovered));
+    let members = match &after_damage {
+        Some(rest) => members(settings, &state, rest),
+        // What is left of a damaged manifest may be old, and no log has the changes since then.
+        None => members(settings, &damaged::remains(disk.clone(), 0), recovered),
+    };
     let has_other_voter = members.map_or_else(
         || has_peers(settings),
         |it| it.voters.iter().chain(it.outgoing.iter().flatten()).any(|id| *id != options.node_id),

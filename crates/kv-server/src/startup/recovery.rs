@@ -24,6 +24,7 @@ use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
 use crate::offline::{self, etcd::Conversion};
+use crate::threads::incomplete;
 use crate::timeline::begin_timeline;
 
 /// The time between two log lines about the progress of a conversion.
@@ -87,10 +88,10 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
             format!("{dir} belongs to a member of a cluster: start it with kv-server").into()
         );
     }
-    let OpenedLog { cluster_id, log, mut recovered } = open_log(settings)?;
+    let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
     let config = raft_config(settings);
     let thread = ReservedThread::start()?;
-    let store = open_store(settings, &disk, &mut recovered, &thread)?;
+    let store = open_store(settings, &disk, &recovered, &thread)?;
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term. A single
@@ -187,7 +188,7 @@ fn cluster_id(members: &Members, disk: &FileDisk) -> Result<u64, StartError> {
 fn open_store(
     settings: &Settings,
     disk: &FileDisk,
-    recovered: &mut Recovered,
+    recovered: &Recovered,
     thread: &ReservedThread,
 ) -> Result<Store, StartError> {
     let dir = &settings.data_dir;
@@ -200,8 +201,9 @@ fn open_store(
     let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
     let store = match open(dir.clone()) {
         Err(damage) if damage.is_damage() => {
-            let applied = offline::recover::stored_position(disk);
-            match kv_node::repair::leave_to_log(disk.clone(), recovered, applied)? {
+            // First, because nothing else shows the next start that the state was replaced.
+            incomplete::mark(dir);
+            match kv_node::repair::leave_to_log(disk.clone(), recovered)? {
                 None => return Err(StartError::StateLost { damage, log_start }),
                 Some(Rebuilt::After(index)) => {
                     warn!("{damage}. Rebuilding the state from the log, after index {index}");

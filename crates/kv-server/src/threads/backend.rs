@@ -1,10 +1,9 @@
 //! [`KvBackend`]: gives the [`Applier`] its threads and files, and `raft-node` its backend.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use kv_node::apply::{
 };
 use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
-use kv_node::replica::{Event, KvApplication, PendingQuery, Replica, RequestId};
+use kv_node::replica::{Event, KvApplication, PendingQuery, RequestId};
 use kv_node::reply::Replies;
 use kv_node::shared::Shared;
 use kv_node::snapshots::Received;
@@ -24,13 +23,13 @@ use kv_proto::certificates::IssuedCertificate;
 use kv_proto::keyring::{TokenHash, UserCertificate};
 use kv_proto::{ClusterSettings, Header, Revision, RpcError, Sending, Setting};
 use kv_store::{Auth, Store, StoreError};
-use log::warn;
 use raft_core::{Entries, Index, NodeId, SendSnapshot, Snapshot};
 use raft_net_tcp::SnapshotSender;
 use raft_node::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, SyncTimes};
 
 use super::audit::AuditThread;
 use super::backups::Backups;
+use super::incomplete;
 use super::log_reads::LogReads;
 use super::passwords::PasswordThread;
 use super::readers::ReaderThreads;
@@ -40,9 +39,6 @@ use crate::output::halt::Halt;
 use crate::secure::calls;
 use crate::snapshots::{OutboundSnapshots, Pieces, StateFile};
 use crate::system::random_key;
-
-/// The file that marks a node which has not caught up yet.
-const INCOMPLETE_FILE: &str = "incomplete";
 
 #[derive(Debug)]
 pub(crate) struct KvBackend {
@@ -129,23 +125,6 @@ impl BackendParts {
     }
 }
 
-/// Finds out what the state of a starting node lacks, and marks its directory if it must catch up.
-pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> Completeness {
-    let completeness = Completeness::at_start(dir.join(INCOMPLETE_FILE).exists(), store, replica);
-    if completeness == Completeness::CatchingUp {
-        sync_marker(dir, File::create(dir.join(INCOMPLETE_FILE)).map(drop));
-    }
-    completeness
-}
-
-/// Makes a change of the marker durable. A failure matters only after a restart, so the node
-/// continues.
-fn sync_marker(dir: &Path, changed: io::Result<()>) {
-    if let Err(error) = changed.and_then(|()| durable_fs::sync_directory(dir)) {
-        warn!("cannot update {}: {error}", dir.join(INCOMPLETE_FILE).display());
-    }
-}
-
 impl Host for ServerHost {
     fn spawn(&mut self, task: Task) -> Result<(), RpcError> {
         let is_queued = match task {
@@ -163,7 +142,7 @@ impl Host for ServerHost {
     }
 
     fn caught_up(&mut self) {
-        sync_marker(&self.data_dir, fs::remove_file(self.data_dir.join(INCOMPLETE_FILE)));
+        incomplete::unmark(&self.data_dir);
     }
 
     fn join_token(&self, auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {

@@ -2,17 +2,19 @@
 //!
 //! `backend` is the apply thread's part, and owns all others: `watches` runs the hub, `readers`
 //! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`,
-//! `revision_times` saves those, and `backups` streams the state to clients.
+//! `revision_times` saves those, and `backups` streams the state to clients. `incomplete` marks a
+//! node that has to catch up.
 
 mod audit;
 mod audit_files;
 mod backend;
 mod backups;
+pub(crate) mod incomplete;
 mod log_reads;
 mod passwords;
 mod readers;
 mod revision_times;
 mod watches;
 
-pub(crate) use backend::{BackendParts, KvBackend, completeness};
+pub(crate) use backend::{BackendParts, KvBackend};
 pub use watches::WatchThread;

@@ -11,6 +11,7 @@ use kv_proto::MemberCommand;
 
 use crate::crashes::{assert_all_there, put_all};
 use crate::node::{Cluster, refused, run, server, wait_for};
+use crate::recover::recover;
 use crate::repairs::damage_value;
 use crate::snapshots::{incompressible, wait_until_equal};
 
@@ -47,6 +48,16 @@ fn damage(data: &Path, percent: usize, how: Damage) {
         Damage::Stale => bytes.copy_within(earlier..earlier + SECTOR_BYTES, sector),
     }
     fs::write(&segment, &bytes).unwrap();
+}
+
+/// Flips a bit of this value in the first segment of the log, and returns that segment.
+pub(crate) fn damage_entry(data: &Path, value: &[u8]) -> Vec<u8> {
+    let segment = data.join("00000001.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    let at = bytes.windows(value.len()).position(|it| it == value).unwrap();
+    bytes[at] ^= 1;
+    fs::write(&segment, &bytes).unwrap();
+    bytes
 }
 
 /// Leaves the log as the only copy of its entries, as it is shortly after they were written.
@@ -187,17 +198,13 @@ fn the_last_voter_keeps_its_damaged_log_beside_a_damaged_manifest() {
         let end = bytes.len();
         bytes[end - 20] ^= 1;
         fs::write(&manifest, bytes).unwrap();
-        let segment = data.join("00000001.log");
-        let mut log = fs::read(&segment).unwrap();
-        let entry = log.windows(13).position(|it| it == b"damaged entry").unwrap();
-        log[entry] ^= 1;
-        fs::write(&segment, &log).unwrap();
+        let log = damage_entry(&data, b"damaged entry");
 
         cluster.spawn(1);
         wait_for("a verdict", || cluster.said(1).contains("00000001.log").then_some(()));
         assert!(cluster.said(1).contains("no other voter"), "{}", cluster.said(1));
         cluster.wait_for_end(1);
-        assert!(fs::read(&segment).unwrap() == log);
+        assert!(fs::read(data.join("00000001.log")).unwrap() == log);
     }
 }
 
@@ -405,9 +412,16 @@ fn a_missing_state_is_created_again_from_a_complete_log() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, WRITES);
     cluster.stop(1);
-    fs::remove_file(cluster.data(1).join("state.manifest")).unwrap();
-    cluster.restart(1);
-    assert_all_there(&cluster, WRITES);
+    for recovers in [false, true] {
+        fs::remove_file(cluster.data(1).join("state.manifest")).unwrap();
+        if recovers {
+            let (code, out, said) = run(&mut recover(&cluster.data(1), &["--yes"]));
+            assert_eq!(code, Some(0), "{out}{said}");
+        }
+        cluster.restart(1);
+        assert_all_there(&cluster, WRITES);
+        cluster.stop(1);
+    }
 }
 
 /// Returns the segment files of the state in a data directory, in the order of their names.

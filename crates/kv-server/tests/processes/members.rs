@@ -12,6 +12,7 @@ use kv_client::{Client, Error, Kv, Options};
 use kv_proto::{MemberCommand, NewMember, Outcome, Watch};
 use tempfile::TempDir;
 
+use crate::damage::damage_entry;
 use crate::faults::{sized, wait_for_more};
 use crate::http;
 use crate::node::{TIMEOUT, free_ports, ready, server, store_time, wait_for};
@@ -54,6 +55,10 @@ impl Growing {
         let ports =
             wait_for("two ports in a row", || Some(free_ports(2)).filter(|it| it[0] + 1 == it[1]));
         let [raft, clients] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
+        self.start_at(id, raft, clients, flags);
+    }
+
+    fn start_at(&mut self, id: u64, raft: String, clients: String, flags: &[&str]) {
         let mut command = server();
         command.args(["--bind", &raft, "--client-port-offset", "1", "--verbose"]).args(flags);
         command.arg("--data-dir").arg(self.data(id));
@@ -227,6 +232,34 @@ fn a_killed_machine_is_replaced_by_one_command_under_load() {
         cluster.kill(3);
         some_writes();
     });
+}
+
+/// Its flags, and all that is left of its log and its manifest, say that it is alone.
+#[test]
+fn a_founder_that_has_lost_the_growth_of_its_cluster_repairs_itself() {
+    for is_missing in [true, false] {
+        let mut cluster = Growing::found();
+        let manifest = cluster.data(1).join("state.manifest");
+        let size = || fs::read(&manifest).unwrap().len();
+        let before = size();
+        cluster.client().put(b"stored", b"value").unwrap();
+        let early = wait_for("a commit of the state", || Some(size()).filter(|it| *it > before));
+        cluster.client().put(b"old", b"damaged entry").unwrap();
+        cluster.grow(&[2, 3]);
+        wait_for("another commit", || (size() > early).then_some(()));
+        let (raft, clients) = (cluster.nodes[&1].raft.clone(), cluster.nodes[&1].clients.clone());
+        cluster.kill(1);
+        damage_entry(&cluster.data(1), b"damaged entry");
+        if is_missing {
+            fs::remove_file(&manifest).unwrap();
+        } else {
+            let mut bytes = fs::read(&manifest).unwrap();
+            bytes[early + 14..][..16].fill(0xa5);
+            fs::write(&manifest, bytes).unwrap();
+        }
+        cluster.start_at(1, raft, clients, &[]);
+        cluster.wait_for_running_members();
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use kv_proto::{Consistency, Range};
 
@@ -145,22 +146,28 @@ fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
     wait_until_equal(&cluster, 3);
 }
 
+/// The log does not know that its last entry is committed, and that could be a revocation.
 #[test]
-fn a_state_that_is_rebuilt_without_a_quorum_has_all_that_it_had() {
+fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
     let mut cluster = Cluster::start_with(3, &["--verbose"]);
     cluster.client().put(b"victim", b"damaged value").unwrap();
     cluster.client().put(b"last", b"write").unwrap();
     wait_until_equal(&cluster, 3);
-    // The leader would write to its log again before it stops.
-    let victim = cluster.leader() % 3 + 1;
-    cluster.stop(victim);
+    cluster.stop(1);
     cluster.kill_all();
-    damage_value(&cluster.data(victim), b"damaged value");
-    cluster.restart(victim);
-    wait_until_said(&cluster, victim, "state from the log", 1);
+    damage_value(&cluster.data(1), b"damaged value");
     let mut range = Range::key("last");
     range.options.consistency = Consistency::Stale;
-    assert_eq!(cluster.client_of(victim).range(&range).unwrap().reply.kvs.len(), 1);
+    for _ in 0..2 {
+        cluster.restart(1);
+        wait_until_said(&cluster, 1, "state from the log", 1);
+        let mut client = cluster.client_with_timeout(Duration::from_secs(1));
+        client.range(&range).unwrap_err();
+        cluster.kill(1);
+    }
+    cluster.restart(1);
+    cluster.restart(2);
+    assert_eq!(cluster.client_of(1).range(&range).unwrap().reply.kvs.len(), 1);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! A state has no second copy of its manifest, and no record can be saved without it. But CRC-32C
 //! tells which bit has flipped if only one has. Worse damage looks like a single bit with a chance
-//! of at most 1 in 500, so only a salvage does this, and never a start.
+//! of at most 1 in 500, so only a salvage takes records from the copy. A start only asks it which
+//! part of a damaged log to keep.
 
 use super::files::{Files, MANIFEST_FILE, in_memory};
 use super::manifest::{DURABLE_AT, FRONT_BYTES, HEADER_BYTES, commit_checksum};

@@ -18,7 +18,7 @@ use kv_node::replica::{
 };
 use kv_node::settings::SettingsInForce;
 use kv_node::shared::Shared;
-use kv_node::snapshots::{boot, position};
+use kv_node::snapshots::boot;
 use kv_node::watches::{HistoryReader, WatchOptions, WatchRunner};
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, Header, Revision};
 use kv_store::snapshot::remove_partial;
@@ -279,17 +279,17 @@ impl Node {
     fn open_state(
         &mut self,
         plan: &Plan,
-        recovered: &mut Recovered,
+        recovered: &Recovered,
     ) -> Result<((Store, Steps), Option<Store>), Refusal> {
         let log_start = recovered.start.index.get();
         match open_store(&self.disk, plan, log_start) {
             Err(Refusal::Damaged(damage)) if !self.is_damaged => Err(broken(damage.to_string())),
             Err(Refusal::Damaged(_)) => {
-                let remains = damaged::remains(self.disk.clone(), log_start);
-                let applied = position(remains.position());
-                if repair::leave_to_log(self.disk.clone(), recovered, applied)?.is_some() {
+                self.is_catching_up.store(true, Ordering::Relaxed);
+                if kv_node::repair::leave_to_log(self.disk.clone(), recovered)?.is_some() {
                     return Ok((open_store(&self.disk, plan, log_start)?, None));
                 }
+                let remains = damaged::remains(self.disk.clone(), log_start);
                 Ok((open_store(&SimDisk::new(0), plan, 0)?, Some(remains)))
             }
             opened => Ok((opened?, None)),
@@ -308,8 +308,8 @@ impl Node {
         let now = clock.now();
         self.disk.restart();
         remove_partial(self.disk.clone())?;
-        let (log, mut recovered) = self.open_log(plan)?;
-        let ((store, steps), remains) = self.open_state(plan, &mut recovered)?;
+        let (log, recovered) = self.open_log(plan)?;
+        let ((store, steps), remains) = self.open_state(plan, &recovered)?;
         let (members, founders) = (members(plan, self.id), bootstrap_members(plan, self.id));
         let addresses = MemberAddresses::new(&members, self.id.get(), client_address(self.id));
         let config = config(plan, self.id, self.starts);
