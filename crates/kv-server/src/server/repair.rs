@@ -21,6 +21,7 @@ use crate::snapshots::{Pieces, StateFile};
 use crate::startup::{
     Lobby, OpenedLog, RaftPort, StartError, Waiting, discovery, has_peers, open_log, raft_config,
 };
+use crate::threads::incomplete;
 
 /// How often the reason for the wait is renewed.
 const NOTE_INTERVAL: Duration = Duration::from_millis(200);
@@ -132,6 +133,7 @@ impl Backend for NoState {
         let adopt = |members: Vec<u8>| {
             Store::open(&self.file.dir, &self.file.options)?.adopt_members(&members)
         };
+        incomplete::mark(&self.file.dir);
         let installed = received.put_in_place().and_then(|members| members.map(adopt).transpose());
         installed.map_err(|error| Problem::StateFailed(error.to_string()))?;
         // Only the first one is awaited.

@@ -199,12 +199,22 @@ fn open_store(
     let log_start = recovered.start.index.get();
     let options = kv_store::Options { log_start, ..store_options(settings) };
     let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
+    // The marker precedes a new state, because nothing else tells the next start of the old one.
+    let was_marked = incomplete::is_marked(dir);
+    if !settings.state_file().exists() {
+        incomplete::mark(dir);
+    }
     let store = match open(dir.clone()) {
         Err(damage) if damage.is_damage() => {
-            // First, because nothing else shows the next start that the state was replaced.
             incomplete::mark(dir);
             match kv_node::repair::leave_to_log(disk.clone(), recovered)? {
-                None => return Err(StartError::StateLost { damage, log_start }),
+                None => {
+                    // Nothing was replaced, and the right file may still be put back.
+                    if !was_marked {
+                        incomplete::unmark(dir);
+                    }
+                    return Err(StartError::StateLost { damage, log_start });
+                }
                 Some(Rebuilt::After(index)) => {
                     warn!("{damage}. Rebuilding the state from the log, after index {index}");
                 }

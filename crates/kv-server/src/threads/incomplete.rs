@@ -13,18 +13,22 @@ const FILE: &str = "incomplete";
 
 /// Finds out what the state of a starting node lacks, and marks its directory if it must catch up.
 pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> Completeness {
-    let completeness = Completeness::at_start(dir.join(FILE).exists(), store, replica);
+    let completeness = Completeness::at_start(is_marked(dir), store, replica);
     if completeness == Completeness::CatchingUp {
         mark(dir);
     }
     completeness
 }
 
+pub(crate) fn is_marked(dir: &Path) -> bool {
+    dir.join(FILE).exists()
+}
+
 pub(crate) fn mark(dir: &Path) {
     sync(dir, File::create(dir.join(FILE)).map(drop));
 }
 
-pub(super) fn unmark(dir: &Path) {
+pub(crate) fn unmark(dir: &Path) {
     sync(dir, fs::remove_file(dir.join(FILE)));
 }
 

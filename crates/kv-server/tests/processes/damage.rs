@@ -61,7 +61,7 @@ pub(crate) fn damage_entry(data: &Path, value: &[u8]) -> Vec<u8> {
 }
 
 /// Leaves the log as the only copy of its entries, as it is shortly after they were written.
-fn forget_state(data: &Path) {
+pub(crate) fn forget_state(data: &Path) {
     for file in fs::read_dir(data).unwrap().map(Result::unwrap) {
         if kv_store::is_state_file(file.file_name().to_str().unwrap()) {
             fs::remove_file(file.path()).unwrap();

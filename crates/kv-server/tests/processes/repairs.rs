@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_proto::{Consistency, Range};
 
 use crate::crashes::key;
-use crate::damage::state_segments;
+use crate::damage::{forget_state, state_segments};
 use crate::node::{Cluster, refused, run, wait_for};
 use crate::recover::recover;
 use crate::snapshots::{
@@ -51,10 +51,8 @@ fn a_node_that_reads_a_damaged_value_repairs_itself_in_the_same_process() {
     let mut cluster = with_compacted_logs(3);
     let victim = cluster.leader();
     damage_value(&cluster.data(victim), &incompressible(0, 32));
-    let mut range = Range::key(key(0));
-    range.options.consistency = Consistency::Stale;
     // The scrub may be first. Either way, the damaged value is not served.
-    if let Ok(answer) = cluster.client_of(victim).range(&range) {
+    if let Ok(answer) = cluster.client_of(victim).range(&stale(key(0))) {
         assert_eq!(answer.reply.kvs[0].value[..32], incompressible(0, 32));
     }
     wait_until_said(&cluster, victim, REPAIRED, 1);
@@ -149,25 +147,47 @@ fn a_state_without_a_manifest_stays_beside_a_log_that_has_lost_everything() {
 /// The log does not know that its last entry is committed, and that could be a revocation.
 #[test]
 fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
-    let mut cluster = Cluster::start_with(3, &["--verbose"]);
-    cluster.client().put(b"victim", b"damaged value").unwrap();
-    cluster.client().put(b"last", b"write").unwrap();
-    wait_until_equal(&cluster, 3);
+    for damage in [|dir: &Path| damage_value(dir, b"damaged value"), forget_state] {
+        let mut cluster = Cluster::start_with(3, &["--verbose"]);
+        cluster.client().put(b"victim", b"damaged value").unwrap();
+        cluster.client().put(b"last", b"write").unwrap();
+        wait_until_equal(&cluster, 3);
+        // It succeeds only on a node that is complete.
+        cluster.client_of(1).range(&stale("victim")).unwrap();
+        cluster.stop(1);
+        cluster.kill_all();
+        damage(&cluster.data(1));
+        for _ in 0..2 {
+            cluster.restart(1);
+            cluster.client_with_timeout(Duration::from_secs(1)).range(&stale("last")).unwrap_err();
+            cluster.kill(1);
+        }
+        cluster.restart(1);
+        cluster.restart(2);
+        assert_eq!(cluster.client_of(1).range(&stale("last")).unwrap().reply.kvs.len(), 1);
+    }
+}
+
+#[test]
+fn the_last_survivor_serves_stale_reads_when_its_file_is_put_back() {
+    let mut cluster = with_compacted_logs(3);
     cluster.stop(1);
     cluster.kill_all();
-    damage_value(&cluster.data(1), b"damaged value");
-    let mut range = Range::key("last");
-    range.options.consistency = Consistency::Stale;
-    for _ in 0..2 {
-        cluster.restart(1);
-        wait_until_said(&cluster, 1, "state from the log", 1);
-        let mut client = cluster.client_with_timeout(Duration::from_secs(1));
-        client.range(&range).unwrap_err();
-        cluster.kill(1);
-    }
+    let (manifest, aside) =
+        (cluster.data(1).join("state.manifest"), cluster.folder().join("aside"));
+    fs::rename(&manifest, &aside).unwrap();
+    cluster.spawn(1);
+    wait_until_said(&cluster, 1, FETCHING, 1);
+    cluster.kill(1);
+    fs::rename(&aside, &manifest).unwrap();
     cluster.restart(1);
-    cluster.restart(2);
-    assert_eq!(cluster.client_of(1).range(&range).unwrap().reply.kvs.len(), 1);
+    assert_eq!(cluster.client_of(1).range(&stale(key(0))).unwrap().reply.kvs.len(), 1);
+}
+
+fn stale(key: impl Into<Vec<u8>>) -> Range {
+    let mut range = Range::key(key.into());
+    range.options.consistency = Consistency::Stale;
+    range
 }
 
 #[test]
