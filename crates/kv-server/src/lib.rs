@@ -27,6 +27,7 @@
 //! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
 //!   restored or recovered cluster continues.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
+//! * `incomplete` marks the directory of a node that has to catch up.
 //! * `system` has the clocks and random numbers.
 //! * `output` writes to standard output and standard error without blocking ([`stdio`]), and
 //!   formats the log ([`logging`]).
@@ -47,6 +48,7 @@ pub mod demo;
 pub mod embedded;
 pub mod etcd_mode;
 mod gateway;
+mod incomplete;
 mod log_messages;
 mod maintenance;
 pub mod offline;

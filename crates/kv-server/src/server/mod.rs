@@ -41,6 +41,7 @@ use crate::cluster::round_trips::RoundTrips;
 use crate::config::{ClientBind, ClientPortTls, Settings, memory_defaults};
 use crate::console::{Console, Members};
 use crate::gateway::{GatewayEntrance, ReportThread, Reporter, Sampler, request_timeout};
+use crate::incomplete;
 use crate::log_messages;
 use crate::maintenance::{Maintenance, MaintenanceThread, NodeNews, ReloadedFlags};
 use crate::snapshots::StateFile;
@@ -49,7 +50,7 @@ use crate::startup::{
     follow_records, layout, network_config, recover, restart_if_superseded,
 };
 use crate::system::SystemClock;
-use crate::threads::{BackendParts, KvBackend, WatchThread, incomplete};
+use crate::threads::{BackendParts, KvBackend, WatchThread};
 use crate::timeline::Recorder;
 
 /// Further requests for reports are rejected as busy.

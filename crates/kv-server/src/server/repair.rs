@@ -16,12 +16,12 @@ use raft_storage::FileDisk;
 
 use super::{peer_settings, problem_handler};
 use crate::config::Settings;
+use crate::incomplete;
 use crate::secure::Agent;
 use crate::snapshots::{Pieces, StateFile};
 use crate::startup::{
     Lobby, OpenedLog, RaftPort, StartError, Waiting, discovery, has_peers, open_log, raft_config,
 };
-use crate::threads::incomplete;
 
 /// How often the reason for the wait is renewed.
 const NOTE_INTERVAL: Duration = Duration::from_millis(200);

@@ -23,8 +23,8 @@ use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
+use crate::incomplete;
 use crate::offline::{self, etcd::Conversion};
-use crate::threads::incomplete;
 use crate::timeline::begin_timeline;
 
 /// The time between two log lines about the progress of a conversion.

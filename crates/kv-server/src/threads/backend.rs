@@ -29,12 +29,12 @@ use raft_node::{Backend, ClusterVersion, LogReader, Problem, ReservedThread, Syn
 
 use super::audit::AuditThread;
 use super::backups::Backups;
-use super::incomplete;
 use super::log_reads::LogReads;
 use super::passwords::PasswordThread;
 use super::readers::ReaderThreads;
 use super::revision_times::{self, TimesThread};
 use super::watches::WatchThread;
+use crate::incomplete;
 use crate::output::halt::Halt;
 use crate::secure::calls;
 use crate::snapshots::{OutboundSnapshots, Pieces, StateFile};

@@ -2,14 +2,12 @@
 //!
 //! `backend` is the apply thread's part, and owns all others: `watches` runs the hub, `readers`
 //! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`,
-//! `revision_times` saves those, and `backups` streams the state to clients. `incomplete` marks a
-//! node that has to catch up.
+//! `revision_times` saves those, and `backups` streams the state to clients.
 
 mod audit;
 mod audit_files;
 mod backend;
 mod backups;
-pub(crate) mod incomplete;
 mod log_reads;
 mod passwords;
 mod readers;
