@@ -152,7 +152,7 @@ fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
         cluster.client().put(b"victim", b"damaged value").unwrap();
         cluster.client().put(b"last", b"write").unwrap();
         wait_until_equal(&cluster, 3);
-        // It succeeds only on a node that is complete.
+        // Before the damage, the node serves such a read.
         cluster.client_of(1).range(&stale("victim")).unwrap();
         cluster.stop(1);
         cluster.kill_all();
