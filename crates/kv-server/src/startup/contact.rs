@@ -170,11 +170,6 @@ impl View {
         self.records.values().any(|record| record.wanted != Wanted::Unchanged)
     }
 
-    /// Returns true if a member has this id, or had it.
-    pub(super) fn is_used(&self, id: u64) -> bool {
-        self.records.contains_key(&id) || self.members.iter().any(|member| member.id == id)
-    }
-
     /// Sends a change of the members. Only a leader accepts it.
     pub(super) fn change(&mut self, command: MemberCommand) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();

@@ -213,10 +213,10 @@ fn add(
         marks.lineage.clone_from(&roster.lineage);
     }
     markers.store_keeping_former(marks)?;
+    let earlier = markers.joined_as()?;
     markers.set_joined(Some(id))?;
     let raft_address = settings.own_address().to_string();
     let (client_address, role) = (settings.client_address.to_string(), settings.role);
-    let was_used = view.is_used(id);
     let error = match view.change(MemberCommand::Add { id, raft_address, client_address, role }) {
         Ok(()) => {
             info!("joining the cluster as node {id}");
@@ -226,13 +226,14 @@ fn add(
         // The next attempt finds out, with the help of the stored id.
         Err(unknown) => return Ok(Joined::NotYet(unknown.to_string())),
     };
-    markers.set_joined(None)?;
-    // Nodes that join at the same moment ask for the same id.
-    let is_taken = || {
+    // Only this attempt has failed. An earlier one without a response can still be committed.
+    markers.set_joined(earlier)?;
+    // That attempt, or a node that joins at the same moment, may have just taken the id.
+    let is_outdated = || {
         View::of(contact, settings.client_port_offset, &settings.tls.security())
-            .map_or(true, |it| it.is_used(id))
+            .map_or(true, |now| now.records != view.records)
     };
-    if error.is_temporary() || !was_used && is_taken() {
+    if error.is_temporary() || is_outdated() {
         return Ok(Joined::NotYet(error.to_string()));
     }
     Err(error.to_string().into())

@@ -317,6 +317,41 @@ fn a_joiner_waits_for_any_of_its_contacts_and_restarts_without_them() {
 }
 
 #[test]
+fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later() {
+    let mut machines = grown_to_three();
+    machines.kill(2);
+    machines.kill(3);
+    wait_for("node 1 to have no leader", || {
+        let status = machines.client().status(machines.client_address(1)).ok()?;
+        status.reply.node.leader.is_none().then_some(())
+    });
+    // As an attempt leaves it whose leader has lost its majority before it could respond.
+    let joiner = machines.add(&["--join", &machines.contacts(&[1]), "--replace", "3"]);
+    fs::create_dir(machines.data(joiner)).unwrap();
+    fs::write(machines.data(joiner).join("joined"), "4\n").unwrap();
+    machines.start(joiner);
+    machines.wait_for_output(joiner, "no leader");
+    machines.kill(joiner);
+
+    machines.start(2);
+    let add = MemberCommand::Add {
+        id: 4,
+        raft_address: machines.raft_address(joiner).into(),
+        client_address: machines.client_address(joiner).into(),
+        role: NewMember::ReplacementOf(3),
+    };
+    wait_for("the first attempt to commit", || {
+        let _ = machines.client().change_members(add.clone());
+        let records = machines.client_of(1).membership().ok()?.reply.records;
+        records.0.contains_key(&4).then_some(())
+    });
+    // A node that had lost its data would wait for node 3, which is dead.
+    machines.start(joiner);
+    assert_is_back(&mut machines, joiner, 4);
+    machines.wait_for_voters(&[1, 2, 4]);
+}
+
+#[test]
 fn concurrent_joins_all_succeed() {
     let mut machines = founded_by_three();
     let joiners = [1, 2, 3, 1].map(|contact| machines.join(&[contact], &[]));
