@@ -170,6 +170,15 @@ impl View {
         self.records.values().any(|record| record.wanted != Wanted::Unchanged)
     }
 
+    /// Fails if the member that has responded is not the leader, and says why that one has not.
+    pub(super) fn check_is_of_leader(&self) -> Result<(), String> {
+        match self.leader {
+            Some(leader) if leader == self.node.id => Ok(()),
+            Some(leader) => Err(format!("this node cannot reach the leader, node {leader}")),
+            None => Err("no leader: check that a majority of the nodes is up".into()),
+        }
+    }
+
     /// Sends a change of the members. Only a leader accepts it.
     pub(super) fn change(&mut self, command: MemberCommand) -> Result<(), ConnectionError> {
         let mut bytes = Vec::new();

@@ -10,6 +10,7 @@
 //! The id that it asks for is stored first, so that an interrupted attempt goes on.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use addresses::Address;
 use kv_client::ConnectionError;
@@ -134,7 +135,7 @@ fn attempt(settings: &Settings, contact: &Address, claims: &[Claim]) -> Result<J
     }
     let markers = Markers::new(&settings.data_dir);
     // If only the response to an earlier attempt was lost, the node need not wait for all members.
-    intent.is_added = markers.joined_as()? == Some(id) && !settings.rejoins;
+    intent.is_added = requested_id(&markers, &view)? == Some(id) && !settings.rejoins;
     intent.rejoins = !intent.is_added;
     intent.address = Some(own.to_string());
     // Only an operator who says --join has chosen the cluster, whatever it calls this member.
@@ -196,6 +197,12 @@ fn new_id(settings: &Settings, view: &View) -> Option<u64> {
     choose_id(wanted, &members.collect(), &removed.map(|(id, _)| *id).collect::<BTreeSet<_>>())
 }
 
+/// Returns the id that an earlier attempt has asked this cluster for.
+fn requested_id(markers: &Markers, view: &View) -> io::Result<Option<u64>> {
+    let timelines = markers.marks()?.timeline.zip(view.timeline());
+    Ok(markers.joined_as()?.filter(|_| timelines.is_none_or(|(asked, now)| asked == now)))
+}
+
 /// Has the cluster record the new member `id`.
 fn add(
     mut view: View,
@@ -204,16 +211,21 @@ fn add(
     id: u64,
     members: Members,
 ) -> Result<Joined, StartError> {
+    // A member that lags may not know that this node had that id before it lost its data. Stored,
+    // the id would later pass for proof that the node is new.
+    if let Err(why) = view.check_is_of_leader() {
+        return Ok(Joined::NotYet(why));
+    }
     // The member that it was has been removed meanwhile.
     Rejoin::abandon(&settings.data_dir)?;
     let markers = Markers::new(&settings.data_dir);
+    let earlier = requested_id(&markers, &view)?;
     let mut marks = Marks::default();
     if let Some(roster) = &view.roster {
         marks.timeline = roster.timeline;
         marks.lineage.clone_from(&roster.lineage);
     }
     markers.store_keeping_former(marks)?;
-    let earlier = markers.joined_as()?;
     markers.set_joined(Some(id))?;
     let raft_address = settings.own_address().to_string();
     let (client_address, role) = (settings.client_address.to_string(), settings.role);

@@ -317,7 +317,7 @@ fn a_joiner_waits_for_any_of_its_contacts_and_restarts_without_them() {
 }
 
 #[test]
-fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later() {
+fn a_joiner_stores_no_id_on_the_word_of_a_node_without_a_leader() {
     let mut machines = grown_to_three();
     machines.kill(2);
     machines.kill(3);
@@ -325,30 +325,66 @@ fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later(
         let status = machines.client().status(machines.client_address(1)).ok()?;
         status.reply.node.leader.is_none().then_some(())
     });
-    // As an attempt leaves it whose leader has lost its majority before it could respond.
-    let joiner = machines.add(&["--join", &machines.contacts(&[1]), "--replace", "3"]);
-    fs::create_dir(machines.data(joiner)).unwrap();
-    fs::write(machines.data(joiner).join("joined"), "4\n").unwrap();
-    machines.start(joiner);
+    // A directory that stays empty shows that no file was there for a moment either.
+    let joiner = machines.join(&[1], &[]);
     machines.wait_for_output(joiner, "no leader");
-    machines.kill(joiner);
-
+    assert_eq!(fs::read_dir(machines.data(joiner)).into_iter().flatten().count(), 0);
     machines.start(2);
+    assert_is_back(&mut machines, joiner, 4);
+}
+
+/// Returns a cluster whose node 3 is dead, and a machine with the files of an unanswered attempt
+/// to join as node 4: on that cluster's timeline, or on another one.
+fn with_unanswered_attempt(is_same_timeline: bool) -> (Machines, usize) {
+    let mut machines = grown_to_three();
+    let timeline = wait_for("a timeline", || timeline(&machines, 1)) ^ u64::from(!is_same_timeline);
+    machines.kill(3);
+    let joiner = machines.add(&["--join", &machines.contacts(&[1, 2]), "--replace", "3"]);
+    let dir = machines.data(joiner);
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("joined"), "4\n").unwrap();
+    fs::write(dir.join("identity"), format!("timeline {timeline:x}\n")).unwrap();
+    (machines, joiner)
+}
+
+/// Records the machine as node 4, which replaces node 3.
+fn commit_replacement(machines: &Machines, joiner: usize) {
     let add = MemberCommand::Add {
         id: 4,
         raft_address: machines.raft_address(joiner).into(),
         client_address: machines.client_address(joiner).into(),
         role: NewMember::ReplacementOf(3),
     };
-    wait_for("the first attempt to commit", || {
+    wait_for("the record of node 4", || {
         let _ = machines.client().change_members(add.clone());
-        let records = machines.client_of(1).membership().ok()?.reply.records;
-        records.0.contains_key(&4).then_some(())
+        let has_it = |at| Some(machines.client_of(at).membership().ok()?.reply.learners == [4]);
+        (has_it(1)? && has_it(2)?).then_some(())
     });
-    // A node that had lost its data would wait for node 3, which is dead.
+}
+
+#[test]
+fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later() {
+    let (mut machines, joiner) = with_unanswered_attempt(true);
+    let contacts = machines.contacts(&[1, 2]);
+    machines.set_flags(joiner, &["--join", &contacts, "--replace", "9"]);
+    machines.start(joiner);
+    machines.wait_for_output(joiner, "node 9 is not a voter");
+    machines.kill(joiner);
+
+    commit_replacement(&machines, joiner);
+    // A node that had lost its data would wait for node 3.
+    machines.set_flags(joiner, &["--join", &contacts, "--replace", "3"]);
     machines.start(joiner);
     assert_is_back(&mut machines, joiner, 4);
     machines.wait_for_voters(&[1, 2, 4]);
+}
+
+#[test]
+fn an_attempt_to_join_another_cluster_does_not_show_that_a_member_is_new() {
+    let (mut machines, joiner) = with_unanswered_attempt(false);
+    commit_replacement(&machines, joiner);
+    machines.start(joiner);
+    machines.wait_for_output(joiner, "rejoining requires a response from every other member");
 }
 
 #[test]
