@@ -214,11 +214,7 @@ impl<'a> EmptyNode<'a> {
     /// Returns true if the node must assume that it has voted or acknowledged entries in this seat.
     fn was_taken(&self, (cluster, seat): Seat<'_>) -> bool {
         let source = cluster.source;
-        // A removed host returns with a new id, which the mark of its old one says nothing about.
-        let is_new_id = |former: &Former| {
-            self.is_announced(seat) && ![former.id, self.intent.id].contains(&seat.id)
-        };
-        let is_marked = self.former().filter(|it| !is_new_id(it)).is_some_and(|former| {
+        let is_marked = self.former().is_some_and(|former| {
             former.cluster_id == source.cluster_id && !differ(former.timeline, source.timeline)
         });
         // The nodes that have met it may be down. Only its own flags can vouch for a first start.
