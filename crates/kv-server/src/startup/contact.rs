@@ -35,6 +35,8 @@ pub(super) struct View {
     /// The member that has responded, and its leader.
     pub(super) node: Member,
     leader: Option<u64>,
+    /// Why the leader has not responded instead, if a connection to it has failed.
+    leader_error: Option<String>,
     /// The roster of the contact, unless it was asked at its client port.
     pub(super) roster: Option<Roster>,
     connection: Connection,
@@ -70,7 +72,13 @@ impl View {
             connected => Self::at_raft_port(connected, address),
         };
         let is_leader = |it: &Self| (it.cluster_id, it.node.id) == (view.cluster_id, leader.id);
-        Ok(Self { roster, ..of_leader.ok().filter(is_leader).unwrap_or(view) })
+        let why = match of_leader {
+            Ok(of_leader) if is_leader(&of_leader) => return Ok(Self { roster, ..of_leader }),
+            Ok(_) => "another node responds there".to_owned(),
+            Err(why) => why.to_string(),
+        };
+        let leader_error = Some(format!("cannot reach its leader at {address}: {why}"));
+        Ok(Self { leader_error, ..view })
     }
 
     pub(super) fn timeline(&self) -> Option<u64> {
@@ -159,6 +167,7 @@ impl View {
             records,
             node: node.member,
             leader: node.leader,
+            leader_error: None,
             roster: None,
             connection,
         })
@@ -172,11 +181,11 @@ impl View {
 
     /// Fails if the member that has responded is not the leader, and says why that one has not.
     pub(super) fn check_is_of_leader(&self) -> Result<(), String> {
-        match self.leader {
-            Some(leader) if leader == self.node.id => Ok(()),
-            Some(leader) => Err(format!("this node cannot reach the leader, node {leader}")),
-            None => Err("no leader: check that a majority of the nodes is up".into()),
+        if self.leader == Some(self.node.id) {
+            return Ok(());
         }
+        let no_leader = || "no leader: check that a majority of the nodes is up".to_owned();
+        Err(self.leader_error.clone().unwrap_or_else(no_leader))
     }
 
     /// Sends a change of the members. Only a leader accepts it.

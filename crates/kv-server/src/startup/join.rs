@@ -221,8 +221,8 @@ fn add(
     let markers = Markers::new(&settings.data_dir);
     let earlier = requested_id(&markers, &view)?;
     let mut marks = Marks::default();
+    marks.timeline = view.timeline();
     if let Some(roster) = &view.roster {
-        marks.timeline = roster.timeline;
         marks.lineage.clone_from(&roster.lineage);
     }
     markers.store_keeping_former(marks)?;

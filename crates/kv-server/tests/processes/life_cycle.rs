@@ -380,6 +380,18 @@ fn a_rejected_attempt_to_join_does_not_forget_an_earlier_one_that_commits_later(
 }
 
 #[test]
+fn an_attempt_through_a_client_port_stores_the_timeline_too() {
+    let mut machines = Machines::found(1, &[]);
+    let timeline = wait_for("a timeline", || timeline(&machines, 1));
+    let contact = machines.client_address(1).to_owned();
+    let joiner = machines.add(&["--join", &contact, "--replace", "9"]);
+    machines.start(joiner);
+    machines.wait_for_output(joiner, "node 9 is not a voter");
+    let marks = fs::read_to_string(machines.data(joiner).join("identity")).unwrap();
+    assert!(marks.contains(&format!("timeline {timeline:x}")), "{marks}");
+}
+
+#[test]
 fn an_attempt_to_join_another_cluster_does_not_show_that_a_member_is_new() {
     let (mut machines, joiner) = with_unanswered_attempt(false);
     commit_replacement(&machines, joiner);
