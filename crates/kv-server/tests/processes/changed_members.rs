@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use kv_proto::{Consistency, MemberCommand, NewMember, Range};
+use kv_proto::{MemberCommand, NewMember};
 
 use crate::node::{Cluster, free_ports, refused, run, server, wait_for};
 
@@ -39,12 +39,7 @@ fn wait_for_voters(cluster: &Cluster, voters: &[u64]) {
 /// Checks that a new write reaches this machine.
 fn assert_follows(cluster: &Cluster, at: usize) {
     let revision = cluster.client().put(b"key", b"value").unwrap().header.revision;
-    let mut range = Range::key(b"key");
-    range.options.consistency = Consistency::Stale;
-    let mut client = cluster.client_of(at);
-    wait_for("the write", || {
-        (client.range(&range).ok()?.header.revision >= revision).then_some(())
-    });
+    wait_for("the write", || cluster.stale_read(at, b"key").filter(|it| it.0.revision >= revision));
 }
 
 fn remove(cluster: &Cluster, id: u64, voters: &[u64]) {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_client::{Client, Connection, Deadline, Kv, Options};
-use kv_proto::{Role, Rpc, RpcReply, RpcResponse};
+use kv_proto::{Consistency, Header, Range, RangeReply, Role, Rpc, RpcReply};
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
@@ -176,7 +176,7 @@ impl Cluster {
         self.client_with_timeout(TIMEOUT)
     }
 
-    /// Returns a client that only knows node `id`.
+    /// Returns a client that begins with node `id`. After an error, it may ask the other members.
     pub(crate) fn client_of(&self, id: usize) -> Client {
         Client::new([self.client_address(id)], Options { timeout: TIMEOUT }).unwrap()
     }
@@ -185,6 +185,16 @@ impl Cluster {
         let addresses = (1..=self.nodes.len()).map(|id| self.client_address(id));
         let options = Options { timeout };
         Client::new(addresses, options).unwrap()
+    }
+
+    /// Reads a key from the state of node `id`, and from no other. Returns `None` if that fails.
+    pub(crate) fn stale_read(&self, id: usize, key: &[u8]) -> Option<(Header, RangeReply)> {
+        let mut range = Range::key(key.to_vec());
+        range.options.consistency = Consistency::Stale;
+        match ask_once(&self.client_address(id), Rpc::Range(range))? {
+            (header, RpcReply::Range(reply)) => Some((header, reply)),
+            other => panic!("{other:?}"),
+        }
     }
 
     /// Returns a client for all threads, once the cluster has all features.
@@ -285,14 +295,19 @@ impl Drop for Cluster {
 
 /// Asks a node for the time of the store. It has one as soon as it knows of all features.
 pub(crate) fn store_time(address: &str) -> Option<u64> {
-    let deadline = Deadline::after(TIMEOUT);
-    let mut connection = Connection::open(address, &deadline).ok()?;
-    connection.queue(Rpc::Time, &deadline).ok()?;
-    connection.flush(&deadline).ok()?;
-    match connection.next_response(&deadline).ok()? {
-        RpcResponse::Done { reply: RpcReply::Time(millis), .. } => millis,
+    match ask_once(address, Rpc::Time)? {
+        (_, RpcReply::Time(millis)) => millis,
         _ => None,
     }
+}
+
+/// Sends one request to one node, without retries or redirects.
+fn ask_once(address: &str, call: Rpc<'_>) -> Option<(Header, RpcReply)> {
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connection = Connection::open(address, &deadline).ok()?;
+    connection.queue(call, &deadline).ok()?;
+    connection.flush(&deadline).ok()?;
+    connection.next_response(&deadline).ok()?.into_result().ok()
 }
 
 pub(crate) fn server() -> Command {

@@ -153,7 +153,7 @@ fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
         cluster.client().put(b"last", b"write").unwrap();
         wait_until_equal(&cluster, 3);
         // Before the damage, the node serves such a read.
-        cluster.client_of(1).range(&stale("victim")).unwrap();
+        wait_for("a stale read", || cluster.stale_read(1, b"victim"));
         cluster.stop(1);
         cluster.kill_all();
         damage(&cluster.data(1));
@@ -164,7 +164,9 @@ fn a_rebuilt_state_is_not_served_before_it_has_caught_up() {
         }
         cluster.restart(1);
         cluster.restart(2);
-        assert_eq!(cluster.client_of(1).range(&stale("last")).unwrap().reply.kvs.len(), 1);
+        // Node 2 has an intact state, which it may serve before it has applied the last write.
+        let (_, first) = wait_for("the first stale read", || cluster.stale_read(1, b"last"));
+        assert_eq!(first.kvs.len(), 1);
     }
 }
 
