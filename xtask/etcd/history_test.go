@@ -74,10 +74,14 @@ func startHistory(t *testing.T, seed uint64, role string, counts tally) *history
 	h := &history{T: t, seed: seed, role: role, cacheBytes: []int{8 << 20, 1 << 20}[seed%2]}
 	h.generator = &generator{Rand: rand.New(rand.NewPCG(seed, 0)), revision: 1}
 	h.coverage = coverage{tally: counts, replayed: 1, writtenAt: map[int64]int{}, deletedAt: map[int64]int64{}}
+	// An election would leave the outcome of a write unknown, so a busy machine must hold none.
 	h.nodes = startCluster(t, 3, "--set", fmt.Sprint("max-txn-ops=", maxTxnOps),
+		"--heartbeat-interval=100ms", "--election-timeout-min=2s", "--election-timeout-max=4s",
 		"--cache-size", fmt.Sprintf("%dMiB", h.cacheBytes>>20))
 	h.ours = newSide(t, "ours", h.nodes[0])
-	etcd := startEtcd(t, t.TempDir(), "--max-txn-ops", fmt.Sprint(maxTxnOps))
+	// etcd abandons a request after 5 s and two election timeouts. On a busy machine, its largest
+	// deletion takes longer than the default of 7 s.
+	etcd := startEtcd(t, t.TempDir(), "--max-txn-ops", fmt.Sprint(maxTxnOps), "--election-timeout=10000")
 	// etcd rejects the pings of this client once it is idle.
 	etcd.Close()
 	h.etcd = newSide(t, "etcd", etcd)
