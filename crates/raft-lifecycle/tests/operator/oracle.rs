@@ -262,7 +262,9 @@ impl Oracle {
             let is_like_it = |(member, recorded): (&NodeId, &String)| {
                 let name = state.members.get(member).and_then(|it| it.name.as_ref());
                 let routes = other.network().routes.get(member);
+                // A wildcard address cannot be compared, so the id has to do.
                 let is_here = *recorded == address(at)
+                    || intent.address.is_none() && *member == log.id
                     || routes.is_some_and(|it| it.all().contains(&address(at)));
                 met.contains_key(member) && is_here && !differ(name, intent.name.as_ref())
             };
