@@ -7,7 +7,7 @@ use raft_core::NodeId;
 use raft_lifecycle::{Bootstrap, DirectoryId, Intent, Marks, WantedId};
 
 use crate::machine::{Flags, Log, Member, Origin, Process, State, Volume, address};
-use crate::oracle::Checked;
+use crate::oracle::{Checked, Oracle};
 use crate::world::World;
 
 /// The machines that the installations share. As many again are for a copy of a cluster.
@@ -396,12 +396,15 @@ impl Operator {
         let World { machines, oracle, .. } = &mut self.world;
         for (number, commits) in before.into_iter().enumerate() {
             let Some(intact) = oracle.intact_majority(machines, number) else { continue };
-            if oracle.histories[number].commits == commits {
+            if oracle.histories[number].commits != commits {
+                oracle.reach("an intact majority serves");
+            } else if Oracle::has_estranged_founders(machines, &intact) {
+                oracle.reach("undetectable: a founder rejects one that has founded again");
+            } else {
                 return Err(format!(
                     "an intact majority serves: {intact:?} of history {number} do not"
                 ));
             }
-            oracle.reach("an intact majority serves");
         }
         Ok(())
     }

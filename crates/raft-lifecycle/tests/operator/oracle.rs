@@ -299,6 +299,16 @@ impl Oracle {
         )
     }
 
+    /// Returns true if one of these founders has met another before that was emptied and founded
+    /// the cluster again. The two never connect.
+    pub(crate) fn has_estranged_founders(machines: &[Machine], among: &[usize]) -> bool {
+        let logs = among.iter().map(|at| machines[*at].log());
+        let founders: Vec<&Log> = logs.filter(|log| log.origin == Origin::Founded).collect();
+        founders.iter().any(|own| {
+            founders.iter().any(|other| differ(own.met.get(&other.id), Some(&other.directory)))
+        })
+    }
+
     /// Returns the machines of a history's members that have their volumes, flags and addresses, if
     /// they are a majority.
     pub(crate) fn intact_majority(
