@@ -3,9 +3,11 @@
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::ExitCode;
 
 use crate::failure::{Context, Failure};
 
@@ -39,13 +41,32 @@ impl Cli {
 
     /// Runs a command of words that are separated by spaces, and returns its output.
     pub(crate) fn run(&self, words: &str) -> Result<String, Failure> {
-        let output = self.command().args(words.split(' ')).output();
-        let output = output.context(|| "cannot run kv-cli".into())?;
-        let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-        if output.status.success() {
-            return Ok(text(&output.stdout));
+        result_of(words, &self.output(words)?)
+    }
+
+    /// Runs an administrative command, and repeats it if an election has left its outcome unknown.
+    /// Unlike a put, it has no ID, so `kv-cli` cannot do that itself.
+    ///
+    /// The first attempt may have been applied, so it is no failure if a later one is invalid. The
+    /// caller must depend on the effect.
+    pub(crate) fn change(&self, words: &str) -> Result<(), Failure> {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut may_be_applied = false;
+        loop {
+            let output = self.output(words)?;
+            let exited = |with: ExitCode| output.status.code() == Some(with.code().into());
+            if exited(ExitCode::Unknown) && Instant::now() < deadline {
+                may_be_applied = true;
+            } else if may_be_applied && exited(ExitCode::Usage) {
+                return Ok(());
+            } else {
+                return result_of(words, &output).map(drop);
+            }
         }
-        Err(Failure::new(format!("'{words}' has failed: {}", text(&output.stderr))))
+    }
+
+    fn output(&self, words: &str) -> Result<Output, Failure> {
+        self.command().args(words.split(' ')).output().context(|| "cannot run kv-cli".into())
     }
 
     /// Repeats a command until it succeeds with an output that is accepted, and returns that.
@@ -65,5 +86,37 @@ impl Cli {
                 }
             }
         }
+    }
+}
+
+fn result_of(words: &str, output: &Output) -> Result<String, Failure> {
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() {
+        return Ok(text(&output.stdout));
+    }
+    Err(Failure::new(format!("'{words}' has failed: {}", text(&output.stderr))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a change with a program that exits with these codes, one for each attempt.
+    fn succeeds(codes: &[u8]) -> bool {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let script = format!(
+            "cd '{}'; echo >> attempts; set -- {}; shift $(($(wc -l < attempts) - 1)); exit $1",
+            folder.path().display(),
+            codes.iter().map(u8::to_string).collect::<Vec<_>>().join(" "),
+        );
+        Cli::new(Path::new("sh")).with("-c", script).change("role add app").is_ok()
+    }
+
+    #[test]
+    fn only_a_change_with_an_unknown_outcome_is_repeated_and_may_then_be_invalid() {
+        assert!(succeeds(&[5, 5, 0]));
+        assert!(succeeds(&[5, 2]));
+        assert!(!succeeds(&[2, 0]));
+        assert!(!succeeds(&[5, 6, 0]));
     }
 }

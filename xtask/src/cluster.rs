@@ -117,7 +117,7 @@ fn secure(
             Cli::new(&programs.cli).with("--credentials", founder.data_dir.join(CREDENTIALS));
         let earlier = usize::from(spec.member.id) - 1;
         root.wait_for("-o json member list", |list| list.matches("\"voter\"").count() >= earlier)?;
-        spec.flags.extend(["--join-token".into(), root.run("join-token")?]);
+        spec.flags.extend(["--join-token".into(), root.wait_for("join-token", |_| true)?]);
     }
     Ok(())
 }

@@ -52,10 +52,11 @@ pub fn run(programs: &Programs) -> Result<(), Failure> {
 /// Adds the user `app`, who may use `load/`, and writes its password to a file.
 pub(super) fn add_app(root: &Cli, password: &Path) -> Result<(), Failure> {
     std::fs::write(password, "correct horse").context(|| "cannot write a file".into())?;
-    root.run("role add app")?;
-    root.run("role grant app readwrite load/ --prefix")?;
-    root.run(&format!("user add app --role app --new-password-file {}", password.display()))?;
-    Ok(())
+    root.change("role add app")?;
+    root.change("role grant app readwrite load/ --prefix")?;
+    // With `--role`, this would be two writes, and a retry would fail before the second.
+    root.change(&format!("user add app --new-password-file {}", password.display()))?;
+    root.change("user grant app app")
 }
 
 struct Run {
@@ -85,7 +86,7 @@ impl Run {
         let (dir, password) = (folder.join("app"), folder.join("password"));
         add_app(&self.root, &password)?;
         let issue = format!("cert client app --out {}", dir.display());
-        self.root.run(&issue)?;
+        self.root.change(&issue)?;
         let by_certificate = self.cli.with("--credentials", &dir);
         let by_password = self.plain.with("--cacert", dir.join("ca.crt"));
         let by_password = by_password.with("--user", "app").with("--password-file", &password);
@@ -93,18 +94,18 @@ impl Run {
             vec![Writer::start(&by_certificate, "c")?, Writer::start(&by_password, "d")?];
         self.replace_writers(encrypted)?;
         self.done("clients use TLS, one with a certificate and one with a password")?;
-        self.root.run("auth enable")?;
+        self.root.change("auth enable")?;
         self.done("authentication is enabled")?;
         self.restart_all(&["--secure"], &self.root.clone())?;
         self.done("all nodes require TLS")?;
 
         let before = folder.join("before");
-        self.root.run(&format!("cert client app --out {}", before.display()))?;
-        self.root.run("cert rotate")?;
-        self.root.run(&issue)?;
+        self.root.change(&format!("cert client app --out {}", before.display()))?;
+        self.root.change("cert rotate")?;
+        self.root.change(&issue)?;
         thread::sleep(RELOAD_TIME);
         self.done("both authorities are trusted, and clients have new credentials")?;
-        self.root.run("cert rotate --finish")?;
+        self.root.change("cert rotate --finish")?;
         let hasty = Cli::new(&server.with_file_name("kv-cli")).with("--timeout", "1s");
         let plain = hasty.with("--endpoints", self.fleet.client_addresses().join(","));
         let old = hasty.with("--credentials", &before).with("--cacert", dir.join("ca.crt"));

@@ -43,7 +43,7 @@ impl Run<'_> {
         let root = self.cli(released).with("--credentials", self.folder.join("n1/credentials"));
         self.join(2, released, &root.wait_for("join-token", |_| true)?, &root)?;
         self.issue_credentials(released, &root)?;
-        let token = root.run("join-token")?;
+        let token = root.wait_for("join-token", |_| true)?;
         self.check("the release has founded it", released, 2)?;
 
         // Without `--secure`: the directory alone must keep a node secure.
@@ -62,7 +62,7 @@ impl Run<'_> {
         let with = |dir: &str| self.cli(current).with("--credentials", self.folder.join(dir));
         let (root, app) = (with("n1/credentials"), with("app"));
         root.wait_for("cert list", |list| list.contains("\tapp\t") && list.contains("valid"))?;
-        root.run("cert revoke --user app")?;
+        root.change("cert revoke --user app")?;
         match app.run("put load/late 1") {
             Err(failure) if failure.to_string().contains("revoked") => {}
             other => return Err(Failure::new(format!("a revoked user's write: {other:?}"))),
@@ -90,9 +90,9 @@ impl Run<'_> {
         let password = self.folder.join("password");
         add_app(root, &password)?;
         for dir in ["app", "leaked"] {
-            root.run(&format!("cert client app --out {}", self.folder.join(dir).display()))?;
+            root.change(&format!("cert client app --out {}", self.folder.join(dir).display()))?;
         }
-        root.run(&format!("cert revoke {}", self.folder.join("leaked").display()))?;
+        root.change(&format!("cert revoke {}", self.folder.join("leaked").display()))?;
         let trusting = self.cli(released).with("--cacert", self.folder.join("app/ca.crt"));
         // A saved login is used only for the addresses that it knows, so this includes that of n3.
         let at_all = trusting.with("--endpoints", self.fleet.client_addresses().join(","));
