@@ -42,6 +42,20 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
     assert!(count < 1000 || missed.is_empty(), "never reached: {missed:?}");
 }
 
+/// Each of these occurs about once in 100 000 seeds.
+#[test]
+fn the_rarest_cases_do_no_other_harm() {
+    for (seed, case) in [
+        // It has a wildcard address, so only its id is like that of the missing member.
+        (84_540, "a twin is suspended"),
+        (98_347, "undetectable: a founder rejects one that has founded again"),
+    ] {
+        let mut operator = Operator::new(seed, false);
+        assert_eq!(operator.run(), Ok(()), "seed {seed}");
+        assert!(operator.world.oracle.reached.contains_key(case), "seed {seed} misses: {case}");
+    }
+}
+
 #[test]
 fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
     for seed in 0..2000 {

@@ -7,7 +7,7 @@ use raft_core::NodeId;
 use raft_lifecycle::{Bootstrap, DirectoryId, Intent, Marks, WantedId};
 
 use crate::machine::{Flags, Log, Member, Origin, Process, State, Volume, address};
-use crate::oracle::{Checked, Oracle};
+use crate::oracle::Checked;
 use crate::world::World;
 
 /// The machines that the installations share. As many again are for a copy of a cluster.
@@ -398,7 +398,7 @@ impl Operator {
             let Some(intact) = oracle.intact_majority(machines, number) else { continue };
             if oracle.histories[number].commits != commits {
                 oracle.reach("an intact majority serves");
-            } else if Oracle::has_estranged_founders(machines, &intact) {
+            } else if oracle.histories[number].has_estranged_founders(machines, &intact) {
                 oracle.reach("undetectable: a founder rejects one that has founded again");
             } else {
                 return Err(format!(

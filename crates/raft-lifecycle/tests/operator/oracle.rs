@@ -42,6 +42,8 @@ pub(crate) struct History {
     pub(crate) state: State,
     pub(crate) commits: u64,
     token: Option<u64>,
+    /// The directories that made its first commit.
+    founders: BTreeSet<DirectoryId>,
     /// The directory that holds each seat.
     holders: BTreeMap<NodeId, DirectoryId>,
     /// A node has started on an old copy of a volume, or on the clone of one that runs.
@@ -50,6 +52,20 @@ pub(crate) struct History {
     has_impostor: bool,
     /// Writes were lost, so it may have two lines of commits.
     is_forked: bool,
+}
+
+impl History {
+    /// Returns true if one of these nodes is a founder that missed the first election, and knows
+    /// another of them, which took part, with an earlier directory. The two never connect.
+    pub(crate) fn has_estranged_founders(&self, machines: &[Machine], among: &[usize]) -> bool {
+        let logs = among.iter().map(|at| machines[*at].log());
+        let (present, absent): (Vec<&Log>, Vec<&Log>) = logs
+            .filter(|log| log.origin == Origin::Founded)
+            .partition(|log| self.founders.contains(&log.directory));
+        absent.iter().any(|own| {
+            present.iter().any(|other| differ(own.met.get(&other.id), Some(&other.directory)))
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -200,7 +216,9 @@ impl Oracle {
             if self.histories.iter().any(|it| !it.state.writes.is_empty()) {
                 self.reach("undetectable: emptied founders found again");
             }
-            self.begin(state, leader.volume.marks.lineage.token)
+            let number = self.begin(state, leader.volume.marks.lineage.token);
+            self.histories[number].founders = logs().map(|log| log.directory).collect();
+            number
         };
         state.history = Some(number);
         for (at, log) in nodes.iter().zip(logs()) {
@@ -297,16 +315,6 @@ impl Oracle {
             "no node with client data is ended",
             || format!("{} of history {:?} exits", log.id, log.state.history),
         )
-    }
-
-    /// Returns true if one of these founders has met another before that was emptied and founded
-    /// the cluster again. The two never connect.
-    pub(crate) fn has_estranged_founders(machines: &[Machine], among: &[usize]) -> bool {
-        let logs = among.iter().map(|at| machines[*at].log());
-        let founders: Vec<&Log> = logs.filter(|log| log.origin == Origin::Founded).collect();
-        founders.iter().any(|own| {
-            founders.iter().any(|other| differ(own.met.get(&other.id), Some(&other.directory)))
-        })
     }
 
     /// Returns the machines of a history's members that have their volumes, flags and addresses, if
