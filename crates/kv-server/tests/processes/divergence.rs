@@ -1,6 +1,6 @@
 //! A node with a corrupt state is detected, and stops serving clients.
 
-use kv_client::{Client, Connection, Deadline, Options};
+use kv_client::{Client, Options};
 use kv_proto::{
     Command, Consistency, Difference, Error, Put, Range, Rpc, RpcReply, RpcRequest, RpcResponse,
     Watch, WatchEnd, WatchReply,
@@ -49,16 +49,9 @@ fn difference(cluster: &Cluster, id: usize) -> Option<Difference> {
 
 /// Returns the error of a stale read from this node, if it fails.
 fn stale_read(address: &str) -> Option<Error> {
-    let deadline = Deadline::after(TIMEOUT);
-    let mut connection = Connection::open(address, &deadline).unwrap();
     let mut range = Range::key(b"colour");
     range.options.consistency = Consistency::Stale;
-    connection.queue(Rpc::Range(range), &deadline).unwrap();
-    connection.flush(&deadline).unwrap();
-    match connection.next_response(&deadline).unwrap() {
-        RpcResponse::Failed { error, .. } => Some(error.into()),
-        _ => None,
-    }
+    Stranger::ask(address, Rpc::Range(range)).err()
 }
 
 /// Returns the error with which this node ends a new watch.

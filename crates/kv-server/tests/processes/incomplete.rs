@@ -3,7 +3,6 @@
 use std::fs;
 
 use crate::etcd::client::Client;
-use kv_client::{Connection, Deadline};
 use kv_gateway::etcd::messages::{
     DefragmentRequest, DefragmentResponse, RangeRequest, RangeResponse, WatchCreateRequest,
     WatchRequest, WatchRequestRequestUnion, WatchResponse,
@@ -11,38 +10,27 @@ use kv_gateway::etcd::messages::{
 use kv_proto::admin::ReportTopic;
 use kv_proto::log_feed::LogCall;
 use kv_proto::{
-    AdminCall, BackupRequest, Consistency, Range, Rpc, RpcReply, RpcResponse, Watch, WatchEnd,
-    WatchReply,
+    AdminCall, BackupRequest, Consistency, Range, Rpc, RpcReply, Watch, WatchEnd, WatchReply,
 };
 
 use crate::http::get;
-use crate::node::{Cluster, TIMEOUT, wait_for};
-
-/// Sends one request to one node, without retries or redirects.
-fn ask(address: &str, call: Rpc<'_>) -> RpcResponse {
-    let deadline = Deadline::after(TIMEOUT);
-    let mut connection = Connection::open(address, &deadline).unwrap();
-    connection.queue(call, &deadline).and_then(|_| connection.flush(&deadline)).unwrap();
-    connection.next_response(&deadline).unwrap()
-}
+use crate::node::{Cluster, wait_for};
+use crate::stranger::Stranger;
 
 /// Returns the number of keys that a stale read finds, unless it fails.
 fn stale_count(address: &str) -> Option<u64> {
     let mut range = Range::prefix(b"");
     (range.options.consistency, range.options.count_only) = (Consistency::Stale, true);
-    match ask(address, Rpc::Range(range)) {
-        RpcResponse::Done { reply: RpcReply::Range(range), .. } => Some(range.count),
-        RpcResponse::Failed { error, .. } if error.is_temporary() => None,
+    match Stranger::ask(address, Rpc::Range(range)) {
+        Ok((_, RpcReply::Range(range))) => Some(range.count),
+        Err(error) if error.is_temporary() => None,
         other => panic!("{other:?}"),
     }
 }
 
 fn expect_no_native_watch(address: &str) {
-    match ask(address, Rpc::Watch(Watch::prefix(b""))) {
-        RpcResponse::Done {
-            reply: RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))),
-            ..
-        } => {
+    match Stranger::ask(address, Rpc::Watch(Watch::prefix(b""))) {
+        Ok((_, RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(error))))) => {
             assert!(error.is_temporary(), "{error}");
         }
         other => panic!("{other:?}"),
@@ -70,13 +58,13 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
     let address = cluster.client_address(1);
     assert_eq!(stale_count(&address), None);
     let backup = BackupRequest { piece: 0, consistency: Consistency::Stale };
-    assert!(ask(&address, Rpc::Backup(backup)).into_result().is_err());
+    assert!(Stranger::ask(&address, Rpc::Backup(backup)).is_err());
     // A state from before `auth enable` would permit these to anyone.
     let mut log = LogCall::default();
     log.consistency = Consistency::Stale;
     let top = AdminCall::Report(ReportTopic::Activity { seconds: 60 });
     for call in [Rpc::Log(Box::new(log)), Rpc::Admin(top)] {
-        assert!(ask(&address, call).into_result().is_err());
+        assert!(Stranger::ask(&address, call).is_err());
     }
     std::thread::scope(|scope| {
         scope.spawn(|| expect_no_native_watch(&address));
@@ -102,11 +90,8 @@ fn a_node_that_has_never_caught_up_serves_only_questions_about_itself() {
 
     cluster.restart(2);
     wait_for("readiness", || (get(&address, "/readyz").0 == 200).then_some(()));
-    let watch = ask(&address, Rpc::Watch(Watch::prefix(b"")));
-    assert!(
-        matches!(watch, RpcResponse::Done { reply: RpcReply::Watch(WatchReply::Created), .. }),
-        "{watch:?}"
-    );
+    let watch = Stranger::ask(&address, Rpc::Watch(Watch::prefix(b"")));
+    assert!(matches!(watch, Ok((_, RpcReply::Watch(WatchReply::Created)))), "{watch:?}");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Settings that all nodes follow: changed by an operator, and by the flags of one node.
 
 use kv_client::Client;
-use kv_proto::{Consistency, Error, Range, Revision, Setting};
+use kv_proto::{Consistency, Error, Range, Revision, Rpc, Setting};
 
 use crate::node::{Cluster, wait_for};
+use crate::stranger::Stranger;
 
 /// Returns the value that a node follows.
 fn in_force(cluster: &Cluster, id: usize, setting: Setting) -> Option<u64> {
@@ -70,11 +71,10 @@ fn a_setting_is_in_force_on_every_node_and_flags_overrule_it_only_when_they_chan
         let mut range = Range::key(b"key");
         range.options.revision = Some(Revision::new(3));
         range.options.consistency = Consistency::Stale;
-        let mut node =
-            Client::new([cluster.client_address(id)], kv_client::Options::default()).unwrap();
-        wait_for("the old revisions to go", || match node.range(&range) {
-            Err(kv_client::Error::Server(Error::Compacted { .. })) => Some(()),
-            _ => None,
+        // A client would move on to another node after an error.
+        wait_for("the old revisions to go", || {
+            let read = Stranger::ask(&cluster.client_address(id), Rpc::Range(range.clone()));
+            matches!(read, Err(Error::Compacted { .. })).then_some(())
         });
     }
 
