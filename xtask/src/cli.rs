@@ -46,21 +46,18 @@ impl Cli {
 
     /// Runs an administrative command, and repeats it if an election has left its outcome unknown.
     /// Unlike a put, it has no ID, so `kv-cli` cannot do that itself.
-    ///
-    /// The first attempt may have been applied, so it is no failure if a later one is invalid. The
-    /// caller must depend on the effect.
     pub(crate) fn change(&self, words: &str) -> Result<(), Failure> {
         let deadline = Instant::now() + TIMEOUT;
         let mut may_be_applied = false;
         loop {
             let output = self.output(words)?;
-            let exited = |with: ExitCode| output.status.code() == Some(with.code().into());
-            if exited(ExitCode::Unknown) && Instant::now() < deadline {
-                may_be_applied = true;
-            } else if may_be_applied && exited(ExitCode::Usage) {
-                return Ok(());
-            } else {
-                return result_of(words, &output).map(drop);
+            let is_unknown = output.status.code() == Some(ExitCode::Unknown.code().into());
+            match result_of(words, &output) {
+                Err(_) if is_unknown && Instant::now() < deadline => may_be_applied = true,
+                Err(why) if may_be_applied && why.to_string().contains("already exists") => {
+                    return Ok(());
+                }
+                result => return result.map(drop),
             }
         }
     }
@@ -101,22 +98,22 @@ fn result_of(words: &str, output: &Output) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    /// Runs a change with a program that exits with these codes, one for each attempt.
-    fn succeeds(codes: &[u8]) -> bool {
+    /// Runs a change with a program that says `words`, and exits with one code for each attempt.
+    fn succeeds(codes: &str, words: &str) -> bool {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let script = format!(
-            "cd '{}'; echo >> attempts; set -- {}; shift $(($(wc -l < attempts) - 1)); exit $1",
+            "cd '{}'; echo {words} >&2; echo >> attempts
+             set -- {codes}; shift $(($(wc -l < attempts) - 1)); exit $1",
             folder.path().display(),
-            codes.iter().map(u8::to_string).collect::<Vec<_>>().join(" "),
         );
         Cli::new(Path::new("sh")).with("-c", script).change("role add app").is_ok()
     }
 
     #[test]
-    fn only_a_change_with_an_unknown_outcome_is_repeated_and_may_then_be_invalid() {
-        assert!(succeeds(&[5, 5, 0]));
-        assert!(succeeds(&[5, 2]));
-        assert!(!succeeds(&[2, 0]));
-        assert!(!succeeds(&[5, 6, 0]));
+    fn only_a_change_with_an_unknown_outcome_is_repeated_and_may_find_its_own_effect() {
+        assert!(succeeds("5 5 0", ""));
+        assert!(succeeds("5 2", "it already exists"));
+        assert!(!succeeds("2 0", "it already exists"));
+        assert!(!succeeds("5 2 0", "it is invalid"));
     }
 }
