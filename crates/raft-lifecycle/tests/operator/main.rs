@@ -46,8 +46,7 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
 #[test]
 fn the_rarest_cases_do_no_other_harm() {
     for (seed, case) in [
-        // It has a wildcard address, so only its id is like that of the missing member.
-        (84_540, "a twin is suspended"),
+        (84_540, "a twin with a wildcard address is recognised by its id alone"),
         (98_347, "undetectable: a founder rejects one that has founded again"),
     ] {
         let mut operator = Operator::new(seed, false);

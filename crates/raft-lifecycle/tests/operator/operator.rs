@@ -398,7 +398,7 @@ impl Operator {
             let Some(intact) = oracle.intact_majority(machines, number) else { continue };
             if oracle.histories[number].commits != commits {
                 oracle.reach("an intact majority serves");
-            } else if oracle.histories[number].has_estranged_founders(machines, &intact) {
+            } else if oracle.histories[number].needs_estranged_founder(machines, &intact) {
                 oracle.reach("undetectable: a founder rejects one that has founded again");
             } else {
                 return Err(format!(

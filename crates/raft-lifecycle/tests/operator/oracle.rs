@@ -55,16 +55,18 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Returns true if one of these nodes is a founder that missed the first election, and knows
-    /// another of them, which took part, with an earlier directory. The two never connect.
-    pub(crate) fn has_estranged_founders(&self, machines: &[Machine], among: &[usize]) -> bool {
-        let logs = among.iter().map(|at| machines[*at].log());
-        let (present, absent): (Vec<&Log>, Vec<&Log>) = logs
-            .filter(|log| log.origin == Origin::Founded)
-            .partition(|log| self.founders.contains(&log.directory));
-        absent.iter().any(|own| {
-            present.iter().any(|other| differ(own.met.get(&other.id), Some(&other.directory)))
-        })
+    /// Returns true if these nodes are no majority without the founders that missed the first
+    /// election, and know one that took part with an earlier directory. Such two never connect.
+    pub(crate) fn needs_estranged_founder(&self, machines: &[Machine], among: &[usize]) -> bool {
+        let logs = || among.iter().map(|at| machines[*at].log());
+        let took_part = |log: &Log| self.founders.contains(&log.directory);
+        let is_estranged = |own: &Log| {
+            let rejects = |other: &Log| differ(own.met.get(&other.id), Some(&other.directory));
+            own.origin == Origin::Founded
+                && !took_part(own)
+                && logs().any(|other| took_part(other) && rejects(other))
+        };
+        !self.state.is_majority(|id| logs().any(|log| log.id == id && !is_estranged(log)))
     }
 }
 
@@ -275,14 +277,13 @@ impl Oracle {
         }
         // Nothing tells it from a twin if the majority of another cluster runs, and misses a member
         // that is just like it.
-        let misses_it = |other: &Machine| {
+        let misses_it = |other: &Machine, by_id: bool| {
             let Log { id, state, met, .. } = other.log();
             let is_like_it = |(member, recorded): (&NodeId, &String)| {
                 let name = state.members.get(member).and_then(|it| it.name.as_ref());
                 let routes = other.network().routes.get(member);
-                // A wildcard address cannot be compared, so the id has to do.
                 let is_here = *recorded == address(at)
-                    || intent.address.is_none() && *member == log.id
+                    || by_id && *member == log.id
                     || routes.is_some_and(|it| it.all().contains(&address(at)));
                 met.contains_key(member) && is_here && !differ(name, intent.name.as_ref())
             };
@@ -292,9 +293,14 @@ impl Oracle {
                 && !differ(other.volume.marks.lineage.token, intent.token)
                 && other.recorded_peers().iter().any(is_like_it)
         };
+        let is_missed = |by_id| machines.iter().any(|it| it.is_running() && misses_it(it, by_id));
+        // A wildcard address cannot be compared, so the id has to do.
         let is_twin = log.origin == Origin::Founded
             && (intent.address.is_some() || log.state.writes.is_empty())
-            && machines.iter().filter(|it| it.is_running()).any(misses_it);
+            && is_missed(intent.address.is_none());
+        if is_twin && !is_missed(false) {
+            self.reach("a twin with a wildcard address is recognised by its id alone");
+        }
         self.reach("a twin is suspended");
         check(is_twin, "no node with client data is ended", || format!("machine {at} is suspended"))
     }
