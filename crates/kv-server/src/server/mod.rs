@@ -500,6 +500,7 @@ fn describe(dir: &Path, replica: &Replica) -> String {
             dir.display(),
             raft.last.index
         ),
+        0 if raft.boots > 1 => format!("{}, no entries yet", dir.display()),
         0 => format!("{}, new and empty", dir.display()),
         last => {
             format!("{}, {} up to term {}", dir.display(), log_messages::entries(last), raft.term)
