@@ -268,8 +268,12 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
 
 /// Checks that most voters run after one is removed.
 fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
-    let checked = check_majority_without(removed, &status.raft);
-    let Err(RequestError::NoMajority { running, others, .. }) = checked else { return Ok(()) };
+    let (running, others) = match check_majority_without(removed, &status.raft) {
+        Ok(()) => return Ok(()),
+        Err(RequestError::NoMajority { running, others, .. }) => (running, others),
+        // A voter has yet to respond. Clients retry this.
+        Err(_) => return Err(RpcError::Busy),
+    };
     let id = removed.get();
     let reason = if others == 0 {
         format!("cannot remove node {id}: it is the only voter")

@@ -311,6 +311,47 @@ fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones()
     cluster.answer(2, 3).expect("it is recorded");
 }
 
+/// A client waits for the election, so its request arrives in the very first moment of the term.
+#[test]
+fn a_new_leader_counts_no_voter_as_running_that_has_not_responded_to_it() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.cut_off(1);
+    let leader = cluster.wait_for_other_leader(1);
+    let follower = 5 - leader;
+    cluster.pass(HEARTBEAT);
+    for (request, removed) in [(1, follower), (2, leader)] {
+        cluster.remove(leader, request, removed);
+        assert_eq!(cluster.error(leader, request), RpcError::Busy);
+    }
+    cluster.pass(Duration::from_secs(1));
+    cluster.remove(leader, 3, follower);
+    let error = cluster.error(leader, 3).to_string();
+    assert!(error.contains("only 1 of 2 voters are running"), "{error}");
+}
+
+#[test]
+fn a_removal_waits_for_a_needed_voter_whose_connection_has_just_broken() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.cut_off(3);
+    cluster.disconnect(1, 3);
+    cluster.remove(1, 1, 2);
+    assert_eq!(cluster.error(1, 1), RpcError::Busy);
+    cluster.heal(3);
+    cluster.pass(2 * HEARTBEAT);
+    cluster.remove(1, 2, 2);
+    cluster.answer(1, 2).expect("it is recorded");
+}
+
+#[test]
+fn a_new_leader_removes_its_silent_predecessor_without_waiting() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.cut_off(1);
+    let leader = cluster.wait_for_other_leader(1);
+    cluster.pass(HEARTBEAT);
+    cluster.remove(leader, 1, 1);
+    cluster.answer(leader, 1).expect("it is recorded");
+}
+
 /// Otherwise the last two voters could both be recorded as removed.
 #[test]
 fn a_removal_waits_for_the_one_before_however_long_that_takes_to_commit() {

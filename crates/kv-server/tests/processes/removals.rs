@@ -49,6 +49,22 @@ fn either_of_two_nodes_can_be_killed_as_soon_as_it_has_reported_its_own_removal(
 }
 
 #[test]
+fn a_running_member_is_not_removed_while_the_dead_leader_is_replaced() {
+    for is_etcd in [false, true] {
+        let mut cluster = Cluster::start_with(3, &PATIENT);
+        lead(&cluster, 3);
+        cluster.kill(3);
+        let error = if is_etcd {
+            remove_as_etcd(&cluster, 2, 1).unwrap_err().to_string()
+        } else {
+            remove(&cluster, 2, 1).unwrap_err().to_string()
+        };
+        cluster.client().put(b"key", b"value").unwrap_or_else(|_| panic!("after: {error}"));
+        assert!(!cluster.client().membership().unwrap().reply.records.is_removed(1), "{error}");
+    }
+}
+
+#[test]
 fn the_last_voter_that_may_lead_is_not_removed() {
     let mut cluster = Cluster::unstarted(2).with_flags(&PATIENT);
     cluster.restart(1);

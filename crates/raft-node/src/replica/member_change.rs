@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, ConfigChange, NodeId, Rejection, Status};
+use raft_core::{ClusterConfig, ConfigChange, NodeId, PeerState, PeerStatus, Rejection, Status};
 
 use super::RequestError;
 
@@ -67,18 +67,28 @@ pub fn replacement(members: &ClusterConfig, old: NodeId, new: NodeId) -> ConfigC
 ///
 /// # Errors
 ///
-/// [`RequestError::NoMajority`].
+/// [`RequestError::NoMajority`]. Or [`Rejection::NotCaughtUp`], which is worth a retry, while the
+/// leader does not know yet whether a voter that is needed runs.
 pub fn check_majority_without(removed: NodeId, status: &Status) -> Result<(), RequestError> {
     let voters = &status.cluster.voters;
     if !voters.contains(&removed) {
         return Ok(());
     }
     let others = voters.len() - 1;
-    let running = voters.iter().filter(|id| **id != removed && is_running(**id, status)).count();
-    if 2 * running > others {
-        Ok(())
-    } else {
-        Err(RequestError::NoMajority { without: removed, running, others })
+    let counts = |id: NodeId| id != removed && voters.contains(&id) && is_running(id, status);
+    let running = voters.iter().filter(|id| counts(**id)).count();
+    if 2 * running <= others {
+        return Err(RequestError::NoMajority { without: removed, running, others });
+    }
+    // After an election or a broken connection, even a dead peer has not been silent for long. It
+    // is probed until it responds.
+    let is_in_doubt = |peer: &&PeerStatus| counts(peer.id) && peer.state == PeerState::Probing;
+    let in_doubt = || status.peers.iter().filter(is_in_doubt);
+    match in_doubt().next() {
+        Some(peer) if 2 * (running - in_doubt().count()) <= others => {
+            Err(RequestError::Rejected(Rejection::NotCaughtUp { node: peer.id, behind: 0 }))
+        }
+        _ => Ok(()),
     }
 }
 

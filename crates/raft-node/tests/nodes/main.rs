@@ -387,6 +387,21 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
     cluster.write("on");
 }
 
+#[test]
+fn a_new_leader_does_not_count_on_its_stopped_predecessor_for_a_removal() {
+    let mut cluster = Cluster::start(3);
+    cluster.write("text");
+    let stopped = cluster.leader().id().get();
+    cluster.stop(stopped);
+    // On a busy machine, the other node may lead since.
+    wait_until("the removal is rejected", || {
+        let leader = cluster.leader();
+        let running = cluster.nodes.values().find(|it| it.id() != leader.id()).unwrap();
+        matches!(leader.remove(running.id()).unwrap_err(), RequestError::NoMajority { .. })
+    });
+    cluster.write("on");
+}
+
 impl Cluster {
     /// Returns a cluster that has grown from one node to three.
     fn grown() -> Self {
