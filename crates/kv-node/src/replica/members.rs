@@ -22,9 +22,9 @@ use std::time::Duration;
 use kv_proto::{
     ClusterCommand, MemberCommand, MemberRecord, MemberRecords, NewMember, RpcError, Wanted,
 };
-use raft_core::{ClusterConfig, ConfigChange, Index, NodeId, Term, Time};
+use raft_core::{ClusterConfig, ConfigChange, Index, NodeId, Rejection, Term, Time};
 use raft_node::RequestError;
-use raft_node::replica::{NodeStatus, check_majority_without, replacement};
+use raft_node::replica::{NodeStatus, replacement};
 
 use crate::members::Members;
 
@@ -266,22 +266,25 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
     }
 }
 
-/// Checks that most voters run after one is removed.
+/// Checks that the other voters can commit without this one.
 fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
-    let (running, others) = match check_majority_without(removed, &status.raft) {
-        Ok(()) => return Ok(()),
-        Err(RequestError::NoMajority { running, others, .. }) => (running, others),
-        // A voter has yet to respond. Clients retry this.
-        Err(_) => return Err(RpcError::Busy),
-    };
     let id = removed.get();
-    let reason = if others == 0 {
-        format!("cannot remove node {id}: it is the only voter")
-    } else {
-        format!(
+    let reason = match status.check_removal(removed) {
+        Ok(()) => return Ok(()),
+        Err(RequestError::NoMajority { others: 0, .. }) => {
+            format!("cannot remove node {id}: it is the only voter")
+        }
+        Err(RequestError::NoMajority { running, others, .. }) => format!(
             "without node {id}, only {running} of {others} voters are running, which is not a \
              quorum: start the others first, or replace one of them"
-        )
+        ),
+        Err(RequestError::Rejected(Rejection::NotCaughtUp { node, behind: 1.. })) => format!(
+            "without node {id}, a quorum needs node {}, which has not stored the latest entries: \
+             check its disk, and wait until it has caught up",
+            node.get()
+        ),
+        // A voter has yet to respond. Clients retry this.
+        Err(_) => return Err(RpcError::Busy),
     };
     Err(RpcError::invalid(reason))
 }

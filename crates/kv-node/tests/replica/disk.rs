@@ -96,6 +96,35 @@ fn a_follower_with_little_space_keeps_it_and_catches_up_later() {
     assert_eq!(cluster.value(2, "key"), Some(b"value".to_vec()));
 }
 
+#[test]
+fn no_voter_is_removed_if_the_quorum_would_need_one_that_stores_nothing() {
+    let faults: [fn(&mut Cluster); 2] = [|it| it.set_room(3, Room::Scarce), |it| it.hold_disk(3)];
+    for fault in faults {
+        let mut cluster = Cluster::with_leader(1);
+        fault(&mut cluster);
+        cluster.put(1, 1, "key", "value");
+        cluster.pass(Duration::from_secs(3));
+        cluster.remove(1, 2, 2);
+        let error = cluster.error(1, 2).to_string();
+        assert!(error.contains("needs node 3, which has not stored"), "{error}");
+        cluster.remove(1, 3, 3);
+        cluster.answer(1, 3).expect("that node itself can go");
+    }
+}
+
+#[test]
+fn a_voter_that_trails_a_stream_of_writes_holds_up_no_removal() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.set_sync_time(3, 100);
+    for request in 0..100 {
+        cluster.put(1, request, "key", "value");
+        cluster.pass(Duration::from_millis(30));
+    }
+    cluster.remove(1, 100, 2);
+    cluster.pass(Duration::from_millis(1));
+    cluster.answer(1, 100).expect("it is recorded");
+}
+
 /// Puts a value of 256 KiB that starts with this number.
 fn put_large(cluster: &mut Cluster, number: u64) {
     cluster.put(1, number, "key", &format!("{number:06}{}", "x".repeat(256 << 10)));

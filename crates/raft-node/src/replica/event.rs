@@ -11,7 +11,7 @@ use raft_storage::Room;
 
 use super::disk_health::{DiskNotice, DiskState};
 use super::member_change::MemberChange;
-use super::{Application, ClusterVersion, RequestError, SlowWrite};
+use super::{Application, ClusterVersion, RemovalCheck, RequestError, SlowWrite};
 
 /// An input to the replica.
 #[derive(Debug)]
@@ -187,6 +187,20 @@ pub struct NodeStatus {
     /// The members that must respond before this node counts towards a quorum again, because its
     /// data directory was rolled back. Otherwise empty.
     pub awaited_members: BTreeSet<NodeId>,
+    pub(super) removals: RemovalCheck,
+}
+
+impl NodeStatus {
+    /// Checks on the leader that the other voters can commit without this member.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::NoMajority`] if too few of them are running. Otherwise
+    /// [`NotCaughtUp`](raft_core::Rejection::NotCaughtUp) with one that is needed and lags, or that
+    /// has yet to respond and is 0 entries `behind`.
+    pub fn check_removal(&self, removed: NodeId) -> Result<(), RequestError> {
+        self.removals.check(removed, &self.raft)
+    }
 }
 
 /// The time until which a client waits for a response.

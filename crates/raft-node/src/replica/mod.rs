@@ -42,6 +42,7 @@ mod full_peers;
 pub mod log_retention;
 mod member_change;
 mod pending;
+mod removal_check;
 mod requests;
 mod slow_disk;
 mod slow_writes;
@@ -73,8 +74,10 @@ pub use full_disk_budget::FullDiskBudget;
 use full_peers::FullPeers;
 pub use log_retention::LogRetention;
 use log_retention::LogSize;
-pub use member_change::{MemberChange, check_majority_without, is_running, replacement};
+pub use member_change::{MemberChange, replacement};
 use pending::PendingRequests;
+use removal_check::RemovalCheck;
+pub use removal_check::{check_majority_without, is_running};
 use slow_disk::SlowDisk;
 pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
@@ -155,6 +158,7 @@ pub struct Replica<A: Application> {
     disk: DiskHealth,
     slow_disk: SlowDisk,
     full_peers: FullPeers,
+    removals: RemovalCheck,
     /// When the log is compacted next while the disk is full.
     next_compaction: Time,
     /// `None` after the first event of an election.
@@ -180,6 +184,7 @@ impl<A: Application> Replica<A> {
         Self {
             is_blank: status.last.index == Index::ZERO && !status.recovering,
             campaign_delay: raft.config().campaign_delay,
+            removals: RemovalCheck::new(raft.config().heartbeat_interval),
             raft,
             application,
             pending: PendingRequests::default(),
@@ -346,6 +351,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
+        self.removals.observe(now, self.raft.commit());
         self.announce_commit(now, effects);
         self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);
@@ -726,6 +732,7 @@ impl<A: Application> Replica<A> {
         self.transfers.on_role_changed();
         self.step_aside.on_role_changed();
         self.slow_disk.on_role_changed();
+        self.removals.on_role_changed();
         self.write_queue.on_role_changed();
         self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);

@@ -10,8 +10,8 @@ use raft_core::{
 use super::pending::{PendingRequest, RequestKind};
 use super::trace::Waiting;
 use super::{
-    Application, ApplyWork, Call, Deadline, DiskHealth, Effect, NodeStatus, PendingQuery, Replica,
-    Request, RequestError,
+    Application, ApplyWork, Call, Deadline, DiskHealth, Effect, NodeStatus, PendingQuery,
+    RemovalCheck, Replica, Request, RequestError,
 };
 
 /// The longest timeout that a client can request.
@@ -37,7 +37,7 @@ impl<A: Application> Replica<A> {
         } else {
             let (raft, counters, disk) =
                 (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
-            self.application.check(&mut call, &|| status(raft, counters, disk, now))
+            self.application.check(&mut call, &|| status(raft, counters, disk, self.removals, now))
         };
         if let Err(error) = refusal {
             return effects.push(Effect::Fail(waiter, error));
@@ -78,7 +78,7 @@ impl<A: Application> Replica<A> {
                 let why = RequestError::Rejected(Rejection::NotLeader { leader });
                 self.fail(waiter, why, effects);
             }
-            Call::ChangeMembers(change) => match change.plan(&self.raft.status()) {
+            Call::ChangeMembers(change) => match change.plan(&self.raft.status(), &self.removals) {
                 Ok(change) => {
                     let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
                     let was_joint = self.raft.cluster().outgoing.is_some();
@@ -130,7 +130,7 @@ impl<A: Application> Replica<A> {
     ) {
         let (raft, counters, disk) =
             (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
-        self.application.complete(&mut query, &|| status(raft, counters, disk, now));
+        self.application.complete(&mut query, &|| status(raft, counters, disk, self.removals, now));
         let term = raft.term().get();
         let query = PendingQuery { waiter, query, term, deadline };
         effects.push(Effect::Apply(ApplyWork::Query(query)));
@@ -209,6 +209,7 @@ fn status(
     raft: &Raft,
     (counters, leaders_seen): (&Counters, u64),
     disk: &DiskHealth,
+    removals: RemovalCheck,
     now: Time,
 ) -> NodeStatus {
     NodeStatus {
@@ -217,5 +218,6 @@ fn status(
         leaders_seen,
         disk: disk.state(now),
         awaited_members: raft.awaited_members(),
+        removals,
     }
 }
