@@ -283,6 +283,11 @@ fn check_quorum(removed: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
              check its disk, and wait until it has caught up",
             node.get()
         ),
+        Err(RequestError::PeerHasNoSpace(node)) => format!(
+            "without node {id}, a quorum needs node {}, whose disk is full: free space there, or \
+             replace that node first",
+            node.get()
+        ),
         // A voter has yet to respond. Clients retry this.
         Err(_) => return Err(RpcError::Busy),
     };

@@ -113,6 +113,37 @@ fn no_voter_is_removed_if_the_quorum_would_need_one_that_stores_nothing() {
 }
 
 #[test]
+fn a_new_leader_counts_on_no_voter_that_was_behind_before_the_election() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.set_state_waits(3, true);
+    (1..=40).for_each(|request| put_large(&mut cluster, request));
+    cluster.transfer(1, 41, 2);
+    assert_eq!(cluster.leader(), Some(2));
+    for request in 1..=30 {
+        cluster.remove(2, request, 1);
+        let error = cluster.error(2, request);
+        assert!(error == RpcError::Busy || error.to_string().contains("not stored"), "{error}");
+        cluster.pass(Duration::from_millis(100));
+    }
+    let error = cluster.error(2, 30).to_string();
+    assert!(error.contains("needs node 3, which has not stored"), "{error}");
+}
+
+#[test]
+fn a_removal_does_not_leave_the_quorum_without_space_unless_it_has_none_already() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.set_room(3, Room::Low);
+    cluster.pass(Duration::from_secs(3));
+    cluster.remove(1, 1, 2);
+    let error = cluster.error(1, 1).to_string();
+    assert!(error.contains("needs node 3, whose disk is full"), "{error}");
+    cluster.set_room(2, Room::Low);
+    cluster.pass(Duration::from_secs(1));
+    cluster.remove(1, 2, 2);
+    cluster.answer(1, 2).expect("it is recorded");
+}
+
+#[test]
 fn a_voter_that_trails_a_stream_of_writes_holds_up_no_removal() {
     let mut cluster = Cluster::with_leader(1);
     cluster.set_sync_time(3, 100);

@@ -188,6 +188,8 @@ pub struct NodeStatus {
     /// data directory was rolled back. Otherwise empty.
     pub awaited_members: BTreeSet<NodeId>,
     pub(super) removals: RemovalCheck,
+    /// The members that are known to have a full disk, including this one.
+    pub(super) full: BTreeSet<NodeId>,
 }
 
 impl NodeStatus {
@@ -195,11 +197,12 @@ impl NodeStatus {
     ///
     /// # Errors
     ///
-    /// [`RequestError::NoMajority`] if too few of them are running. Otherwise
-    /// [`NotCaughtUp`](raft_core::Rejection::NotCaughtUp) with one that is needed and lags, or that
-    /// has yet to respond and is 0 entries `behind`.
+    /// [`RequestError::NoMajority`] if too few of them are running. Otherwise the error names one
+    /// that is needed: [`RequestError::PeerHasNoSpace`], or
+    /// [`NotCaughtUp`](raft_core::Rejection::NotCaughtUp) if it lags. It is 0 entries `behind` if
+    /// the leader does not know yet.
     pub fn check_removal(&self, removed: NodeId) -> Result<(), RequestError> {
-        self.removals.check(removed, &self.raft)
+        self.removals.check(removed, &self.raft, &self.full)
     }
 }
 

@@ -73,6 +73,11 @@ impl FullPeers {
         2 * cluster.voters.difference(&self.spent).count() <= cluster.voters.len()
     }
 
+    /// Returns the peers with a full disk.
+    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.expiries.keys().copied()
+    }
+
     /// Returns a peer with a full disk, if this node leads and no majority has space.
     pub(super) fn blocker(&self) -> Option<NodeId> {
         self.blocker

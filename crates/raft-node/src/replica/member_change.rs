@@ -1,8 +1,8 @@
 //! [`MemberChange`]: a change of the members that a client of the leader asks for.
 
-use raft_core::{ClusterConfig, ConfigChange, NodeId, Rejection, Status};
+use raft_core::{ClusterConfig, ConfigChange, NodeId, Rejection};
 
-use super::{RemovalCheck, RequestError};
+use super::{NodeStatus, RequestError};
 
 /// A change to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,17 +26,13 @@ pub enum MemberChange {
 
 impl MemberChange {
     /// Returns the change for the core of the leader, whose status this is.
-    pub(super) fn plan(
-        self,
-        status: &Status,
-        removals: &RemovalCheck,
-    ) -> Result<ConfigChange, RequestError> {
-        let members = &status.cluster;
+    pub(super) fn plan(self, status: &NodeStatus) -> Result<ConfigChange, RequestError> {
+        let members = &status.raft.cluster;
         match self {
             Self::AddLearner(id) => Ok(ConfigChange::AddLearner(id)),
             Self::Promote(id) => Ok(ConfigChange::Promote(id)),
             Self::Remove(id) => {
-                removals.check(id, status)?;
+                status.check_removal(id)?;
                 Ok(ConfigChange::Remove(id))
             }
             // After a repetition, the new node has the vote already, and the core answers so.

@@ -732,7 +732,7 @@ impl<A: Application> Replica<A> {
         self.transfers.on_role_changed();
         self.step_aside.on_role_changed();
         self.slow_disk.on_role_changed();
-        self.removals.on_role_changed();
+        self.removals.on_role_changed(self.raft.last().index);
         self.write_queue.on_role_changed();
         self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);

@@ -4,9 +4,12 @@
 //! anything, including a change that would undo it. So a voter counts only if it
 //!
 //! 1. has responded recently,
-//! 2. has done so since the election and since its connection last broke, and
-//! 3. stores new entries. A node with a full or stalled disk still responds to heartbeats.
+//! 2. has stored an entry of this term, and has responded since its connection last broke,
+//! 3. keeps storing new entries. A node with a full or stalled disk still responds to heartbeats,
+//! 4. and has space for more, unless the cluster already rejects writes for lack of it. Then the
+//!    removal may be a step towards larger disks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_core::{Index, NodeId, PeerState, PeerStatus, Rejection, Status, Time};
@@ -17,11 +20,25 @@ use super::RequestError;
 /// follower in each heartbeat interval.
 const SILENCE: Duration = Duration::from_secs(1);
 
+/// How much a leader can rely on a running voter, from most to least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Ready,
+    /// A moment will tell.
+    Unproven,
+    Full,
+    Lagging {
+        behind: u64,
+    },
+}
+
 /// What a leader expects of the remaining voters.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemovalCheck {
     /// How long a voter may take to respond, and to store a committed entry.
     patience: Duration,
+    /// The first entry of this leader's term.
+    first: Index,
     /// This leader has committed up to here at least `patience` ago. The commit index itself would
     /// not do: under load, the slower followers never have it.
     overdue: Index,
@@ -32,11 +49,12 @@ pub(super) struct RemovalCheck {
 impl RemovalCheck {
     pub(super) fn new(heartbeat_interval: Duration) -> Self {
         let patience = SILENCE.max(2 * heartbeat_interval);
-        Self { patience, overdue: Index::ZERO, next: (Index::ZERO, Time::ZERO) }
+        Self { patience, first: Index::ZERO, overdue: Index::ZERO, next: (Index::ZERO, Time::ZERO) }
     }
 
     /// A new leader does not know yet what its followers have.
-    pub(super) fn on_role_changed(&mut self) {
+    pub(super) fn on_role_changed(&mut self, last: Index) {
+        self.first = last;
         (self.overdue, self.next) = (Index::ZERO, (Index::ZERO, Time::ZERO));
     }
 
@@ -47,32 +65,57 @@ impl RemovalCheck {
         }
     }
 
-    pub(super) fn check(&self, removed: NodeId, status: &Status) -> Result<(), RequestError> {
+    /// `full` are the members whose disks are full.
+    pub(super) fn check(
+        &self,
+        removed: NodeId,
+        status: &Status,
+        full: &BTreeSet<NodeId>,
+    ) -> Result<(), RequestError> {
         let voters = &status.cluster.voters;
         if !voters.contains(&removed) {
             return Ok(());
         }
-        let remains = |id: NodeId| id != removed && voters.contains(&id);
-        let responds = |peer: &&PeerStatus| {
-            remains(peer.id) && status.now.since(peer.heard_at) < self.patience
-        };
-        let peers = || status.peers.iter().filter(responds);
-        let (running, others) =
-            (usize::from(remains(status.id)) + peers().count(), voters.len() - 1);
-        let Some(spare) = running.checked_sub(others / 2 + 1) else {
-            return Err(RequestError::NoMajority { without: removed, running, others });
-        };
-        let lags = |peer: &&PeerStatus| peer.matched < self.overdue;
-        let lagging = peers().filter(lags).map(|it| (it.id, status.commit.since(it.matched)));
-        // After an election or a broken connection, even a dead peer has not been silent for long.
-        // It is probed until it responds.
-        let unproven = peers().filter(|it| it.state == PeerState::Probing && !lags(it));
-        match lagging.chain(unproven.map(|it| (it.id, 0))).nth(spare) {
-            Some((node, behind)) => {
-                Err(RequestError::Rejected(Rejection::NotCaughtUp { node, behind }))
-            }
-            None => Ok(()),
+        let mut running: Vec<(Condition, NodeId)> = voters
+            .iter()
+            .filter_map(|id| Some((self.condition(*id, status, full)?, *id)))
+            .collect();
+        let may_have_space = running.iter().filter(|(it, _)| *it <= Condition::Unproven).count();
+        if 2 * may_have_space <= voters.len() {
+            let full = running.iter_mut().filter(|(it, _)| *it == Condition::Full);
+            full.for_each(|(it, _)| *it = Condition::Ready);
         }
+        running.retain(|(_, id)| *id != removed);
+        running.sort_unstable();
+        // The last one that the best majority needs.
+        let others = voters.len() - 1;
+        let (node, behind) = match running.get(others / 2).copied() {
+            Some((Condition::Ready, _)) => return Ok(()),
+            Some((Condition::Unproven, node)) => (node, 0),
+            Some((Condition::Full, node)) => return Err(RequestError::PeerHasNoSpace(node)),
+            Some((Condition::Lagging { behind }, node)) => (node, behind),
+            None => {
+                let running = running.len();
+                return Err(RequestError::NoMajority { without: removed, running, others });
+            }
+        };
+        Err(RequestError::Rejected(Rejection::NotCaughtUp { node, behind }))
+    }
+
+    /// Returns `None` for a voter that is down.
+    fn condition(&self, id: NodeId, status: &Status, full: &BTreeSet<NodeId>) -> Option<Condition> {
+        if id != status.id {
+            let responds = |it: &&PeerStatus| status.now.since(it.heard_at) < self.patience;
+            let peer = status.peers.iter().find(|peer| peer.id == id).filter(responds)?;
+            if peer.matched < self.overdue {
+                return Some(Condition::Lagging { behind: status.commit.since(peer.matched) });
+            }
+            // After an election or a broken connection, even a dead peer has not been silent long.
+            if peer.matched < self.first || peer.state == PeerState::Probing {
+                return Some(Condition::Unproven);
+            }
+        }
+        Some(if full.contains(&id) { Condition::Full } else { Condition::Ready })
     }
 }
 
@@ -85,7 +128,7 @@ impl RemovalCheck {
 /// [`RequestError::NoMajority`]. Or [`Rejection::NotCaughtUp`], which is worth a retry, while the
 /// leader does not know yet whether a voter that is needed runs.
 pub fn check_majority_without(removed: NodeId, status: &Status) -> Result<(), RequestError> {
-    RemovalCheck::new(Duration::ZERO).check(removed, status)
+    RemovalCheck::new(Duration::ZERO).check(removed, status, &BTreeSet::new())
 }
 
 /// Returns true unless this member counts as down for the leader, whose status this is.

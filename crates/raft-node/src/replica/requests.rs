@@ -10,8 +10,8 @@ use raft_core::{
 use super::pending::{PendingRequest, RequestKind};
 use super::trace::Waiting;
 use super::{
-    Application, ApplyWork, Call, Deadline, DiskHealth, Effect, NodeStatus, PendingQuery,
-    RemovalCheck, Replica, Request, RequestError,
+    Application, ApplyWork, Call, Deadline, DiskHealth, Effect, FullPeers, NodeStatus,
+    PendingQuery, RemovalCheck, Replica, Request, RequestError,
 };
 
 /// The longest timeout that a client can request.
@@ -37,7 +37,8 @@ impl<A: Application> Replica<A> {
         } else {
             let (raft, counters, disk) =
                 (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
-            self.application.check(&mut call, &|| status(raft, counters, disk, self.removals, now))
+            let peers = (self.removals, &self.full_peers);
+            self.application.check(&mut call, &|| status(raft, counters, disk, peers, now))
         };
         if let Err(error) = refusal {
             return effects.push(Effect::Fail(waiter, error));
@@ -78,7 +79,7 @@ impl<A: Application> Replica<A> {
                 let why = RequestError::Rejected(Rejection::NotLeader { leader });
                 self.fail(waiter, why, effects);
             }
-            Call::ChangeMembers(change) => match change.plan(&self.raft.status(), &self.removals) {
+            Call::ChangeMembers(change) => match change.plan(&self.status(now)) {
                 Ok(change) => {
                     let ticket = self.pending.add(waiter, now, timeout, RequestKind::Write);
                     let was_joint = self.raft.cluster().outgoing.is_some();
@@ -130,7 +131,8 @@ impl<A: Application> Replica<A> {
     ) {
         let (raft, counters, disk) =
             (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
-        self.application.complete(&mut query, &|| status(raft, counters, disk, self.removals, now));
+        let peers = (self.removals, &self.full_peers);
+        self.application.complete(&mut query, &|| status(raft, counters, disk, peers, now));
         let term = raft.term().get();
         let query = PendingQuery { waiter, query, term, deadline };
         effects.push(Effect::Apply(ApplyWork::Query(query)));
@@ -199,6 +201,11 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    fn status(&self, now: Time) -> NodeStatus {
+        let counters = (&self.counters, self.leaders_seen.0);
+        status(&self.raft, counters, &self.disk, (self.removals, &self.full_peers), now)
+    }
+
     /// Answers a request with an error.
     pub(super) fn fail(&self, waiter: A::Waiter, why: RequestError, effects: &mut Vec<Effect<A>>) {
         effects.push(Effect::Fail(waiter, self.application.explain(why)));
@@ -209,9 +216,10 @@ fn status(
     raft: &Raft,
     (counters, leaders_seen): (&Counters, u64),
     disk: &DiskHealth,
-    removals: RemovalCheck,
+    (removals, full_peers): (RemovalCheck, &FullPeers),
     now: Time,
 ) -> NodeStatus {
+    let own = disk.is_full().then_some(raft.config().id);
     NodeStatus {
         raft: raft.status(),
         counters: counters.clone(),
@@ -219,5 +227,6 @@ fn status(
         disk: disk.state(now),
         awaited_members: raft.awaited_members(),
         removals,
+        full: full_peers.ids().chain(own).collect(),
     }
 }
