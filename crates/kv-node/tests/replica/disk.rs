@@ -144,6 +144,32 @@ fn a_removal_does_not_leave_the_quorum_without_space_unless_it_has_none_already(
 }
 
 #[test]
+fn a_voter_that_lags_is_not_removed_if_the_quorum_needs_its_space() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.hold_disk(2);
+    cluster.put(1, 1, "key", "value");
+    cluster.set_room(3, Room::Low);
+    cluster.pass(Duration::from_secs(3));
+    cluster.remove(1, 2, 2);
+    let error = cluster.error(1, 2).to_string();
+    assert!(error.contains("needs node 3, whose disk is full"), "{error}");
+}
+
+#[test]
+fn the_removal_of_a_crashed_voter_beside_a_full_one_only_waits() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.set_room(3, Room::Low);
+    cluster.pass(Duration::from_secs(1));
+    cluster.cut_off(2);
+    cluster.disconnect(1, 2);
+    cluster.remove(1, 1, 2);
+    assert_eq!(cluster.error(1, 1), RpcError::Busy);
+    cluster.pass(Duration::from_secs(1));
+    cluster.remove(1, 2, 2);
+    cluster.answer(1, 2).expect("it is recorded");
+}
+
+#[test]
 fn a_voter_that_trails_a_stream_of_writes_holds_up_no_removal() {
     let mut cluster = Cluster::with_leader(1);
     cluster.set_sync_time(3, 100);

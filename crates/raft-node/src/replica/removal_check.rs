@@ -80,11 +80,12 @@ impl RemovalCheck {
             .iter()
             .filter_map(|id| Some((self.condition(*id, status, full)?, *id)))
             .collect();
-        let may_have_space = running.iter().filter(|(it, _)| *it <= Condition::Unproven).count();
-        if 2 * may_have_space <= voters.len() {
+        let with_space = running.iter().filter(|(_, id)| !full.contains(id)).count();
+        if 2 * with_space <= voters.len() {
             let full = running.iter_mut().filter(|(it, _)| *it == Condition::Full);
             full.for_each(|(it, _)| *it = Condition::Ready);
         }
+        let unproven = running.iter().find(|(it, _)| *it == Condition::Unproven).map(|it| it.1);
         running.retain(|(_, id)| *id != removed);
         running.sort_unstable();
         // The last one that the best majority needs.
@@ -92,7 +93,10 @@ impl RemovalCheck {
         let (node, behind) = match running.get(others / 2).copied() {
             Some((Condition::Ready, _)) => return Ok(()),
             Some((Condition::Unproven, node)) => (node, 0),
-            Some((Condition::Full, node)) => return Err(RequestError::PeerHasNoSpace(node)),
+            // If a voter turns out to be down, no majority may have space even now.
+            Some((Condition::Full, node)) => {
+                (unproven.ok_or(RequestError::PeerHasNoSpace(node))?, 0)
+            }
             Some((Condition::Lagging { behind }, node)) => (node, behind),
             None => {
                 let running = running.len();
