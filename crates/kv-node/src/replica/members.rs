@@ -13,6 +13,7 @@
 //! 4. A node whose removal is recorded may still be elected. It transfers its leadership too, and
 //!    removes itself if no other voter takes over.
 //! 5. No step is taken on records that may lack a removal.
+//! 6. A voter stays until the others can commit without it. The replica checks that every time.
 //!
 //! A change that was begun is finished, whichever node leads.
 
@@ -153,8 +154,15 @@ impl MemberChanges {
         let id = NodeId::new(id);
         let accepted = self.removal.map(|removal| removal.id);
         let is_leaving = |other: NodeId| records.is_removed(other.get()) || accepted == Some(other);
-        if status.raft.cluster.members().any(|other| other != id && is_leaving(other)) {
-            return Err(RpcError::Busy);
+        let mut others = status.raft.cluster.members().filter(|other| *other != id);
+        if let Some(other) = others.find(|other| is_leaving(*other)) {
+            return Err(match check_quorum(other, status) {
+                Err(RpcError::InvalidArgument { reason }) => RpcError::invalid(format!(
+                    "the removal of node {} comes first, and has to wait: {reason}",
+                    other.get()
+                )),
+                _ => RpcError::Busy,
+            });
         }
         // A leader hands its own removal over to its successor.
         if id != status.raft.id {

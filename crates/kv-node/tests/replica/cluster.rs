@@ -11,7 +11,7 @@ use kv_node::replica::{
 };
 use kv_proto::{
     BackupPiece, ClusterCommand, Command, Consistency, Difference, FEATURE_LEVEL, Header,
-    LeaseCommand, Limits, MemberCommand, Put, Range, RpcError, RpcReply, Write,
+    LeaseCommand, Limits, MemberCommand, MemberRecords, Put, Range, RpcError, RpcReply, Write,
 };
 use kv_store::{Clock, ClusterState, Position, Store};
 use raft_core::{
@@ -107,17 +107,20 @@ impl Cluster {
     }
 
     pub(crate) fn with_leader(leader: u64) -> Self {
-        let mut cluster = Self::new(3);
-        let others: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
+        Self::new(3).led_by(leader)
+    }
+
+    pub(crate) fn led_by(mut self, leader: u64) -> Self {
+        let others: Vec<u64> = self.nodes.keys().copied().filter(|id| *id != leader).collect();
         // The others get no wakeups until this node has won its election.
-        while cluster.role(leader) != RoleKind::Leader {
-            cluster.now = cluster.nodes[&leader].replica.deadline().max(cluster.now);
-            cluster.event(leader, Event::Wake);
-            cluster.settle();
+        while self.role(leader) != RoleKind::Leader {
+            self.now = self.nodes[&leader].replica.deadline().max(self.now);
+            self.event(leader, Event::Wake);
+            self.settle();
         }
-        cluster.pass(Duration::from_millis(100));
-        assert!(others.iter().all(|id| cluster.role(*id) == RoleKind::Follower));
-        cluster
+        self.pass(Duration::from_millis(100));
+        assert!(others.iter().all(|id| self.role(*id) == RoleKind::Follower));
+        self
     }
 
     /// Reports to a node that its state up to `index` is durable.
@@ -151,6 +154,18 @@ impl Cluster {
         let mut command = Vec::new();
         ClusterCommand::Members(MemberCommand::Remove { id }).encode(&mut command).unwrap();
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
+    }
+
+    /// Reports to a node that its state has recorded the removal of member `id`.
+    pub(crate) fn learn_removal(&mut self, node: u64, id: u64) {
+        let mut records = MemberRecords::default();
+        records.apply(MemberCommand::Remove { id }).unwrap();
+        self.event(node, Event::Notice(Notice::Members(records.into())));
+        self.turn(node);
+    }
+
+    pub(crate) fn voters(&self, node: u64) -> Vec<u64> {
+        self.nodes[&node].replica.raft().cluster().voters.iter().map(|id| id.get()).collect()
     }
 
     /// Traces a put for a client that ignores the response, without ending the iteration.

@@ -5,18 +5,19 @@ mod cluster;
 mod disk;
 mod freeing;
 mod leases;
+mod removals;
 mod slow_disk;
 mod starting;
 mod transfer;
 
 use std::time::Duration;
 
-use cluster::{Answer, Cluster, HEARTBEAT, KEEP};
+use cluster::{Answer, Cluster, KEEP};
 use kv_node::replica::Event;
 use kv_proto::{
     Consistency, LimitKind, Outcome, Put, Revision, RpcError, RpcReply, Transaction, Write, WriteId,
 };
-use raft_core::{NodeId, RoleKind};
+use raft_core::NodeId;
 use raft_node::ClusterVersion;
 
 #[test]
@@ -293,104 +294,6 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
     cluster.pass(Duration::from_secs(1));
     cluster.stored(1, 1_001);
     assert_eq!(cluster.cut(1), Some(1_001 - KEEP.entries));
-}
-
-/// Otherwise two leaders in a row could each accept their own removal, and leave no voter.
-#[test]
-fn a_new_leader_removes_no_member_before_it_knows_the_removals_of_earlier_ones() {
-    let mut cluster = Cluster::with_leader(1);
-    // Node 2 is elected, but cannot commit the first entry of its term.
-    cluster.lose_entries(true);
-    cluster.transfer(1, 1, 2);
-    assert_eq!(cluster.role(2), RoleKind::Leader);
-    cluster.remove(2, 2, 3);
-    assert_eq!(cluster.error(2, 2), RpcError::Busy);
-    cluster.lose_entries(false);
-    cluster.pass(2 * HEARTBEAT);
-    cluster.remove(2, 3, 3);
-    cluster.answer(2, 3).expect("it is recorded");
-}
-
-/// A client waits for the election, so its request arrives in the very first moment of the term.
-#[test]
-fn a_new_leader_counts_no_voter_as_running_that_has_not_responded_to_it() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.cut_off(1);
-    let leader = cluster.wait_for_other_leader(1);
-    let follower = 5 - leader;
-    cluster.pass(HEARTBEAT);
-    for (request, removed) in [(1, follower), (2, leader)] {
-        cluster.remove(leader, request, removed);
-        assert_eq!(cluster.error(leader, request), RpcError::Busy);
-    }
-    cluster.pass(Duration::from_secs(1));
-    cluster.remove(leader, 3, follower);
-    let error = cluster.error(leader, 3).to_string();
-    assert!(error.contains("only 1 of 2 voters are running"), "{error}");
-}
-
-#[test]
-fn a_removal_waits_for_a_needed_voter_whose_connection_has_just_broken() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.cut_off(3);
-    cluster.disconnect(1, 3);
-    cluster.remove(1, 1, 2);
-    assert_eq!(cluster.error(1, 1), RpcError::Busy);
-    cluster.heal(3);
-    cluster.pass(2 * HEARTBEAT);
-    cluster.remove(1, 2, 2);
-    cluster.answer(1, 2).expect("it is recorded");
-}
-
-#[test]
-fn a_new_leader_removes_its_silent_predecessor_without_waiting() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.cut_off(1);
-    let leader = cluster.wait_for_other_leader(1);
-    cluster.pass(HEARTBEAT);
-    cluster.remove(leader, 1, 1);
-    cluster.answer(leader, 1).expect("it is recorded");
-}
-
-/// Otherwise the last two voters could both be recorded as removed.
-#[test]
-fn a_removal_waits_for_the_one_before_however_long_that_takes_to_commit() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.stored(1, 1);
-    cluster.lose_entries(true);
-    cluster.remove(1, 1, 3);
-    cluster.pass(Duration::from_secs(10));
-    cluster.remove(1, 2, 2);
-    assert_eq!(cluster.error(1, 2), RpcError::Busy);
-}
-
-/// Only a leader checks a removal, and a write is proposed at the end of its iteration.
-#[test]
-fn a_candidate_that_is_elected_in_the_same_iteration_proposes_no_unchecked_removal() {
-    let mut cluster = Cluster::with_leader(1);
-    cluster.delay_votes();
-    cluster.transfer(1, 1, 2);
-    assert_eq!(cluster.role(2), RoleKind::Candidate);
-    cluster.remove_later(2, 2, 3);
-    cluster.deliver_votes();
-    cluster.turn(2);
-    assert_eq!(cluster.role(2), RoleKind::Leader);
-    assert_eq!(cluster.error(2, 2).outcome(), Outcome::NotApplied);
-}
-
-#[test]
-fn a_removal_that_was_rejected_holds_up_no_other_once_the_log_is_stored() {
-    let mut cluster = Cluster::with_leader(1);
-    // The core accepts no proposals during a transfer, and this one cannot succeed.
-    cluster.cut_off(3);
-    cluster.transfer(1, 1, 3);
-    cluster.remove(1, 2, 2);
-    assert_eq!(cluster.error(1, 2).outcome(), Outcome::NotApplied);
-    cluster.pass(Duration::from_secs(10));
-    cluster.stored(1, cluster.store(1).applied_index());
-    cluster.turn(1);
-    cluster.remove(1, 3, 3);
-    cluster.answer(1, 3).expect("it is recorded");
 }
 
 /// An older member would skip the entry as malformed, and so diverge.

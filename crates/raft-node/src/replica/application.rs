@@ -133,7 +133,7 @@ pub trait Application: Debug + Send + 'static {
 
     /// Returns the next membership change, if this node is the leader and one is due. Called in
     /// every event loop iteration. The outcome is not reported: a change that is rejected, because
-    /// the previous one is in progress or a new member is still behind, must be returned again.
+    /// the previous one is in progress or a member that it needs is behind, must be returned again.
     fn due_change(&mut self, _now: Time, _members: &ClusterConfig) -> Option<ConfigChange> {
         None
     }
@@ -186,7 +186,8 @@ pub enum RequestError {
     Busy,
     /// This node's disk is full. For a forwarded command: that of the leader, or of a majority.
     NoSpace,
-    /// This follower's disk is full, and the other voters with free space are not a majority.
+    /// This voter's disk is full, and the other voters with free space are not a majority, or would
+    /// not be after a removal.
     PeerHasNoSpace(NodeId),
     /// The node is shutting down.
     ShuttingDown,
@@ -273,11 +274,18 @@ impl fmt::Display for RequestError {
             | Self::Rejected(Rejection::NotLeader { leader: Some(leader) }) => {
                 write!(f, "{leader} is the leader: send the request there")
             }
+            // The core's text is about a promotion, but a removal is rejected in this way too.
+            Self::Rejected(Rejection::NotCaughtUp { node, behind: 0 }) => {
+                write!(f, "refused: {node} has not responded recently")
+            }
+            Self::Rejected(Rejection::NotCaughtUp { node, behind }) => {
+                write!(f, "refused: {node} lacks {behind} entries: wait until it has caught up")
+            }
             Self::Rejected(why) => write!(f, "refused: {why}"),
             Self::Busy => write!(f, "too many pending requests: try again"),
             Self::NoSpace => write!(f, "the disk of the leader or of a majority is full"),
             Self::PeerHasNoSpace(peer) => {
-                write!(f, "the disk of {peer} is full, and no majority has free space")
+                write!(f, "the disk of {peer} is full, and a majority needs that node")
             }
             Self::ShuttingDown => write!(f, "the node is shutting down"),
             Self::NoMajority { without, others: 0, .. } => {

@@ -348,10 +348,11 @@ impl<A: Application> Replica<A> {
         self.application.writes_proposed(self.raft.last().index, self.stored);
         if self.is_active_leader()
             && let Some(change) = self.application.due_change(now, self.raft.cluster())
+            && self.may_make(&change)
         {
             self.step(now, Input::ChangeConfig(OWN_CHANGE, change), effects);
         }
-        self.removals.observe(now, self.raft.commit());
+        self.removals.observe(now, self.raft.last().index);
         self.announce_commit(now, effects);
         self.advance_first_read(now, effects);
         self.advance_transfers(now, effects);

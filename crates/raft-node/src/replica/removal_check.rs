@@ -6,8 +6,11 @@
 //! 1. has responded recently,
 //! 2. has stored an entry of this term, and has responded since its connection last broke,
 //! 3. keeps storing new entries. A node with a full or stalled disk still responds to heartbeats,
-//! 4. and has space for more, unless the cluster already rejects writes for lack of it. Then the
-//!    removal may be a step towards larger disks.
+//! 4. and has space for more. That is not required if the removed voter is down or full itself,
+//!    because the cluster then loses none that has space.
+//!
+//! An application that records a removal first is checked again when the configuration changes.
+//! Only that second check notices a disk that has stalled while nothing was written.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,34 +38,51 @@ enum Condition {
 /// What a leader expects of the remaining voters.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemovalCheck {
-    /// How long a voter may take to respond, and to store a committed entry.
+    /// How long a voter may take to respond, and to store an entry.
     patience: Duration,
     /// The first entry of this leader's term.
     first: Index,
-    /// This leader has committed up to here at least `patience` ago. The commit index itself would
-    /// not do: under load, the slower followers never have it.
+    /// This leader's log ended here at least `patience` ago. Its present end would not do: under
+    /// load, the followers never have that.
     overdue: Index,
-    /// The commit index that is overdue next, and when.
+    /// The index that is overdue next, and when.
     next: (Index, Time),
+    /// The voter whose recorded removal is due, and the commit index when it first was.
+    recorded: Option<(NodeId, Index)>,
 }
 
 impl RemovalCheck {
     pub(super) fn new(heartbeat_interval: Duration) -> Self {
         let patience = SILENCE.max(2 * heartbeat_interval);
-        Self { patience, first: Index::ZERO, overdue: Index::ZERO, next: (Index::ZERO, Time::ZERO) }
+        let (first, overdue) = (Index::ZERO, Index::ZERO);
+        Self { patience, first, overdue, next: (Index::ZERO, Time::ZERO), recorded: None }
     }
 
     /// A new leader does not know yet what its followers have.
     pub(super) fn on_role_changed(&mut self, last: Index) {
         self.first = last;
-        (self.overdue, self.next) = (Index::ZERO, (Index::ZERO, Time::ZERO));
+        (self.overdue, self.next, self.recorded) = (Index::ZERO, (Index::ZERO, Time::ZERO), None);
     }
 
-    pub(super) fn observe(&mut self, now: Time, commit: Index) {
+    pub(super) fn observe(&mut self, now: Time, last: Index) {
         let (index, due_at) = self.next;
         if now >= due_at {
-            (self.overdue, self.next) = (index, (commit, now + self.patience));
+            (self.overdue, self.next) = (index, (last, now + self.patience));
         }
+    }
+
+    /// Returns true if a removal that the application has recorded may change the configuration
+    /// now: a majority of the remaining voters runs, and has stored that record. The change could
+    /// not be committed any earlier, and until then the cluster may need the removed voter.
+    pub(super) fn allows_recorded(&mut self, removed: NodeId, status: &Status) -> bool {
+        let voters = &status.cluster.voters;
+        if !voters.contains(&removed) {
+            return true;
+        }
+        self.recorded.take_if(|(id, _)| !voters.contains(id));
+        let (_, record) = *self.recorded.get_or_insert((removed, status.commit));
+        let stricter = Self { first: self.first.max(record), ..*self };
+        stricter.check(removed, status, &BTreeSet::new()).is_ok()
     }
 
     /// `full` are the members whose disks are full.
@@ -76,27 +96,23 @@ impl RemovalCheck {
         if !voters.contains(&removed) {
             return Ok(());
         }
+        let leaving = self.condition(removed, status, full);
+        let nobody = BTreeSet::new();
+        let full = if leaving.is_none() || full.contains(&removed) { &nobody } else { full };
         let mut running: Vec<(Condition, NodeId)> = voters
             .iter()
+            .filter(|id| **id != removed)
             .filter_map(|id| Some((self.condition(*id, status, full)?, *id)))
             .collect();
-        let with_space = running.iter().filter(|(_, id)| !full.contains(id)).count();
-        if 2 * with_space <= voters.len() {
-            let full = running.iter_mut().filter(|(it, _)| *it == Condition::Full);
-            full.for_each(|(it, _)| *it = Condition::Ready);
-        }
-        let unproven = running.iter().find(|(it, _)| *it == Condition::Unproven).map(|it| it.1);
-        running.retain(|(_, id)| *id != removed);
         running.sort_unstable();
         // The last one that the best majority needs.
         let others = voters.len() - 1;
         let (node, behind) = match running.get(others / 2).copied() {
             Some((Condition::Ready, _)) => return Ok(()),
             Some((Condition::Unproven, node)) => (node, 0),
-            // If a voter turns out to be down, no majority may have space even now.
-            Some((Condition::Full, node)) => {
-                (unproven.ok_or(RequestError::PeerHasNoSpace(node))?, 0)
-            }
+            // It may turn out to be down.
+            Some((Condition::Full, _)) if leaving == Some(Condition::Unproven) => (removed, 0),
+            Some((Condition::Full, node)) => return Err(RequestError::PeerHasNoSpace(node)),
             Some((Condition::Lagging { behind }, node)) => (node, behind),
             None => {
                 let running = running.len();
@@ -108,18 +124,23 @@ impl RemovalCheck {
 
     /// Returns `None` for a voter that is down.
     fn condition(&self, id: NodeId, status: &Status, full: &BTreeSet<NodeId>) -> Option<Condition> {
-        if id != status.id {
+        let (stored, is_probed) = if id == status.id {
+            (status.durable, false)
+        } else {
             let responds = |it: &&PeerStatus| status.now.since(it.heard_at) < self.patience;
             let peer = status.peers.iter().find(|peer| peer.id == id).filter(responds)?;
-            if peer.matched < self.overdue {
-                return Some(Condition::Lagging { behind: status.commit.since(peer.matched) });
-            }
+            (peer.matched, peer.state == PeerState::Probing)
+        };
+        Some(if stored < self.overdue {
+            Condition::Lagging { behind: status.last.index.since(stored) }
+        } else if stored < self.first || is_probed {
             // After an election or a broken connection, even a dead peer has not been silent long.
-            if peer.matched < self.first || peer.state == PeerState::Probing {
-                return Some(Condition::Unproven);
-            }
-        }
-        Some(if full.contains(&id) { Condition::Full } else { Condition::Ready })
+            Condition::Unproven
+        } else if full.contains(&id) {
+            Condition::Full
+        } else {
+            Condition::Ready
+        })
     }
 }
 

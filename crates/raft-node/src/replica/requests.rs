@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use raft_core::{
-    Command, Counters, Entries, Input, Outcome as TicketOutcome, Payload, Raft, ReadMode,
-    Rejection, Ticket, Time,
+    Command, ConfigChange, Counters, Entries, Input, Outcome as TicketOutcome, Payload, Raft,
+    ReadMode, Rejection, Ticket, Time,
 };
 
 use super::pending::{PendingRequest, RequestKind};
@@ -199,6 +199,12 @@ impl<A: Application> Replica<A> {
             let place = self.committed.partition_point(|(index, _)| *index < left.at.index);
             self.committed.insert(place, (left.at.index, request.waiter));
         }
+    }
+
+    /// Returns true if the change that the application has found due may be made now.
+    pub(super) fn may_make(&mut self, change: &ConfigChange) -> bool {
+        let ConfigChange::Remove(id) = change else { return true };
+        self.removals.allows_recorded(*id, &self.raft.status())
     }
 
     fn status(&self, now: Time) -> NodeStatus {
