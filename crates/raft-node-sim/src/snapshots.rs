@@ -33,7 +33,8 @@ impl Cluster<'_> {
         })?;
         let viewed = program.restore(&process.state.save_view()?).and_then(|it| it.digest());
         check(viewed.ok() == Some(digest), "`snapshot_view` writes what `save` writes", || {
-            format!("they differ on node {} after {index} entries", at + 1)
+            // The order of a small hash map may have passed the first check by chance.
+            format!("they differ on node {} after {index} entries. {ADVICE}", at + 1)
         })?;
         // Some nodes go on from there, so that nothing can hide in memory.
         if self.rng.coin() {
