@@ -156,13 +156,8 @@ impl MemberChanges {
         let is_leaving = |other: NodeId| records.is_removed(other.get()) || accepted == Some(other);
         let mut others = status.raft.cluster.members().filter(|other| *other != id);
         if let Some(other) = others.find(|other| is_leaving(*other)) {
-            return Err(match check_quorum(other, status) {
-                Err(RpcError::InvalidArgument { reason }) => RpcError::invalid(format!(
-                    "the removal of node {} comes first, and has to wait: {reason}",
-                    other.get()
-                )),
-                _ => RpcError::Busy,
-            });
+            check_waiting_removal(other, status)?;
+            return Err(RpcError::Busy);
         }
         // A leader hands its own removal over to its successor.
         if id != status.raft.id {
@@ -244,7 +239,11 @@ pub(crate) fn peers(
 /// # Errors
 ///
 /// If it is about a node that is none, or would leave no majority of running voters.
-pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), RpcError> {
+pub(super) fn check(
+    command: &MemberCommand,
+    records: &MemberRecords,
+    status: &NodeStatus,
+) -> Result<(), RpcError> {
     let members = &status.raft.cluster;
     let refuse = |reason: String| Err(RpcError::invalid(reason));
     let is_member = |id: u64| members.members().any(|member| member.get() == id);
@@ -269,9 +268,27 @@ pub(super) fn check(command: &MemberCommand, status: &NodeStatus) -> Result<(), 
         {
             refuse(format!("node {id} is not a member"))
         }
+        // The store would reject it too, but the node asks again for as long as its removal waits.
+        MemberCommand::Move { id, .. } if records.is_removed(*id) => {
+            refuse(format!("node {id} was removed"))
+        }
+        MemberCommand::Remove { id } if records.is_removed(*id) => {
+            check_waiting_removal(NodeId::new(*id), status)
+        }
         MemberCommand::Remove { id } => check_quorum(NodeId::new(*id), status),
         _ => Ok(()),
     }
+}
+
+/// Says why the accepted removal of this member cannot finish, if it cannot.
+fn check_waiting_removal(leaving: NodeId, status: &NodeStatus) -> Result<(), RpcError> {
+    check_quorum(leaving, status).map_err(|error| match error {
+        RpcError::InvalidArgument { reason } => RpcError::invalid(format!(
+            "an earlier removal of node {} is still pending, so leave that node running; {reason}",
+            leaving.get()
+        )),
+        error => error,
+    })
 }
 
 /// Checks that the other voters can commit without this one.

@@ -335,7 +335,7 @@ impl KvApplication {
             // The core rejects a follower's proposal too, but only at the end of the iteration. By
             // then this node may have been elected, and would propose the change unchecked.
             self.require_leadership(&status)?;
-            members::check(&change, &status)?;
+            members::check(&change, &self.records, &status)?;
             self.changes.admit(&change, &self.records, &status)?;
             if change == (MemberCommand::Remove { id: self.own.get() }) {
                 self.transfers_to_leave = true;

@@ -145,14 +145,14 @@ impl Cluster {
     }
 
     pub(crate) fn remove(&mut self, node: u64, request: u64, id: u64) {
-        self.remove_later(node, request, id);
+        self.change_members_later(node, request, MemberCommand::Remove { id });
         self.turn(node);
     }
 
-    /// Does the same without ending the iteration.
-    pub(crate) fn remove_later(&mut self, node: u64, request: u64, id: u64) {
+    /// Requests a change without ending the iteration.
+    pub(crate) fn change_members_later(&mut self, node: u64, request: u64, change: MemberCommand) {
         let mut command = Vec::new();
-        ClusterCommand::Members(MemberCommand::Remove { id }).encode(&mut command).unwrap();
+        ClusterCommand::Members(change).encode(&mut command).unwrap();
         self.request(node, request, TIMEOUT, Call::Write(command.into()));
     }
 

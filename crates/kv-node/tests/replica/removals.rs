@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_proto::{Outcome, RpcError};
+use kv_proto::{MemberCommand, Outcome, RpcError};
 use raft_core::RoleKind;
 use raft_storage::Room;
 
@@ -84,7 +84,7 @@ fn a_candidate_that_is_elected_in_the_same_iteration_proposes_no_unchecked_remov
     cluster.delay_votes();
     cluster.transfer(1, 1, 2);
     assert_eq!(cluster.role(2), RoleKind::Candidate);
-    cluster.remove_later(2, 2, 3);
+    cluster.change_members_later(2, 2, MemberCommand::Remove { id: 3 });
     cluster.deliver_votes();
     cluster.turn(2);
     assert_eq!(cluster.role(2), RoleKind::Leader);
@@ -258,10 +258,12 @@ fn a_new_leader_finishes_no_removal_that_would_cost_its_quorum() {
     cluster.put(leader, 2, "key", "value");
     cluster.answer(leader, 2).expect("two of three voters run");
 
-    cluster.remove(leader, 3, 1);
-    let error = cluster.error(leader, 3).to_string();
-    assert!(error.contains("the removal of node 3 comes first"), "{error}");
-    assert!(error.contains("only 1 of 2 voters are running"), "{error}");
+    for (request, id) in [(3, 1), (4, 3)] {
+        cluster.remove(leader, request, id);
+        let error = cluster.error(leader, request).to_string();
+        assert!(error.contains("removal of node 3 is still pending"), "{error}");
+        assert!(error.contains("only 1 of 2 voters are running"), "{error}");
+    }
 
     cluster.heal(1);
     cluster.learn_removal(1, 3);
@@ -280,4 +282,18 @@ fn a_recorded_removal_does_not_wait_for_a_pause_in_the_writes() {
         cluster.pass(Duration::from_millis(30));
     }
     assert_eq!(cluster.voters(1), [1, 3]);
+}
+
+#[test]
+fn a_new_address_of_a_voter_whose_removal_waits_stays_out_of_the_log() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.hold_disk(3);
+    cluster.remove(1, 1, 2);
+    cluster.learn_removal(1, 2);
+    let applied = cluster.store(1).applied_index();
+    let (raft_address, client_address) = ("new:1".into(), "new:2".into());
+    cluster.change_members_later(1, 2, MemberCommand::Move { id: 2, raft_address, client_address });
+    cluster.pass(HEARTBEAT);
+    assert!(cluster.error(1, 2).to_string().contains("node 2 was removed"));
+    assert_eq!(cluster.store(1).applied_index(), applied);
 }
