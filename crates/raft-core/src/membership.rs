@@ -17,6 +17,10 @@
 //! A node gets a vote only when its log has caught up: it joins as a learner first. A voter cannot
 //! leave if too many of the remaining ones are recovering from damage, and do not vote yet.
 //!
+//! A new leader sends learners nothing until an entry of its term is committed. A deposed leader
+//! may still hold the promotion of a learner, and then needs its vote. If only that learner had an
+//! entry of the later term, it would refuse without campaigning itself, and nobody could win.
+//!
 //! A leader that is no voter in the latest configuration goes on until that is committed, without
 //! counting itself, and then steps down (thesis §4.2.2). For the same time a follower in that
 //! position goes on to campaign: of two nodes of which one leaves, the one that leaves may be the

@@ -35,7 +35,7 @@ impl Raft {
     }
 
     /// Returns the id of the peer with this number and the index to send it next. Returns nothing
-    /// if it has been sent everything, or if its window is full.
+    /// if it has been sent everything, if its window is full, or if it is a learner that must wait.
     #[inline]
     fn next_to_send(&self, at: usize) -> Option<(NodeId, Index)> {
         let Role::Leader(leader) = &self.role else {
@@ -43,6 +43,10 @@ impl Raft {
         };
         let peer = &leader.peers[at];
         if peer.next > self.log.last().index || !peer.may_send(&self.config.limits) {
+            return None;
+        }
+        // A learner must not be the only survivor with an entry of this term: see `membership`.
+        if self.committed().term < self.term() && !self.log.voters().contains(peer.id) {
             return None;
         }
         // Entries that are being read back for this peer come first, or they would arrive after
@@ -107,18 +111,13 @@ impl Raft {
         let Some(at) = self.peer_number(id) else {
             return;
         };
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        let peer = &mut leader.peers[at];
         let Some(entry) = entries.first() else {
             // A disk that fails would fail again at once. The next heartbeat reply leads to another
             // attempt.
             return;
         };
         // While the disk was read, the peer may have rejected an earlier append and gone back.
-        let is_wanted = entry.at.index == first && peer.next == first;
-        if is_wanted && peer.may_send(&self.config.limits) {
+        if entry.at.index == first && self.next_to_send(at) == Some((id, first)) {
             self.send_append(at, entries, out);
         }
         self.replicate_to(at, out);
@@ -268,8 +267,12 @@ impl Raft {
         // it. It is safe once a majority also holds an entry of this term after it (§5.4.2, Figure
         // 8).
         if self.log.term_at(reached) == Some(self.term()) {
+            let learners_waited = self.committed().term < self.term();
             self.advance_commit(reached, out);
             self.admit_early_reads(out);
+            if learners_waited {
+                self.replicate(out);
+            }
         }
     }
 

@@ -325,3 +325,29 @@ fn members_that_a_message_brings_are_shown_as_they_are() {
     assert_eq!(*cluster.members(n(1)), config);
     assert_eq!(show::members(&config), "{n1 n2 n5} from {n1 n2 n3} learners {n7}");
 }
+
+/// A deposed leader alone holds the promotion of a learner, so it needs that node's vote. If the
+/// learner alone had an entry of the next leader, it would refuse, and could not campaign itself.
+#[test]
+fn a_learner_does_not_block_the_election_after_its_promotion_was_lost() {
+    for change in [ConfigChange::Promote(n(4)), replace(&[1, 3, 4])] {
+        let mut cluster = Cluster::with_joining(3, 1);
+        cluster.elect(n(1));
+        cluster.change(n(1), ConfigChange::AddLearner(n(4)));
+        cluster.run(Duration::from_millis(50));
+        cluster.isolate(n(1));
+        cluster.change(n(1), change.clone());
+        cluster.settle();
+        assert!(cluster.members(n(1)).is_voter(n(4)));
+
+        // n2 is elected, reaches only the learner, and fails for good.
+        cluster.now = cluster.now + ELECTION_TIMEOUT_MAX;
+        cluster.win(n(2));
+        cluster.settle_among(&[n(2), n(4)]);
+        cluster.crash(n(2), 0);
+        cluster.network.lose_all_to(n(3));
+        cluster.heal();
+        cluster.run(3 * SECOND);
+        assert!(cluster.leader().is_some(), "{change:?}");
+    }
+}
