@@ -121,13 +121,18 @@ test("an entry of a partitioned leader is never committed, and is replaced", asy
   await withPage(url, async (page) => {
     const saw = await observe(page);
     let cutOff, key;
-    // On a busy machine, the node may step down before the write reaches it.
-    for (;;) {
-      [, cutOff] = await type("put settled yes\ndemo partition leader", /node (\d) is cut off/);
+    // On a busy machine, the write may reach the node before the partition, or after it has stepped
+    // down. The page is behind too, so only a later committed write shows that the entry is lost.
+    for (let round = 1; ; round++) {
+      cutOff = await leader(page);
+      await type(`demo partition ${cutOff}`, /is cut off/);
       [, key] = await type(`demo write ${cutOff}`, /was sent: put (\S+)/);
       await leader(page, cutOff);
-      await page.locator(".node.leader", { hasNotText: new RegExp(`^${cutOff}`) }).waitFor();
-      if (await page.locator(".entry.uncommitted", { hasText: key }).count()) break;
+      await type(`put later/${round} yes`, /./);
+      await sees(page.locator(".entry.committed"), `later/${round}`);
+      const copies = page.locator(".entry", { hasText: key });
+      const states = await copies.evaluateAll((all) => all.map((it) => it.title));
+      if (states.join() === "uncommitted") break;
       await type("demo heal", /reach each other/);
     }
     await press(page, "Heal");

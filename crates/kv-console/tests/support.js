@@ -9,6 +9,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 import { chromium } from "playwright-core";
@@ -42,7 +43,11 @@ export function startServer(args) {
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
   const next = async (pattern) => {
     for (;;) {
-      const { value, done } = await lines.next();
+      // A command that fails prints only to standard error.
+      const timeout = sleep(TIMEOUT_MILLIS, null, { ref: false });
+      const line = await Promise.race([lines.next(), timeout]);
+      assert(line, `the server did not print ${pattern}: ${log}`);
+      const { value, done } = line;
       assert(!done, `the server has exited: ${log}`);
       if (pattern.test(value)) return pattern.exec(value);
     }
