@@ -189,7 +189,9 @@ func (s *site) build(founders, learners []string) []*machine {
 
 // join adds a machine to the cluster of the others, as a voter or as a learner that is promoted.
 func (s *site) join(m *machine, asLearner bool, others ...*machine) {
-	s.retry(others[0], "member", "add", m.name, "--peer-urls", m.peers, fmt.Sprint("--learner=", asLearner))
+	// An attempt that times out may take effect, and then every repetition is rejected.
+	s.retry(others[0], "member", "add", m.name, "--peer-urls", m.peers, fmt.Sprint("--learner=", asLearner),
+		"--command-timeout=45s")
 	m.flags = []string{
 		initialCluster(append(slices.Clone(others), m)...), "--initial-cluster-state=existing",
 	}
