@@ -124,6 +124,7 @@ test("an entry of a partitioned leader is never committed, and is replaced", asy
     // On a busy machine, the write may reach the node before the partition, or after it has stepped
     // down. The page is behind too, so only a later committed write shows that the entry is lost.
     for (let round = 1; ; round++) {
+      assert(round <= 10, "no write stayed uncommitted on the node that was cut off");
       cutOff = await leader(page);
       await type(`demo partition ${cutOff}`, /is cut off/);
       [, key] = await type(`demo write ${cutOff}`, /was sent: put (\S+)/);
