@@ -17,8 +17,8 @@
 //! A node gets a vote only when its log has caught up: it joins as a learner first. A voter cannot
 //! leave if too many of the remaining ones are recovering from damage, and do not vote yet.
 //!
-//! A new leader sends learners nothing until an entry of its term is committed. A deposed leader
-//! may still hold the promotion of a learner, and then needs its vote. If only that learner had an
+//! A new leader sends learners no entries until one of its term is committed. A deposed leader may
+//! still hold the promotion of a learner, and then needs its vote. If only that learner had an
 //! entry of the later term, it would refuse without campaigning itself, and nobody could win.
 //!
 //! A leader that is no voter in the latest configuration goes on until that is committed, without
