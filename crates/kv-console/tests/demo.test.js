@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 
+import { nextFrame } from "../web/raft.js";
 import { press, sees, startServer, stopAll, withPage } from "./support.js";
 
 let demo, url;
@@ -142,4 +143,24 @@ test("an entry of a partitioned leader is never committed, and is replaced", asy
     const [found] = await type(`list ${key}\nget greeting`, /.+/);
     assert.equal(found, "hello");
   });
+});
+
+test("a slow browser keeps up by skipping heartbeats, and sentences only if it must", () => {
+  /** Plays 100 frames, while the nodes produce `rate` for each. Every `gap`th has a sentence. */
+  const play = (rate, gap) => {
+    const [frames, skipped] = [[], []];
+    let shown = 0;
+    for (let round = 0; round < 100; round++) {
+      for (let it = 0; it < rate; it++)
+        frames.push({ sentences: frames.length % gap ? [] : ["a"] });
+      const next = nextFrame(frames, shown);
+      skipped.push(...frames.slice(shown, next));
+      shown = next + 1;
+      assert(frames.length - shown < 60, `${frames.length - shown} frames behind`);
+    }
+    return { frames: skipped.length, sentences: skipped.flatMap((it) => it.sentences).length };
+  };
+  assert.equal(play(1, 20).frames, 0);
+  assert.equal(play(10, 20).sentences, 0);
+  assert(play(10, 1).sentences > 0);
 });

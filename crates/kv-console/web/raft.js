@@ -115,9 +115,10 @@ export async function followSteps() {
     do {
       record(await call("steps", { after: cursors }));
       // The past is there to step back into, not to wait for.
-      const isPast = shown === 0 || frames.length - shown > MAX_BACKLOG;
-      if (isPast && !isPaused && !isFlying) shown = frames.length;
-      if (isPast) redraw();
+      if (shown === 0 && !isPaused) {
+        shown = frames.length;
+        redraw();
+      }
       void play();
       await new Promise((resolve) => setTimeout(resolve, POLL_MILLIS));
     } while (!document.hidden && document.querySelector(".raft"));
@@ -128,8 +129,21 @@ export async function followSteps() {
   }
 }
 
+/**
+ * Returns the index of the frame to play after the first `count`. A slow browser draws fewer frames
+ * than the nodes produce, so it skips those without a sentence, and the others only if it must.
+ * @param {Frame[]} all @param {number} count
+ */
+export function nextFrame(all, count) {
+  if (all.length - count <= MAX_BACKLOG) return count;
+  const narrated = all.slice(count).filter((it) => it.sentences.length > 0);
+  const skipsAll = narrated.length === 0 || narrated.length > MAX_BACKLOG;
+  return skipsAll ? all.length - 1 : all.indexOf(narrated[0]);
+}
+
 async function play() {
   while (!isPaused && !isFlying && shown < frames.length) {
+    shown = nextFrame(frames, shown);
     // Faster when it falls behind.
     await advance(FLIGHT_MILLIS / Math.max(1, (frames.length - shown) / 2));
   }
