@@ -20,6 +20,9 @@ const NEGLIGIBLE: Duration = Duration::from_secs(2);
 /// log then names it and its last test.
 const SUSPICIOUS: Duration = Duration::from_mins(10);
 
+/// The last lines of a failed job are repeated above the summary, since a long log is often cut.
+const REPEATED_LINES: usize = 50;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -42,6 +45,8 @@ struct Outcome {
     has_passed: bool,
     /// Its lines that start with [`SKIPPED`].
     skipped: Vec<String>,
+    /// Its last [`REPEATED_LINES`].
+    tail: String,
 }
 
 /// The outcomes of all jobs of a run.
@@ -85,7 +90,7 @@ impl Report {
         });
     }
 
-    /// Prints the duration of each job, and then everything that was skipped.
+    /// Prints how each failed job ended, the duration of each job, and everything that was skipped.
     ///
     /// # Errors
     ///
@@ -114,6 +119,9 @@ impl Report {
 
     fn summary(&self, elapsed: Duration) -> String {
         let mut text = String::new();
+        for Outcome { name, tail, .. } in self.outcomes.iter().filter(|it| !it.has_passed) {
+            let _ = writeln!(text, "=== the end of {name}, which failed\n{tail}\n");
+        }
         let mut row = |name: &str, time: Duration, mark: &str| {
             let _ = writeln!(text, "{name:<36} {:>6.1} s{mark}", time.as_secs_f64());
         };
@@ -143,7 +151,10 @@ impl Job {
         });
         let output = String::from_utf8_lossy(&output);
         let skipped = output.lines().filter(|it| it.starts_with(SKIPPED)).map(str::to_owned);
-        Outcome { name: self.name, time: start.elapsed(), has_passed, skipped: skipped.collect() }
+        let lines: Vec<_> = output.lines().collect();
+        let tail = lines[lines.len().saturating_sub(REPEATED_LINES)..].join("\n");
+        let (time, skipped) = (start.elapsed(), skipped.collect());
+        Outcome { name: self.name, time, has_passed, skipped, tail }
     }
 
     /// Returns whether the process has succeeded, and its output.
@@ -197,6 +208,14 @@ mod tests {
         let jobs = vec![job("code", "exit 3"), job("fine", ""), job("signal", "kill $$"), missing];
         assert_eq!(report(jobs).finish(true), Err(Failure::new("failed: code, signal, missing")));
         assert_eq!(report(vec![job("fine", "")]).finish(false), Ok(()));
+    }
+
+    #[test]
+    fn the_summary_repeats_the_end_of_a_failed_job_only() {
+        let jobs = vec![job("long", "seq 1000; exit 1"), job("fine", "echo quiet")];
+        let summary = report(jobs).summary(Duration::ZERO);
+        assert!(summary.starts_with("=== the end of long, which failed\n951\n"), "{summary}");
+        assert!(summary.contains("\n1000\n") && !summary.contains("quiet"), "{summary}");
     }
 
     #[test]
