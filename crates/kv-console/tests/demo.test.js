@@ -38,7 +38,10 @@ async function observe(page) {
       for (const it of document.querySelectorAll(".message")) window.seen.add(it.className.baseVal);
     }).observe(document.body, { childList: true, subtree: true });
   });
-  return (text) => page.waitForFunction((it) => [...window.seen].join().includes(it), text);
+  const saw = (text) => page.waitForFunction((it) => [...window.seen].join().includes(it), text);
+  // Until playback has begun, the page skips steps as the past.
+  await saw("heartbeat message");
+  return saw;
 }
 
 test("a leader that is stopped from the page is replaced, vote by vote", async () => {

@@ -41,6 +41,9 @@ const cursors = {};
 /** For the steps before the first poll, it is not known which nodes were down. */
 let hasPolled = false;
 
+/** Whether nobody has watched the steps that the next poll returns. A lost call does not count. */
+let wasAway = true;
+
 /** Stands for a node that has been down since the page was opened. @type {Step} */
 const UNKNOWN = {
   at: 0,
@@ -115,13 +118,15 @@ export async function followSteps() {
     do {
       record(await call("steps", { after: cursors }));
       // The past is there to step back into, not to wait for.
-      if (shown === 0 && !isPaused) {
+      if (wasAway && !isPaused) {
         shown = frames.length;
         redraw();
       }
+      wasAway = false;
       void play();
       await new Promise((resolve) => setTimeout(resolve, POLL_MILLIS));
     } while (!document.hidden && document.querySelector(".raft"));
+    wasAway = true;
   } catch {
     // The page reports a lost node, and calls this again.
   } finally {
@@ -157,7 +162,9 @@ async function advance(millis) {
   await Promise.all(
     frame.flights.map((flight) => fly(flight, [...frame.nodes.keys()].sort(), millis)),
   );
-  [shown, isFlying] = [frames.indexOf(frame) + 1, false];
+  // The picture may have jumped to the present meanwhile.
+  if (frames[shown] === frame) shown++;
+  isFlying = false;
   redraw();
 }
 
