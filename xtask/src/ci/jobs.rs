@@ -146,8 +146,9 @@ impl Job {
     fn run(mut self, delay: Duration) -> Outcome {
         let start = Instant::now();
         let (has_passed, output) = self.follow(start + delay).unwrap_or_else(|error| {
-            println!("\n=== {}\ncannot run {:?}: {error}", self.name, self.command);
-            (false, Vec::new())
+            let output = format!("\n=== {}\ncannot run {:?}: {error}", self.name, self.command);
+            println!("{output}");
+            (false, output.into_bytes())
         });
         let output = String::from_utf8_lossy(&output);
         let skipped = output.lines().filter(|it| it.starts_with(SKIPPED)).map(str::to_owned);
