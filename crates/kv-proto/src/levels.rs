@@ -6,7 +6,7 @@
 
 /// The newest feature level that this release supports.
 ///
-/// `docs/format.md` lists what each level introduces.
+/// `docs/internals/formats/commands.md` lists what each level introduces.
 pub const FEATURE_LEVEL: u32 = 6;
 
 // Level 1

@@ -124,7 +124,8 @@ pub struct CompactReply {
     pub overdue: u64,
 }
 
-/// A chunk of a backup file. `docs/format.md` describes the file's layout and checksums.
+/// A chunk of a backup file. `docs/internals/formats/backups.md` describes the file's layout and
+/// checksums.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupPiece {
     /// The bytes of the chunk.

@@ -14,8 +14,8 @@
 //! | Has this directory been replaced? | [`Rejections`] | the responses of the peers |
 //! | Where is a peer? | [`AddressBook`], [`Routes`] | flags, records and announcements |
 //!
-//! `docs/design.md` has the decision table, and the cases that no node can detect.
-//! `tests/operator` simulates all of this under a careless operator.
+//! `docs/internals/design/life-cycle.md` has the decision table, and the cases that no node can
+//! detect. `tests/operator` simulates all of this under a careless operator.
 //!
 //! This crate is internal. Only the items that `raft-net-tcp` and `raft-node` export are stable.
 

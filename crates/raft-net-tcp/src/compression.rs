@@ -1,4 +1,4 @@
-//! Frame compression. `docs/format.md`, "Compressed packets", specifies every byte.
+//! Frame compression. `docs/internals/formats/peer-protocol.md`, "Packets", specifies every byte.
 //!
 //! A frame is compressed only if the peer announced support in the handshake, and only where it is
 //! worthwhile: compressing takes about as long as sending the same bytes at a few gigabits per

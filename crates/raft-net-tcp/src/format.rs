@@ -1,5 +1,5 @@
 //! Encodes and decodes Raft messages: the bodies of the frames after the handshake.
-//! `docs/format.md`, "Raft messages", specifies every byte.
+//! `docs/internals/formats/peer-protocol.md`, "Packets", specifies every byte.
 //!
 //! The network itself uses these functions. They are public for tools, tests and benchmarks; a
 //! program that only sends messages does not need them.

@@ -1,5 +1,5 @@
 //! The handshake, with which two nodes agree on the purpose of a connection, the cluster, their ids
-//! and the version of the protocol. `docs/format.md` specifies every byte.
+//! and the version of the protocol. `docs/internals/formats/peer-protocol.md` specifies every byte.
 //!
 //! The caller sends a [`Hello`], and the called node answers with a [`Reply`]; each is one frame of
 //! at most [`MAX_BODY_BYTES`]. Both begin with a [`Preamble`]. A refusal has the same form in every

@@ -1,5 +1,6 @@
-//! The metadata of Raft messages on the wire: plain numbers, in the order of `docs/format.md`. The
-//! types of `raft-core` may change; these must not, because they are the format.
+//! The metadata of Raft messages on the wire: plain numbers, in the order of
+//! `docs/internals/formats/peer-protocol.md`. The types of `raft-core` may change; these must not,
+//! because they are the format.
 //!
 //! Commands follow the metadata as raw bytes, in the order of their entries. The index of an entry
 //! is not written: entries are consecutive, so the position before the first one determines it.

@@ -44,7 +44,7 @@ fn literals(bytes: &[u8]) -> Vec<u8> {
     block
 }
 
-/// A compressed frame, by hand after `docs/format.md`.
+/// A compressed frame, by hand after `docs/internals/formats/peer-protocol.md`.
 fn compressed(announced: usize, block: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     let announced = u32::try_from(announced).expect("a small number");

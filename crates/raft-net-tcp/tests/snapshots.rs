@@ -121,7 +121,8 @@ fn accepted() -> Vec<u8> {
     common::frame((*b"raft-snp", VERSION, 1_u32, "", (None::<u64>, false), PROFILE))
 }
 
-/// Encodes an offer from node 2 to node 1, written by hand from `docs/format.md`.
+/// Encodes an offer from node 2 to node 1, written by hand from
+/// `docs/internals/formats/peer-protocol.md`.
 fn offer(name: u64) -> Vec<u8> {
     let mut frame = Vec::new();
     let body = (13_u32, AT.term.get(), AT.index.get(), vec![1_u64, 2], None::<Vec<u64>>);

@@ -1,9 +1,10 @@
 //! [`Damage`]: what befalls a real log while no process runs: its bits, sectors and whole files.
 //!
 //! Every damage here is one that the log promises to notice, or that takes nothing away which was
-//! acknowledged. `docs/format.md` names what no single machine can tell from a crash, and that is
-//! left out: the sectors of the last batches gone back to zeros, an emptied directory, an older
-//! copy; and so is the `witness` beside a log that relies on it. `fatal_damage` cannot be repaired.
+//! acknowledged. `docs/internals/formats/log.md` names what no single machine can tell from a
+//! crash, and that is left out: the sectors of the last batches gone back to zeros, an emptied
+//! directory, an older copy; and so is the `witness` beside a log that relies on it. `fatal_damage`
+//! cannot be repaired.
 
 use crate::coverage::Mark;
 use crate::disk::{Extent, SECTOR_BYTES, SimDisk};
@@ -128,7 +129,7 @@ pub(crate) fn strike_proven(disk: &SimDisk, fresh: &[Extent], rng: &mut Rng) -> 
 
 /// The segments that are part of the log: their names, and the numbers of their files.
 fn segments(disk: &SimDisk) -> Vec<(String, usize)> {
-    // Where `docs/format.md` has the number of the first.
+    // Where `docs/internals/formats/log.md` has the number of the first.
     let first = disk.files("meta").first().and_then(|(_, file)| {
         disk.look(*file, |bytes| Some(u32::from_le_bytes(bytes.get(40..44)?.try_into().ok()?)))
     });

@@ -2,7 +2,7 @@
 //! start, with a sentence that names what is wrong, and to leave every byte as it is.
 //!
 //! It is never more than what the log can tell by itself: the end of a log that vanishes together
-//! with its witness looks like a shorter log (`docs/format.md`).
+//! with its witness looks like a shorter log (`docs/internals/formats/log.md`).
 
 use crate::coverage::Mark;
 use crate::damage::{self, flip};

@@ -27,7 +27,7 @@
 //! `preallocated_segments` (files created ahead of use), `room` (space on a full disk), `index` and
 //! `log` (reading back). `queue` orders requests, `work` executes them, and [`thread`] does so on a
 //! dedicated thread, with group commit. [`inspect`](mod@inspect) prints a log, [`verify()`] only
-//! checks it, and [`MemoryLog`] is for tests. `docs/format.md` describes every byte.
+//! checks it, and [`MemoryLog`] is for tests. `docs/internals/formats/log.md` describes every byte.
 //!
 //! ```
 //! use raft_core::{Entries, Entry, HardState, Index, NodeId, Payload, PersistId, Position, Term};

@@ -1,9 +1,9 @@
 //! The bounded codec: little-endian integers of fixed width, without padding.
 //!
-//! The layout is the "legacy" one of bincode, which `docs/format.md` describes in full. Integers
-//! have their own width. `bool` and the tag of `Option` take one byte, and the variant of an enum
-//! four bytes. Sequences, strings and maps follow an eight-byte count. Structs and tuples are their
-//! fields, one after the other.
+//! The layout is the "legacy" one of bincode, which `docs/internals/formats/encoding.md` describes
+//! in full. Integers have their own width. `bool` and the tag of `Option` take one byte, and the
+//! variant of an enum four bytes. Sequences, strings and maps follow an eight-byte count. Structs
+//! and tuples are their fields, one after the other.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The names and the bytes of objects. `docs/format.md` describes them.
+//! The names and the bytes of objects. `docs/internals/formats/backups.md` describes them.
 //!
 //! ```text
 //! SERIES/index/0000000003                the manifest of the third full backup

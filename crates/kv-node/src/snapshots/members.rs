@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use raft_core::{ClusterConfig, NodeId};
 use wire::codec;
 
-/// Voters, outgoing voters, learners: as a configuration in the log, `docs/format.md`.
+/// Voters, outgoing voters, learners: as a configuration in the log,
+/// `docs/internals/formats/log.md`.
 type Row = (Vec<u64>, Option<Vec<u64>>, Vec<u64>);
 
 pub fn write_members(cluster: &ClusterConfig) -> Vec<u8> {

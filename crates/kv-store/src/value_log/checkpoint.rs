@@ -65,7 +65,7 @@ impl BadState {
 }
 
 impl State {
-    /// Encodes the row of a state file. `docs/format.md` describes it.
+    /// Encodes the row of a state file. `docs/internals/formats/state.md` describes it.
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.encode_as(FILE_WITHOUT_TABLES)
     }

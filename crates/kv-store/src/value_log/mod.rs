@@ -24,7 +24,7 @@
 //! * `load`: reads the keys when a store is opened. `draft`: builds a whole new state.
 //!   `remains`: reads what is left of a damaged one.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
-//!   the directory down. `docs/format.md` has every byte.
+//!   the directory down. `docs/internals/formats/state.md` has every byte.
 //!
 //! # Invariants
 //!

@@ -67,7 +67,7 @@ const PUT: u8 = 1;
 const PUT_WITH_LEASE: u8 = 2;
 
 impl<'a> Record<'a> {
-    /// Appends the encoded record. `docs/format.md` describes it.
+    /// Appends the encoded record. `docs/internals/formats/state.md` describes it.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(match self.put {
             None => DELETED,

@@ -5,8 +5,9 @@
 //! 3. No acknowledged write is lost.
 //! 4. An intact majority serves without an operator.
 //!
-//! Each exception is one of the cases that `docs/design.md` lists as undetectable. It is recognised
-//! from the machines themselves, never from what a node has concluded, and it is counted.
+//! Each exception is one of the cases that `docs/internals/design/life-cycle.md` lists as
+//! undetectable. It is recognised from the machines themselves, never from what a node has
+//! concluded, and it is counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

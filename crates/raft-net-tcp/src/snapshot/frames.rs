@@ -1,5 +1,5 @@
-//! The frames on the connection of a snapshot, after the handshake. `docs/format.md`, "Snapshots
-//! between nodes", specifies every byte.
+//! The frames on the connection of a snapshot, after the handshake.
+//! `docs/internals/formats/peer-protocol.md`, "Snapshots between nodes", specifies every byte.
 
 use raft_core::{Body, Message};
 use serde::{Deserialize, Serialize};

@@ -275,7 +275,8 @@ pub(crate) type Profile = (u32, Option<u64>, u64, u32);
 /// A profile with feature level 0, without a timeline, and without compressed packets.
 pub(crate) const PROFILE: Profile = (0, None, 0x70, 3);
 
-/// Returns a greeting without a directory, written by hand from `docs/format.md`.
+/// Returns a greeting without a directory, written by hand from
+/// `docs/internals/formats/peer-protocol.md`.
 pub(crate) fn hello(cluster: u64, from: u64, to: u64) -> Vec<u8> {
     frame((*b"raft-tcp", VERSION, cluster, from, to, "caller:1", NO_DIRECTORY, PROFILE))
 }

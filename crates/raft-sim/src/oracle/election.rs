@@ -2,7 +2,8 @@
 //!
 //! A quorum of granted votes does. A vote that a recovering node has only reserved vouches for no
 //! log, so it counts only where the granted votes prove that the candidate is missing nothing
-//! (`docs/design.md`, "Recovery with two voters"). In every configuration that may be in force:
+//! (`docs/internals/design/recovery.md`, "Recovery with two voters"). In every configuration that
+//! may be in force:
 //!
 //! 1. each set of voters has at most two members, and one of them has granted its vote;
 //! 2. every learner has granted its vote.

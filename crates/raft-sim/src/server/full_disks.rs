@@ -1,4 +1,5 @@
-//! The one case in which full disks may stop reads (`docs/design.md`, "Nodes survive a full disk").
+//! The one case in which full disks may stop reads (`docs/internals/design/disk-space.md`, "Nodes
+//! survive a full disk").
 //!
 //! A leader confirms no read until a majority has stored its log up to its own first entry. If the
 //! commands of earlier terms before that entry exceed what the full followers accept, reads wait
