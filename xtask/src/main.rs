@@ -1,173 +1,92 @@
-//! `cargo xtask`: the project's own commands. The library of this package implements them.
+//! `cargo xtask`: the launcher of the project's own commands.
+//!
+//! It implements only the commands that do nothing but run other programs. For the others, it
+//! builds the binary that implements them, and replaces itself with that binary.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
+mod check;
+mod ci;
+mod demo;
+mod jobs;
+mod system_tests;
 
-use clap::{Parser, Subcommand};
-use xtask::failure::Failure;
+use std::env;
+use std::fmt::Write as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use xtask::failure::{self, Failure};
 use xtask::workspace::{self, Profile};
-use xtask::{
-    bench, ci, cluster, demo, deploy, dist, etcd, kubeadm, model, sim, soak, tidy, torture,
-};
 
-/// Development tasks for Quorate
-#[derive(Parser, Debug)]
-#[command(bin_name = "cargo xtask")]
-enum Task {
-    /// Check formatting, lints, tidy, and the tests that start no processes
-    Check {
-        /// Check only this crate
-        #[arg(value_name = "CRATE")]
-        package: Option<String>,
-    },
-    /// Run everything that a change has to pass
-    Ci(ci::Options),
-    /// Run one step of `ci` in this process
-    #[command(hide = true)]
-    Step { name: String },
-    /// Check project conventions: crate dependencies, pure code, leftovers and links
-    Tidy,
-    /// Build the server and run a temporary cluster with a web console and a prompt
-    #[command(disable_help_flag = true)]
-    Demo {
-        /// See `cargo xtask demo --help`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-    /// Build the server and start a local cluster
-    Cluster(cluster::Options),
-    /// Run deterministic simulations, one per seed, until an invariant is violated
-    #[command(disable_help_flag = true)]
-    Sim {
-        /// See `cargo xtask sim --help`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-    /// Model-check every reachable state of a small cluster
-    #[command(disable_help_flag = true)]
-    Model {
-        /// See `cargo xtask model --help`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-    /// Kill nodes during writes, and check that no acknowledged write is lost
-    Torture {
-        /// Test this kv-server instead of building one
-        #[arg(long, value_name = "BINARY")]
-        server: Option<PathBuf>,
-        #[command(flatten)]
-        options: torture::Options,
-    },
-    /// Test a rolling upgrade from each released version, under write load
-    Upgrade(torture::upgrade::Options),
-    /// Upgrade a released cluster, secure it and rotate its authority, under write load
-    Secure,
-    /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
-    Soak(soak::Options),
-    /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
-    Etcd {
-        /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-    /// Build an archive, a Debian package and a container image
-    Dist(dist::Options),
-    /// Test the packages, the Compose file, the chart and the alerts (needs root)
-    Deploy(deploy::Options),
-    /// Let a real kubeadm build a control plane (needs kubeadm, kubectl, kube-apiserver, etcdutl)
-    Kubeadm(kubeadm::Options),
-    /// Benchmark a three-node cluster, or a single component
-    #[command(args_conflicts_with_subcommands = true)]
-    Bench {
-        #[command(subcommand)]
-        part: Option<Bench>,
-        #[command(flatten)]
-        options: bench::cluster::Options,
-    },
+use self::Handler::{BuiltIn, Tool};
+
+#[derive(Clone, Copy)]
+enum Handler {
+    BuiltIn(fn(&[String]) -> Result<(), Failure>),
+    /// A binary of the workspace. It receives the name of the command, and then the arguments.
+    Tool(&'static str),
 }
 
-#[derive(Subcommand, Debug)]
-enum Bench {
-    /// Benchmark raft-core against the `raft` crate, without disk, network or clock
-    Core(bench::core::Options),
-    /// Count the instructions of a put and a get, and compare with the baseline (needs valgrind)
-    Instructions(bench::instructions::Options),
-    /// Benchmark the write-ahead log against raw disk writes, and the store
-    Storage(bench::storage::Options),
-    /// Benchmark three nodes with a million leases
-    Leases,
-    /// Benchmark a small put beside a slow disk, a dead leader and a flood (needs strace)
-    BadDays(bench::cluster::bad_days::Options),
-    /// Benchmark long reads, watches and large deletions at 100 000 and at a million keys
-    Scale(bench::cluster::scale::Options),
-    /// Benchmark three nodes with a large state: starts, reads, backups, and the use of the disk
-    State(bench::cluster::state::Options),
-    /// Benchmark three nodes with ten thousand watchers, half of which never read
-    Watches,
-}
+/// The name, handler and summary of each command.
+const COMMANDS: [(&str, Handler, &str); 17] = [
+    ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
+    ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
+    ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
+    ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),
+    ("tidy", Tool("xtask-tidy"), "Check crate dependencies, pure code, leftovers and links"),
+    ("sim", Tool("xtask-sim"), "Run deterministic simulations, one per seed"),
+    ("model", Tool("xtask-sim"), "Model-check every reachable state of a small cluster"),
+    ("system-tests", BuiltIn(system_tests::run), "Test the binaries as processes, under faults"),
+    ("torture", Tool("system-tests"), "Kill nodes under load, and check for lost writes"),
+    ("upgrade", Tool("system-tests"), "Test a rolling upgrade from each release, under load"),
+    ("secure", Tool("system-tests"), "Upgrade a cluster, secure it and rotate its CA, under load"),
+    ("soak", Tool("system-tests"), "Run a secure cluster for hours under random faults"),
+    ("etcd", Tool("system-tests"), "Run etcd's own clients and tools against real nodes"),
+    ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),
+    ("deploy", Tool("xtask-release"), "Test the packages, Compose file, chart and alerts"),
+    ("kubeadm", Tool("xtask-release"), "Let a real kubeadm build a control plane"),
+    ("bench", Tool("xtask-bench"), "Benchmark a three-node cluster, or a single component"),
+];
 
 fn main() -> ExitCode {
-    match run(Task::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprintln!("xtask: {failure}");
-            ExitCode::FAILURE
+    let mut words = env::args_os();
+    if words.next().is_some_and(|program| Path::new(&program).ends_with(demo::PROMPT)) {
+        return failure::exit_code(demo::run_prompt(words));
+    }
+
+    let words: Result<Vec<_>, _> = words.map(std::ffi::OsString::into_string).collect();
+    let words = words.map_err(|word| Failure::new(format!("{} is not UTF-8", word.display())));
+    failure::exit_code(words.and_then(|words| run(&words)))
+}
+
+fn run(words: &[String]) -> Result<(), Failure> {
+    match words {
+        [] => Err(Failure::new(format!("a command is required\n\n{}", usage()))),
+        [help, name @ ..] if help == "help" && !name.is_empty() => {
+            run(&[name, &["--help".into()]].concat())
         }
+        [help, ..] if help == "help" || wants_help(&words[..1]) => {
+            print!("Development tasks for Quorate\n\n{}", usage());
+            Ok(())
+        }
+        [name, arguments @ ..] => match COMMANDS.iter().find(|(known, ..)| known == name) {
+            Some((_, BuiltIn(run), _)) => run(arguments),
+            Some((_, Tool(tool), _)) => {
+                let directory = workspace::build(Profile::Test, &[tool])?;
+                Err(workspace::exec(Command::new(directory.join(tool)).args(words)))
+            }
+            None => Err(Failure::new(format!("there is no command {name:?}\n\n{}", usage()))),
+        },
     }
 }
 
-fn run(task: Task) -> Result<(), Failure> {
-    match task {
-        Task::Check { package } => ci::check(package.as_deref()),
-        Task::Ci(options) => ci::run(&options),
-        Task::Step { name } => ci::run_step(&name),
-        Task::Tidy => tidy::run(),
-        Task::Demo { arguments } => demo::run(&arguments),
-        Task::Cluster(options) => cluster::run(&options),
-        Task::Sim { arguments } => sim::run(&arguments),
-        Task::Model { arguments } => model::run(&arguments),
-        Task::Upgrade(options) => {
-            let new = workspace::build_programs(Profile::Test)?.server;
-            options.releases().try_for_each(|release| torture::upgrade::run(release, &new))
-        }
-        Task::Secure => torture::secure::run(&workspace::build_programs(Profile::Test)?),
-        Task::Soak(options) => soak::run(&options),
-        Task::Etcd { arguments } => etcd::run(&arguments),
-        Task::Dist(options) => dist::run(&options),
-        Task::Deploy(options) => deploy::run(&options),
-        Task::Kubeadm(options) => kubeadm::run(&options),
-        Task::Bench { part: None, options } => bench::cluster::run(&options),
-        Task::Bench { part: Some(Bench::Core(options)), .. } => bench::core::run(&options),
-        Task::Bench { part: Some(Bench::Instructions(options)), .. } => {
-            bench::instructions::run(options)
-        }
-        Task::Bench { part: Some(Bench::Storage(options)), .. } => bench::storage::run(&options),
-        Task::Bench { part: Some(Bench::BadDays(options)), .. } => {
-            bench::cluster::bad_days::run(&options)
-        }
-        Task::Bench { part: Some(Bench::Leases), .. } => bench::cluster::run_leases(),
-        Task::Bench { part: Some(Bench::Scale(options)), .. } => {
-            bench::cluster::scale::run(&options)
-        }
-        Task::Bench { part: Some(Bench::State(options)), .. } => {
-            bench::cluster::state::run(&options)
-        }
-        Task::Bench { part: Some(Bench::Watches), .. } => bench::cluster::run_watches(),
-        Task::Torture { server: Some(server), options } => torture::run(&server, options),
-        Task::Torture { server: None, options } => {
-            torture::run(&workspace::build_programs(Profile::Release)?.server, options)
-        }
+fn usage() -> String {
+    let mut text = String::from("Usage: cargo xtask <COMMAND>\n\nCommands:\n");
+    for (name, _, summary) in COMMANDS {
+        let _ = writeln!(text, "  {name:<13} {summary}");
     }
+    text + "\n`cargo xtask <COMMAND> --help` shows the options of a command.\n"
 }
 
-#[cfg(test)]
-mod tests {
-    use clap::CommandFactory;
-
-    use super::*;
-
-    #[test]
-    fn every_flag_says_what_to_write_instead_of_a_wrong_number() {
-        assert_eq!(flags::unhelpful(&Task::command()), Vec::<String>::new());
-    }
+fn wants_help(arguments: &[String]) -> bool {
+    arguments.iter().any(|word| word == "--help" || word == "-h")
 }

@@ -1,192 +1,175 @@
-//! `cargo xtask ci`: everything that must hold before a merge, or before a release. `cargo xtask
-//! check` is its quick part, for use after an edit.
+//! `cargo xtask ci`: everything that must hold before a merge, or before a release.
 //!
-//! A run builds the tests, and then runs their binaries (`binaries`) and the other steps (`steps`)
-//! as concurrent processes (`jobs`). Only a failed build ends it early, so that one run reports
-//! every failure.
-//!
-//! A test or step that lacks a tool or a privilege prints a line that starts with `skipped: `. The
-//! run repeats those lines at its end, and fails if the environment variable `CI` is `true`.
+//! A run goes through the stages of [`steps`]. Only a failed build of the binaries stops it early,
+//! so that one run reports every failure. A test or step that lacks a tool or a privilege fails.
 
-mod binaries;
-mod jobs;
 mod steps;
 
-use std::env;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use clap::Args;
-use clap::builder::PossibleValuesParser;
+use xtask::failure::Failure;
+use xtask::workspace::{self, Profile};
 
-use self::binaries::Selection;
-use self::jobs::{Job, Queue, Report};
-use self::steps::{STEPS, Stage};
-use crate::failure::{Context, Failure};
-use crate::released::{self, LATEST};
-use crate::workspace::{self, Profile};
+use self::steps::{JOBS, Row, Stage};
+use crate::jobs::{Job, Queue, Report};
 
-/// The name under which a user selects the test binaries.
-const TESTS: &str = "tests";
+const HELP: &str = "\
+Run everything that a change has to pass
 
-/// The job that builds the latest release. It is not for users: `upgrade` implies it.
-const BUILD_RELEASE: &str = "build-latest-release";
+Usage: cargo xtask ci [OPTIONS] [STEP]...
 
-const WORKSPACE: &[&str] = &["--workspace"];
+Arguments:
+  [STEP]...  Run only these steps
 
-/// Options of `cargo xtask ci`.
-#[derive(Args, Clone, Debug)]
-pub struct Options {
-    /// Run only these steps
-    #[arg(value_name = "STEP", value_parser = step_names())]
-    steps: Vec<String>,
-    /// Also run the slow steps: installation, packages, cargo-deny, instruction counts, older
-    /// releases, mutation campaigns and fresh simulation seeds
-    #[arg(long, conflicts_with = "steps")]
-    release: bool,
-}
+Options:
+      --release      Also run the slow steps that a release has to pass
+      --skip <STEP>  Leave out this step";
 
-fn step_names() -> PossibleValuesParser {
-    PossibleValuesParser::new([TESTS].into_iter().chain(STEPS.map(|step| step.name)))
-}
-
-impl Options {
-    fn wants(&self, name: &str, stage: Stage) -> bool {
-        match &self.steps[..] {
-            [] => self.release || stage != Stage::Release,
-            named => named.iter().any(|it| it == name),
-        }
-    }
-
-    fn steps_of(&self, stage: Stage) -> impl Iterator<Item = &'static str> {
-        let steps = STEPS.into_iter().filter(move |step| step.stage == stage);
-        steps.map(|step| step.name).filter(move |name| self.wants(name, stage))
-    }
-}
-
-/// Runs the wanted steps, and prints the duration of each.
-///
-/// # Errors
-///
-/// If a step fails, or if one is skipped in CI.
-pub fn run(options: &Options) -> Result<(), Failure> {
-    let xtask = env::current_exe().context(|| "cannot find xtask".into())?;
-    let jobs = |stage| options.steps_of(stage).map(|name| step_job(&xtask, name));
-    let mut report = Report::new();
-
-    let mut tests = Queue { jobs: Vec::new(), width: 1 };
-    if options.wants(TESTS, Stage::Runs) {
-        if !report.run(Job { name: "build".into(), command: binaries::build(WORKSPACE) }) {
-            return finish(report);
-        }
-        tests = binaries::queue(WORKSPACE, Selection::All)?;
-    }
-    // The steps among the tests must not build anything: they would wait for cargo's lock while
-    // other steps compile.
-    if options.wants("upgrade", Stage::Runs) && !report.run(step_job(&xtask, BUILD_RELEASE)) {
-        return finish(report);
-    }
-    let mut running: Vec<_> = jobs(Stage::Runs).collect();
-    if !running.is_empty() {
-        let programs = workspace::build_programs(Profile::Test)?;
-        for job in &mut running {
-            job.command.env(workspace::BUILT_PROGRAMS, programs.server.with_file_name(""));
-        }
-    }
-    // They take longer than any test binary but the first.
-    let after_first = tests.jobs.len().min(1);
-    tests.jobs.splice(after_first..after_first, running);
-
-    report.run_concurrently(vec![tests, Queue { jobs: jobs(Stage::Compiles).collect(), width: 1 }]);
-    for job in jobs(Stage::Release) {
-        report.run(job);
-    }
-    finish(report)
-}
-
-/// Checks the format, the lints, the rules of `tidy` and the tests that start no processes, for one
-/// package or for all.
-pub fn check(package: Option<&str>) -> Result<(), Failure> {
-    let xtask = env::current_exe().context(|| "cannot find xtask".into())?;
-    let metadata = workspace::metadata()?;
-    let mut members = metadata.workspace_packages();
-    let (formatted, packages) = match package {
-        None => (vec!["--all"], WORKSPACE.to_vec()),
-        Some(given) => {
-            // A shell completes the name of a crate to its path, as in `crates/kv-store/`.
-            let name = given.trim_end_matches('/').rsplit('/').next().unwrap_or(given);
-            let name = name.replace('_', "-");
-            let Some(member) = members.iter().copied().find(|it| it.name == name) else {
-                let names: Vec<_> = members.iter().map(|it| it.name.as_str()).collect();
-                let names = names.join(", ");
-                return Err(Failure::new(format!("there is no crate {given:?}, only {names}")));
-            };
-            members = vec![member];
-            (vec!["--package", &member.name], vec!["--package", &member.name])
-        }
-    };
-    let job = |name: &str, command| Job { name: name.into(), command };
-    let mut report = Report::new();
-    if !report.run(job("build", binaries::build(&packages))) {
-        return finish(report);
-    }
-    let mut others = vec![
-        job("format", steps::format(&formatted)),
-        step_job(&xtask, "tidy"),
-        job("clippy", steps::clippy(&[&packages[..], &["--all-targets"]].concat())),
-    ];
-    // Cargo fails for a package without a library.
-    if members.iter().flat_map(|it| &it.targets).any(|target| target.doctest) {
-        others.push(job("doctests", steps::doctests(&packages)));
-    }
-    let tests = binaries::queue(&packages, Selection::WithoutProcesses)?;
-    report.run_concurrently(vec![tests, Queue { jobs: others, width: 1 }]);
-    finish(report)
-}
-
-/// Runs one step in this process. [`run`] starts a process that calls this for each step.
-pub fn run_step(name: &str) -> Result<(), Failure> {
-    if name == BUILD_RELEASE {
-        // Without the commit, the step `upgrade` reports itself as skipped.
-        if released::is_in_history(LATEST.commit) {
-            released::programs(LATEST.commit)?;
-        }
+/// Runs the selected steps, and prints the duration of each.
+pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
+    if crate::wants_help(arguments) {
+        let slow = JOBS.iter().filter(|(stage, ..)| *stage == Stage::Release);
+        println!("{HELP}\n\nSteps: {}\nSlow steps: {}", list(&select(&[])?), list(slow));
         return Ok(());
     }
-    let step = STEPS.into_iter().find(|step| step.name == name);
-    (step.ok_or_else(|| Failure::new(format!("there is no step {name:?}")))?.run)()
+
+    let rows = select(arguments)?;
+    let directory = Profile::Test.directory()?;
+    let jobs = |wanted: Stage| -> Vec<Job> {
+        let rows = rows.iter().filter(|(stage, ..)| *stage == wanted);
+        rows.map(|(_, name, line)| Job::new(name, command(line, &directory))).collect()
+    };
+
+    let mut report = Report::new();
+    for job in jobs(Stage::Tests) {
+        report.run(job);
+    }
+
+    let binaries = binaries(&rows);
+    let mut build = Profile::Test.build_command(&binaries);
+    build.arg("--locked");
+    if !binaries.is_empty() && !report.run(Job::new("build", build)) {
+        return report.finish();
+    }
+
+    report.run_concurrently(vec![
+        Queue { jobs: jobs(Stage::Compiler), width: 1 },
+        Queue { jobs: jobs(Stage::Analysis), width: 1 },
+    ]);
+    report.run_concurrently(vec![Queue { jobs: jobs(Stage::Clusters), width: 2 }]);
+    for job in [Stage::System, Stage::Release].into_iter().flat_map(jobs) {
+        report.run(job);
+    }
+    report.finish()
 }
 
-fn step_job(xtask: &Path, name: &str) -> Job {
-    let mut command = Command::new(xtask);
-    command.args(["step", name]);
-    Job { name: name.into(), command }
+/// Returns the jobs that these arguments ask for.
+fn select(arguments: &[String]) -> Result<Vec<Row>, Failure> {
+    let mut is_release = false;
+    let mut named = Vec::new();
+    let mut skipped = Vec::new();
+    let mut words = arguments.iter().map(String::as_str);
+    while let Some(word) = words.next() {
+        match word {
+            "--release" => is_release = true,
+            "--skip" => skipped.push(known_step(words.next().unwrap_or_default())?),
+            _ => named.push(known_step(word)?),
+        }
+    }
+    if is_release && !named.is_empty() {
+        return Err(Failure::new("--release runs every step: leave it out to run only some"));
+    }
+
+    let mut rows = JOBS.to_vec();
+    if named.is_empty() {
+        rows.retain(|(stage, ..)| is_release || *stage != Stage::Release);
+    } else {
+        rows.retain(|row| named.contains(&step(row)));
+    }
+    rows.retain(|row| !skipped.contains(&step(row)));
+    Ok(rows)
 }
 
-fn finish(report: Report) -> Result<(), Failure> {
-    report.finish(env::var_os("CI").is_none_or(|ci| ci != "true"))
+fn step((_, name, _): &Row) -> &'static str {
+    name.split(' ').next().unwrap_or(name)
+}
+
+fn known_step(name: &str) -> Result<&'static str, Failure> {
+    let found = JOBS.iter().map(step).find(|step| *step == name);
+    found.ok_or_else(|| Failure::new(format!("there is no step {name:?}, only {}", list(JOBS))))
+}
+
+fn list<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
+    let steps: BTreeSet<_> = rows.into_iter().map(step).collect();
+    Vec::from_iter(steps).join(", ")
+}
+
+/// Returns the binaries of the workspace that these jobs run.
+fn binaries(rows: &[Row]) -> Vec<&'static str> {
+    let mut binaries = BTreeSet::new();
+    for (stage, _, line) in rows {
+        binaries.extend(line.split(' ').find(|word| !word.contains('=')));
+        if matches!(stage, Stage::Clusters | Stage::System) {
+            binaries.extend(["kv-server", "kv-cli"]);
+        }
+    }
+    binaries.remove("cargo");
+    Vec::from_iter(binaries)
+}
+
+/// Parses the command line of a [`Row`]. The binaries of the workspace are in `directory`.
+fn command(line: &str, directory: &Path) -> Command {
+    let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
+    let mut words = line.split(' ').skip(variables.len());
+
+    let mut command = match words.next().unwrap_or_default() {
+        "cargo" => workspace::cargo(&[]),
+        binary => Command::new(directory.join(binary)),
+    };
+    command.args(words).envs(variables);
+    command
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn selected(steps: &[&str], release: bool) -> Vec<&'static str> {
-        let options = Options { steps: steps.iter().map(ToString::to_string).collect(), release };
-        let stages = [Stage::Compiles, Stage::Runs, Stage::Release];
-        stages.into_iter().flat_map(|stage| options.steps_of(stage)).collect()
+    fn selected(arguments: &str) -> Result<Vec<Row>, Failure> {
+        select(&arguments.split_whitespace().map(String::from).collect::<Vec<_>>())
     }
 
     #[test]
     fn every_run_checks_the_latest_release_and_a_release_run_has_every_step() {
-        let usual = selected(&[], false);
-        assert!(usual.contains(&"upgrade") && usual.contains(&"programs"), "{usual:?}");
-        assert!(!usual.contains(&"mutations"));
-        assert_eq!(selected(&[], true), STEPS.map(|step| step.name));
+        let usual = list(&selected("").expect("no arguments are needed"));
+        assert!(usual.contains("upgrade") && usual.contains("programs"), "{usual}");
+        assert!(!usual.contains("mutations"));
+        assert_eq!(selected("--release").as_deref(), Ok(JOBS));
     }
 
     #[test]
     fn a_named_step_runs_alone_whatever_its_stage() {
-        assert_eq!(selected(&["deny", "clippy"], false), ["clippy", "deny"]);
+        let rows = selected("deny clippy").expect("both exist");
+        assert_eq!(list(&rows), "clippy, deny");
+        assert_eq!(binaries(&rows), ["xtask-release"]);
+    }
+
+    #[test]
+    fn skipping_the_tests_leaves_every_other_step() {
+        assert_eq!(selected("--skip tests --release").as_deref(), Ok(&JOBS[1..]));
+    }
+
+    #[test]
+    fn invalid_arguments_are_rejected() {
+        for arguments in ["clipy", "--skip", "--skip clipy", "--release clippy", "--fast"] {
+            assert!(selected(arguments).is_err(), "{arguments}");
+        }
+    }
+
+    #[test]
+    fn only_assignments_before_the_binary_are_environment_variables() {
+        let command = command("A=1 tool --b=2", Path::new("built"));
+        assert_eq!(format!("{command:?}"), r#"A="1" "built/tool" "--b=2""#);
     }
 }

@@ -1,0 +1,55 @@
+//! `cargo xtask etcd`: etcd's own clients and tools against real nodes.
+//!
+//! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
+//! xtask ci`, because they need Go and `protoc`, and take minutes.
+
+use std::process::Command;
+
+use kv_testkit::{Need, require};
+use xtask::failure::{Context, Failure};
+use xtask::workspace::{self, Profile, source_path, succeed};
+
+/// Each tool with the folder of the module that pins it, and its package.
+const TOOLS: [(&str, &str, &str); 8] = [
+    ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3"),
+    // Later patch releases demand less of a snapshot.
+    ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3"),
+    // Up to 3.5.19, the database misses changes of the members.
+    ("etcd-3.5", "v3.5.16", "go.etcd.io/etcd/server/v3"),
+    ("etcdutl-3.7", ".", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdutl-3.6", "v3.6", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdutl-3.5", "v3.5", "go.etcd.io/etcd/etcdutl/v3"),
+    ("etcdctl-3.7", ".", "go.etcd.io/etcd/etcdctl/v3"),
+    ("etcdctl-3.5", "v3.5", "go.etcd.io/etcd/etcdctl/v3"),
+];
+
+/// Builds the programs, and runs `go test` with these arguments.
+pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
+    let tools = workspace::target_directory()?.join("etcd");
+    for (name, module, package) in TOOLS {
+        succeed(go(module).args(["build", "-o"]).arg(tools.join(name)).arg(package))?;
+    }
+
+    let mut client = workspace::cargo(&["build", "--locked", "--target-dir"]);
+    succeed(client.arg(&tools).args(["--manifest-path", "xtask/etcd/rust-client/Cargo.toml"]))
+        .context(|| "cannot build the crate etcd-client, which needs protoc".to_owned())?;
+    let programs = workspace::build_programs(Profile::Test)?;
+
+    let mut tests = go(".");
+    tests.args(["test", "-v", "-count=1", "-vet=off", "-timeout=30m"]);
+    // The procedures mostly wait for timeouts, so more of them can run than there are cores.
+    tests.arg("-parallel=6").args(arguments);
+    tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
+    succeed(tests.env("TEST_TOOLS", tools))
+}
+
+/// Returns a Go command for a module in `xtask/etcd`.
+pub(crate) fn go(module: &str) -> Command {
+    let manifest = include_str!("../../../xtask/etcd/go.mod");
+    let minimum = manifest.lines().find_map(|line| line.strip_prefix("go "));
+    require(Need::Version("go version", minimum.expect("go.mod names a version of Go")));
+
+    let mut go = Command::new("go");
+    go.current_dir(source_path("xtask/etcd").join(module)).env("CGO_ENABLED", "0");
+    go
+}

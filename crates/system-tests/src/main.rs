@@ -1,0 +1,130 @@
+//! The system tests that are commands of `cargo xtask`, because they take options, run for long, or
+//! need other toolchains or released binaries. The others are in `tests/system`.
+
+mod cli;
+mod console;
+mod etcd;
+mod released;
+mod soak;
+mod torture;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Parser, ValueEnum};
+use xtask::failure::{self, Context, Failure};
+use xtask::workspace::{Profile, build_programs};
+
+use crate::released::{LATEST, RELEASES, Release};
+
+#[derive(Parser, Debug)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Kill nodes during writes, and check that no acknowledged write is lost
+    Torture {
+        /// Test this kv-server instead of building one
+        #[arg(long, value_name = "BINARY")]
+        server: Option<PathBuf>,
+        #[command(flatten)]
+        options: torture::Options,
+    },
+    /// Test a rolling upgrade from each released version, under write load
+    Upgrade(torture::upgrade::Options),
+    /// Upgrade a released cluster, secure it and rotate its CA, under write load
+    Secure,
+    /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
+    Soak(soak::Options),
+    /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
+    Etcd {
+        /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
+
+    // The rest are steps of `cargo xtask ci`.
+    BuildLatestRelease,
+    Programs {
+        releases: Releases,
+    },
+    Upgrades {
+        releases: Releases,
+    },
+    TortureBriefly,
+    Console,
+    LintConsole,
+    LintSoak,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Releases {
+    Latest,
+    Older,
+}
+
+impl Releases {
+    fn check(self, check: fn(&Release) -> Result<(), Failure>) -> Result<(), Failure> {
+        let (older, latest) = RELEASES.split_at(RELEASES.len() - 1);
+        let releases = match self {
+            Self::Latest => latest,
+            Self::Older => older,
+        };
+        releases.iter().try_for_each(|it| check(it).context(|| format!("release {}", it.commit)))
+    }
+}
+
+fn main() -> ExitCode {
+    failure::exit_code(run(Task::parse()))
+}
+
+fn run(task: Task) -> Result<(), Failure> {
+    match task {
+        Task::Torture { server: Some(server), options } => torture::run(&server, options),
+        Task::Torture { server: None, options } => {
+            torture::run(&build_programs(Profile::Release)?.server, options)
+        }
+        Task::Upgrade(options) => options.releases().try_for_each(upgrade),
+        Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
+        Task::Soak(options) => soak::run(&options),
+        Task::Etcd { arguments } => etcd::run(&arguments),
+        Task::BuildLatestRelease => released::programs(&LATEST).map(drop),
+        Task::Programs { releases } => releases.check(released::check_programs),
+        Task::Upgrades { releases } => releases.check(upgrade),
+        Task::TortureBriefly => {
+            let options = torture::Options { rounds: 1, nodes: 3 };
+            torture::run(&build_programs(Profile::Test)?.server, options)
+        }
+        Task::Console => console::test(),
+        Task::LintConsole => console::lint(),
+        Task::LintSoak => soak::lint(),
+    }
+}
+
+/// Upgrades a plaintext cluster of this release, and a secure one if the release supports that.
+fn upgrade(release: &Release) -> Result<(), Failure> {
+    let current = build_programs(Profile::Test)?;
+    let released = released::programs(release)?;
+
+    torture::upgrade::run(release, &released.server, &current.server)?;
+    if release.feature_level >= torture::secure_upgrade::SINCE_LEVEL {
+        torture::secure_upgrade::run(&released, &current)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_too_small_to_lose_its_leader_is_rejected() {
+        assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "3"]).is_ok());
+        assert!(Task::try_parse_from(["xtask", "torture", "--nodes", "2"]).is_err());
+    }
+
+    #[test]
+    fn every_flag_says_what_to_write_instead_of_a_wrong_number() {
+        assert_eq!(flags::unhelpful(&Task::command()), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,214 @@
+//! The released versions, from the history of the repository: builds their programs, and
+//! compiles code that was written for their libraries with the current ones.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use xtask::failure::{Context, Failure};
+use xtask::releases;
+use xtask::workspace::{self, Profile, Programs, source_path, succeed};
+
+/// A released version. Its nodes must work in one cluster with current ones, and programs that were
+/// written for its libraries must still compile.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Release {
+    pub(crate) commit: &'static str,
+    /// The highest feature level that its nodes support.
+    pub(crate) feature_level: u32,
+    libraries: &'static [&'static str],
+    /// Its programs. Together they use most of what the libraries offer.
+    programs: &'static [&'static str],
+    /// Cargo's flags for the targets of these programs.
+    targets: &'static [&'static str],
+}
+
+/// The name of the package in `xtask/released/COMMIT`, if a release has one.
+const USERS: &str = "library-users";
+
+/// Version 0.1.0.
+const FIRST: Release = Release {
+    commit: "772ba77",
+    feature_level: 0,
+    libraries: &[
+        "wire",
+        "handoff",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "kv-proto",
+        "kv-client",
+    ],
+    programs: &["kv-server", "kv-cli", "durable-counter"],
+    targets: &[],
+};
+
+/// The release with etcd's API and `raft-node`.
+const SECOND: Release = Release {
+    commit: "fdf782e",
+    feature_level: 3,
+    libraries: &[
+        "wire",
+        "handoff",
+        "addresses",
+        "durable-fs",
+        "pacing",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "raft-node",
+        "raft-node-sim",
+        "kv-proto",
+        "kv-client",
+    ],
+    // The simulator is the user of `raft-node-sim`, and of the inner parts of `raft-node`.
+    programs: &["kv-server", "kv-cli", "durable-counter", "raft-sim"],
+    targets: &[],
+};
+
+/// Version 0.1.2, with segment files, TLS and users.
+const THIRD: Release = Release {
+    commit: "182acb7d",
+    feature_level: 5,
+    libraries: &[
+        "wire",
+        "wire-tls",
+        "handoff",
+        "addresses",
+        "durable-fs",
+        "pacing",
+        "raft-core",
+        "raft-storage",
+        "raft-net-tcp",
+        "raft-node",
+        "raft-node-sim",
+        "kv-proto",
+        "kv-client",
+        "kv-server",
+        "kv-store",
+    ],
+    // Its server and its store match the operations of `kv-proto` exhaustively, which no other
+    // program can. They would stop compiling at the first new operation, so they are not listed.
+    programs: &["kv-cli", USERS],
+    targets: &["--bins", "--test", "released_*"],
+};
+
+/// Version 0.2.0.
+pub(crate) const LATEST: Release = Release {
+    commit: releases::LATEST,
+    feature_level: 6,
+    libraries: &[
+        "wire",
+        "wire-tls",
+        "handoff",
+        "addresses",
+        "durable-fs",
+        "pacing",
+        "raft-core",
+        "raft-lifecycle",
+        "raft-storage",
+        "raft-net-tcp",
+        "raft-node",
+        "raft-node-sim",
+        "kv-proto",
+        "kv-client",
+        "kv-server",
+        "kv-store",
+    ],
+    ..THIRD
+};
+
+/// All releases, oldest first.
+pub(crate) const RELEASES: [Release; 4] = [FIRST, SECOND, THIRD, LATEST];
+
+/// Builds the binaries of a release, unless an earlier run has done that.
+pub(crate) fn programs(release: &Release) -> Result<Programs, Failure> {
+    let directory = releases::directory(release.commit, "sources")?.join("target/debug");
+    let programs = Programs::in_directory(&directory);
+    if programs.server.exists() && programs.cli.exists() {
+        return Ok(programs);
+    }
+
+    // With the profile, features and build directory of the tests, the dependencies that both
+    // versions have are already compiled.
+    let copy = releases::unpack(release.commit, "sources")?;
+    write_manifest(&copy, &read_manifest(&copy)?)?;
+    let mut build = Profile::Test.build_command(&["kv-server", "kv-cli"]);
+    build.args(["--locked", "--features", "raft-core/serde"]).env("CARGO_INCREMENTAL", "0");
+
+    // Optimising the release's own crates would take longer than the tests gain from it.
+    let target = workspace::target_directory()?;
+    workspace::share_dependencies(&mut build, &target, &copy, "-Copt-level=0 -Cdebuginfo=0")?;
+    succeed(&mut build)?;
+    Ok(programs)
+}
+
+/// Checks that the programs of `release` compile with the current libraries. They may use items
+/// that have been deprecated since.
+pub(crate) fn check_programs(release: &Release) -> Result<(), Failure> {
+    let copy = releases::unpack(release.commit, "programs")?;
+    if release.programs.contains(&USERS) {
+        let users = source_path("xtask/released").join(release.commit);
+        succeed(Command::new("cp").arg("-R").arg(users).arg(copy.join("crates").join(USERS)))?;
+    }
+
+    write_manifest(&copy, &with_current_libraries(release, &read_manifest(&copy)?))?;
+    // The versions that are already downloaded.
+    fs::copy(source_path("Cargo.lock"), copy.join("Cargo.lock"))
+        .context(|| "cannot copy Cargo.lock".into())?;
+
+    let mut check = workspace::cargo(&["check"]);
+    check.args(release.targets).env("CARGO_INCREMENTAL", "0");
+    check.args(release.programs.iter().flat_map(|program| ["--package", program]));
+    workspace::share_dependencies(&mut check, &workspace::target_directory()?, &copy, "")?;
+    succeed(&mut check)
+}
+
+/// Returns the manifest of a workspace that has only the programs, and takes the libraries from
+/// this workspace.
+fn with_current_libraries(release: &Release, manifest: &str) -> String {
+    let members: Vec<_> = release.programs.iter().map(|it| format!("crates/{it}")).collect();
+    let mut lines = vec![format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n")];
+
+    for line in manifest.lines().skip_while(|line| *line != "[workspace.package]") {
+        let key = line.split(' ').next().unwrap_or_default();
+        let is_library = release.libraries.contains(&key);
+
+        // The versions of internal crates follow the product's, and promise nothing.
+        let is_internal = line.contains("{ path = ") && (!is_library || key == "kv-store");
+        let line = match line.split_once(", version = ") {
+            Some((start, _)) if is_internal => format!("{start} }}"),
+            _ => line.to_owned(),
+        };
+
+        lines.push(match key {
+            // A lock file cannot have a released and a current crate of one name and version.
+            "version" => "version = \"0.0.0\"".into(),
+            "[workspace.lints.rust]" => line + "\ndeprecated = \"allow\"",
+            _ if is_library => line.replace("crates/", &source_path("crates/").to_string_lossy()),
+            _ => line,
+        });
+    }
+    lines.join("\n")
+}
+
+fn read_manifest(directory: &Path) -> Result<String, Failure> {
+    let path = directory.join("Cargo.toml");
+    fs::read_to_string(&path).context(|| format!("cannot read {}", path.display()))
+}
+
+/// Writes the manifest of a copy, with the profiles of this workspace instead of its own.
+fn write_manifest(copy: &Path, manifest: &str) -> Result<(), Failure> {
+    let current = read_manifest(workspace::root())?;
+    let (rest, _) = split_at_profiles(manifest);
+    let (_, profiles) = split_at_profiles(&current);
+
+    let path = copy.join("Cargo.toml");
+    fs::write(&path, [rest, profiles].concat())
+        .context(|| format!("cannot write {}", path.display()))
+}
+
+/// The profiles are the last sections of the workspace's manifest.
+fn split_at_profiles(manifest: &str) -> (&str, &str) {
+    manifest.split_at(manifest.find("\n[profile.").unwrap_or(manifest.len()))
+}

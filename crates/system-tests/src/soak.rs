@@ -1,0 +1,86 @@
+//! `cargo xtask soak`: a secure cluster under Kubernetes' traffic and random faults, for hours.
+//!
+//! The program is in `xtask/etcd/soak`, because it uses the Go client that Kubernetes has. It runs
+//! in new namespaces for processes, mounts and the network, so it needs root, and leaves no process
+//! or mount behind.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use flags::whole;
+use kv_testkit::{Need, require};
+use xtask::failure::{Context, Failure};
+use xtask::workspace::{self, Profile, source_path, succeed};
+
+use crate::etcd::go;
+
+const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+
+/// The options of `cargo xtask soak`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Options {
+    /// For how long faults are injected
+    #[arg(long, default_value = "2h", value_parser = flags::duration)]
+    duration: Duration,
+    /// Determines the faults, but not their timing [default: from the clock]
+    #[arg(long, value_parser = whole(0..=u64::MAX))]
+    seed: Option<u64>,
+    /// Test kv-server, kv-cli and kv-backup in this directory, instead of a release build
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
+}
+
+/// Runs the soak. After a failure, the logs, the disks and the archive are kept.
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    require(Need::Mounts);
+    require(Need::NetworkNamespaces);
+    let mut go = go(".");
+
+    let binaries = if let Some(dir) = &options.binaries {
+        dir.clone()
+    } else {
+        workspace::build_programs(Profile::Release)?;
+        workspace::build_backup(Profile::Release)?.with_file_name("")
+    };
+
+    let work = tempfile::Builder::new().prefix("kv-soak-").tempdir();
+    let work = work.context(|| "cannot make a temporary directory".into())?.keep();
+    succeed(go.args(["build", "-o"]).arg(work.join("soak")).arg("./soak"))?;
+
+    let mut soak = Command::new("unshare");
+    soak.args(NAMESPACES).arg(work.join("soak")).arg("--dir").arg(&work);
+    for name in ["server", "cli", "backup"] {
+        // A build during the run must not replace them.
+        let [from, to] = [&binaries, &work].map(|dir| dir.join(format!("kv-{name}")));
+        fs::copy(&from, &to).context(|| format!("cannot copy {}", from.display()))?;
+        soak.arg(format!("--{name}")).arg(to);
+    }
+
+    let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let seed = options.seed.unwrap_or_else(clock);
+    soak.args([format!("--seed={seed}"), format!("--duration={}s", options.duration.as_secs())]);
+    // Variables that are meant for another cluster must not redirect the nodes or their clients.
+    soak.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+
+    println!("seed {seed}, in {}", work.display());
+    if !soak.status().context(|| "cannot run unshare".into())?.success() {
+        return Err(Failure::new(format!("the logs and disks are kept in {}", work.display())));
+    }
+    fs::remove_dir_all(&work).context(|| format!("cannot remove {}", work.display()))
+}
+
+/// Checks the format of the soak's source, and lints it.
+pub(crate) fn lint() -> Result<(), Failure> {
+    succeed(go(".").args(["vet", "./soak"]))?;
+
+    let mut format = Command::new("gofmt");
+    let (code, changes, errors) =
+        kv_testkit::run(format.arg("-d").arg(source_path("xtask/etcd/soak")));
+    if code != Some(0) || !changes.is_empty() {
+        return Err(Failure::new(changes + &errors));
+    }
+    Ok(())
+}

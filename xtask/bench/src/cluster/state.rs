@@ -1,0 +1,289 @@
+//! `cargo xtask bench state`: what three nodes read, write and keep for a large state.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command as Program, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::kv_proto::{
+    Command, Compact, Delete, Operation, Put, Query, Range, Transaction, Write,
+};
+use kv_testkit::Cluster;
+use xtask::failure::{Context, Failure};
+use xtask::workspace::{self, Profile, succeed};
+
+use super::client::{Client, PREFIX, PREFIX_END, pod};
+use super::nodes;
+
+const VALUE_BYTES: usize = 4096;
+
+/// The size of a key and its value.
+const PAIR_BYTES: u64 = 58 + VALUE_BYTES as u64;
+
+const CLIENTS: u64 = 8;
+const PUTS_PER_WRITE: u64 = 32;
+
+/// etcd's timing, because the nodes share a busy disk. Little history and a short log, so that the
+/// figures are those of the state.
+const FLAGS: [&str; 6] = [
+    "--heartbeat-interval=100ms",
+    "--election-timeout-min=1s",
+    "--election-timeout-max=2s",
+    "--keep-revisions=100",
+    "--log-keep-size=32MiB",
+    "--snapshot-rate=0",
+];
+
+/// The options of `cargo xtask bench state`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The size of the keys and values. The disk must hold three times as much
+    #[arg(long, default_value_t = 1, value_parser = flags::whole(1_u64..=1000))]
+    gigabytes: u64,
+    /// Also overwrite the data twice, to measure the write amplification
+    #[arg(long)]
+    overwrite: bool,
+    /// Measure the kv-server and kv-cli in this directory instead of a new release build
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+/// Prints one line for each measurement.
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let server = match &options.programs {
+        Some(dir) => dir.join("kv-server"),
+        None => workspace::build_programs(Profile::Release)?.server,
+    };
+    let folder = tempfile::tempdir().context(|| "cannot create a directory".into())?;
+    let cluster = nodes::start(&server, 3, folder.path(), &FLAGS)?;
+    cluster.wait_for_features();
+    let leader = cluster.leader();
+    let keys = options.gigabytes * 1_000_000_000 / PAIR_BYTES;
+    let mut bench = Bench { cluster, leader, follower: leader % 3 + 1, keys };
+    let began = Instant::now();
+    bench.put_all(|number| number)?;
+    println!("fill: {} MB/s", per_second(keys * PAIR_BYTES, began) / 1_000_000);
+    if options.overwrite {
+        bench.measure_overwrites()?;
+    }
+    bench.measure_start()?;
+    bench.measure_reads()?;
+
+    // The backup takes the place of the follower on the disk.
+    bench.cluster.kill(bench.follower);
+    fs::remove_dir_all(bench.cluster.data_dir(bench.follower))
+        .context(|| "cannot remove it".into())?;
+    let (backup, began) = (folder.path().join("backup"), Instant::now());
+    let mut save = Program::new(server.with_file_name("kv-cli"));
+    save.args(["--endpoints", &bench.cluster.client_address(bench.leader), "snapshot", "save"])
+        .arg(&backup);
+    succeed(save.stdout(Stdio::null()))?;
+    println!("backup: {:.1} s", began.elapsed().as_secs_f64());
+    fs::remove_file(backup).context(|| "cannot remove the backup".into())?;
+    bench.measure_replacement()?;
+    bench.measure_deletion()?;
+    let memory_kib = nodes::usage(&bench.cluster)?.iter().map(|usage| usage.memory_kib).max();
+    println!("memory of the largest node: {} MB", memory_kib.unwrap_or(0) / 1000);
+    Ok(())
+}
+
+struct Bench {
+    cluster: Cluster,
+    /// The numbers of two nodes.
+    leader: usize,
+    follower: usize,
+    keys: u64,
+}
+
+impl Bench {
+    /// Puts as many values as there are keys. `key` has the number of the key for each.
+    fn put_all(&self, key: impl Fn(u64) -> u64 + Sync) -> Result<(), Failure> {
+        // No value repeats within the reach of a compressor.
+        let bytes: Vec<u8> = (0..1 << 20).flat_map(|number| mixed(number).to_le_bytes()).collect();
+        let values = bytes.as_chunks::<VALUE_BYTES>().0;
+        self.in_parallel(self.keys.div_ceil(PUTS_PER_WRITE), |client, turn| {
+            let numbers = turn * PUTS_PER_WRITE..self.keys.min((turn + 1) * PUTS_PER_WRITE);
+            let first = usize::try_from(numbers.start).unwrap_or(0) % values.len();
+            let mut names: Vec<_> = numbers.map(|number| pod(key(number))).collect();
+            names.sort_unstable();
+            names.dedup();
+            let puts = names.iter().zip(&values[first..]).map(|(key, value)| Put::new(key, value));
+            let puts: Vec<Operation<'_>> = puts.map(Operation::from).collect();
+            client.write(&Write::Transaction(Transaction::new([], puts))).map(drop)
+        })
+    }
+
+    /// Spreads this many turns over several clients of the leader.
+    fn in_parallel(
+        &self,
+        turns: u64,
+        work: impl Fn(&mut Client, u64) -> Result<(), Failure> + Sync,
+    ) -> Result<(), Failure> {
+        let (next, leader) = (AtomicU64::new(0), &self.cluster.client_address(self.leader));
+        let run = || {
+            let mut client = Client::open(leader)?;
+            let mine = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            mine.take_while(|turn| *turn < turns).try_for_each(|turn| work(&mut client, turn))
+        };
+        thread::scope(|scope| {
+            let threads: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(run)).collect();
+            threads.into_iter().try_for_each(|it| it.join().map_err(|_| panicked())?)
+        })
+    }
+
+    fn measure_overwrites(&self) -> Result<(), Failure> {
+        let (keys, data_bytes) = (self.keys, self.keys * PAIR_BYTES);
+        // The first round creates the usual amount of garbage.
+        self.put_all(|number| mixed(number) % keys)?;
+        let (before, began) = (self.io_bytes(self.follower, "wchar"), Instant::now());
+        self.put_all(|number| mixed(keys + number) % keys)?;
+        println!(
+            "overwrites: {} MB/s; a follower writes {} % of their size, and keeps {} % of the data",
+            per_second(data_bytes, began) / 1_000_000,
+            100 * (self.io_bytes(self.follower, "wchar") - before) / data_bytes,
+            100 * self.file_bytes(self.follower, "state.") / data_bytes
+        );
+        Ok(())
+    }
+
+    fn measure_start(&mut self) -> Result<(), Failure> {
+        // Otherwise the start would also finish a garbage collection.
+        thread::sleep(Duration::from_secs(2));
+        self.cluster.kill(self.follower);
+        let [state, log] = ["state.", ".log"].map(|name| self.file_bytes(self.follower, name));
+        let seconds = self.restart_follower()?.as_secs_f64();
+        println!(
+            "start after a kill: {seconds:.2} s; reads {} MB; the log has {} MB, the state {} MB",
+            self.io_bytes(self.follower, "rchar") / 1_000_000,
+            log / 1_000_000,
+            state / 1_000_000
+        );
+        Ok(())
+    }
+
+    /// Returns the time until the follower answers a stale read, for which it needs a whole state.
+    fn restart_follower(&mut self) -> Result<Duration, Failure> {
+        let (began, address) = (Instant::now(), self.cluster.client_address(self.follower));
+        self.cluster.spawn(self.follower);
+        let stale = r#"{"key":"YQ==","serializable":true}"#;
+        while Client::open(&address).and_then(|client| client.post("kv/range", stale)).is_err() {
+            if began.elapsed() > Duration::from_hours(1) {
+                return Err(Failure::new("the follower does not return"));
+            }
+            thread::sleep(Duration::from_millis(10));
+        }
+        Ok(began.elapsed())
+    }
+
+    fn measure_reads(&self) -> Result<(), Failure> {
+        let (gets, keys) = (40_000, self.keys);
+        let (before, began) = (self.io_bytes(self.leader, "rchar"), Instant::now());
+        self.in_parallel(gets, |client, turn| {
+            client.read(&Query::from(Range::key(pod(mixed(turn) % keys)))).map(drop)
+        })?;
+        println!(
+            "gets by {CLIENTS} clients: {} a second; {} % of their size is read",
+            per_second(gets, began),
+            100 * (self.io_bytes(self.leader, "rchar") - before) / (gets * PAIR_BYTES)
+        );
+        let (mut client, mut query) = (
+            Client::open(&self.cluster.client_address(self.leader))?,
+            Query::from(Range::prefix(PREFIX)),
+        );
+        query.range.options.limit = Some(500);
+        let (before, began, mut bytes) = (self.io_bytes(self.leader, "rchar"), Instant::now(), 0);
+        while bytes < 120_000_000 {
+            let page = client.read(&query)?;
+            bytes += page.kvs.len() as u64 * PAIR_BYTES;
+            let next = page.next_key.ok_or_else(|| Failure::new("the list ends early"))?;
+            query.range.key = next.to_vec();
+        }
+        println!(
+            "a list of 120 MB: {:.2} s; {} % of its size is read",
+            began.elapsed().as_secs_f64(),
+            100 * (self.io_bytes(self.leader, "rchar") - before) / bytes
+        );
+        Ok(())
+    }
+
+    /// Starts the follower on an empty directory, while one client writes.
+    fn measure_replacement(&mut self) -> Result<(), Failure> {
+        let (mut client, is_over) =
+            (Client::open(&self.cluster.client_address(self.leader))?, AtomicBool::new(false));
+        thread::scope(|scope| {
+            let client_thread = scope.spawn(|| {
+                let (mut writes, mut longest) = (0_u64, Duration::ZERO);
+                while !is_over.load(Ordering::Relaxed) {
+                    let began = Instant::now();
+                    client
+                        .write(&Write::Command(Command::Put(Put::new(b"a", &[7; VALUE_BYTES]))))?;
+                    (writes, longest) = (writes + 1, longest.max(began.elapsed()));
+                }
+                Ok::<_, Failure>((writes, longest))
+            });
+            let took = self.restart_follower();
+            is_over.store(true, Ordering::Relaxed);
+            let (writes, longest) = client_thread.join().map_err(|_| panicked())??;
+            println!(
+                "replacing a member: {:.1} s, beside {writes} writes, the slowest of {} ms",
+                took?.as_secs_f64(),
+                longest.as_millis()
+            );
+            Ok(())
+        })
+    }
+
+    /// Deletes nine of ten keys, which are spread over all files.
+    fn measure_deletion(&self) -> Result<(), Failure> {
+        let (mut client, key) = (
+            Client::open(&self.cluster.client_address(self.leader))?,
+            [PREFIX, b"namespace-050"].concat(),
+        );
+        let delete = Delete { key: &key, range_end: PREFIX_END, prev: false };
+        client.write(&Write::Command(Command::Delete(delete)))?;
+        client.write(&Write::Command(Command::Compact(Compact::Keep(0))))?;
+        let (began, left_bytes) = (Instant::now(), self.keys / 10 * PAIR_BYTES);
+        let size_bytes = || (1..=3).map(|node| self.file_bytes(node, "state.")).max().unwrap_or(0);
+        while size_bytes() > left_bytes * 3 / 2 + 128_000_000 && began.elapsed().as_secs() < 300 {
+            thread::sleep(Duration::from_millis(100));
+        }
+        println!(
+            "{:.1} s after deleting and compacting all but {} MB, the largest state has {} MB",
+            began.elapsed().as_secs_f64(),
+            left_bytes / 1_000_000,
+            size_bytes() / 1_000_000
+        );
+        Ok(())
+    }
+
+    /// Returns a counter of a node in `/proc/PID/io`.
+    fn io_bytes(&self, node: usize, name: &str) -> u64 {
+        let text = fs::read_to_string(format!("/proc/{}/io", self.cluster.pid(node)));
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok();
+        text.unwrap_or_default().lines().find_map(value).unwrap_or(0)
+    }
+
+    /// Returns the size of the files of a node whose names contain `part`.
+    fn file_bytes(&self, node: usize, part: &str) -> u64 {
+        let files = fs::read_dir(self.cluster.data_dir(node)).into_iter().flatten().flatten();
+        let files = files.filter(|file| file.file_name().to_string_lossy().contains(part));
+        files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    }
+}
+
+fn panicked() -> Failure {
+    Failure::new("a client has panicked")
+}
+
+fn per_second(count: u64, since: Instant) -> u128 {
+    u128::from(count) * 1000 / since.elapsed().as_millis().max(1)
+}
+
+/// Returns a number that looks random.
+fn mixed(number: u64) -> u64 {
+    let spread = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let folded = (spread ^ spread >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    folded ^ folded >> 29
+}

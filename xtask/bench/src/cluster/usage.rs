@@ -1,0 +1,70 @@
+//! Resource usage of processes, from `/proc`.
+
+use std::fs;
+
+use rustix::param::clock_ticks_per_second;
+use xtask::failure::{Context, Failure};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// Processor time since the start, in microseconds, with a resolution of ten thousand.
+    pub(super) cpu_micros: u64,
+    /// Current memory, in KiB.
+    pub(super) memory_kib: u64,
+}
+
+impl Usage {
+    /// Returns the memory in millions of bytes.
+    pub(super) fn megabytes(self) -> u64 {
+        self.memory_kib * 1024 / 1_000_000
+    }
+}
+
+/// Returns the resource usage of a process.
+pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
+    let read = |file: &str| {
+        let path = format!("/proc/{pid}/{file}");
+        fs::read_to_string(&path).context(|| format!("cannot read {path}"))
+    };
+    let (stat, status) = (read("stat")?, read("status")?);
+    let usage = parse(&stat, &status, clock_ticks_per_second());
+    usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
+}
+
+/// Returns the user and system time of a process together, in clock ticks.
+fn ticks(stat: &str) -> Option<u64> {
+    // The second field is the name of the program in brackets, which can contain spaces.
+    let (_, behind_the_name) = stat.rsplit_once(')')?;
+    let mut fields = behind_the_name.split_whitespace().skip(11).map(str::parse::<u64>);
+    Some(fields.next()?.ok()? + fields.next()?.ok()?)
+}
+
+fn micros(ticks: u64, ticks_per_second: u64) -> u64 {
+    ticks * 1_000_000 / ticks_per_second.max(1)
+}
+
+fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
+    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(Usage {
+        cpu_micros: micros(ticks(stat)?, ticks_per_second),
+        memory_kib: memory.trim().strip_suffix("kB")?.trim().parse().ok()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_with_brackets_in_its_name_is_read_right() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 7 5 20 0 5 0 1 2 3";
+        let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nThreads:\t5\n";
+        let usage = parse(stat, status, 100).expect("it is right");
+        assert_eq!((usage.cpu_micros, usage.memory_kib), (3_000_000, 2048));
+    }
+
+    #[test]
+    fn this_process_can_be_looked_at() {
+        assert!(of(std::process::id()).expect("Linux").memory_kib > 0);
+    }
+}

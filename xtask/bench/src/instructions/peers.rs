@@ -1,0 +1,51 @@
+//! Compares the instructions of raft-core with those of raft-rs.
+
+use std::path::Path;
+
+use xtask::failure::Failure;
+
+use super::callgrind::Callgrind;
+use crate::core;
+
+/// A measurement with three nodes and commands of 16 bytes.
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    /// Number of commands proposed at once.
+    depth: u32,
+    /// Number of batches for warming up. The same number again is counted, when all queues have
+    /// reached their size.
+    batches: u32,
+}
+
+const CASES: [Case; 3] = [
+    Case { depth: 1, batches: 10_000 },
+    Case { depth: 16, batches: 2_000 },
+    Case { depth: 256, batches: 200 },
+];
+
+/// Counts every case and prints the table.
+pub(super) fn run(callgrind: &Callgrind) -> Result<(), Failure> {
+    let program = core::build()?.join("work");
+    println!("Instructions a command, three nodes, 16 bytes\n");
+    println!("{:>8} {:>12} {:>12}", "depth", "raft-core", "raft-rs");
+    for case in CASES {
+        let count = |library| count(callgrind, &program, library, case);
+        let (ours, peer) = (count("raft-core")?, count("raft-rs")?);
+        println!("{:>8} {ours:>12} {peer:>12}", case.depth);
+    }
+    Ok(())
+}
+
+/// Returns the instructions per command after the queues and caches have warmed up.
+fn count(
+    callgrind: &Callgrind,
+    program: &Path,
+    library: &str,
+    Case { depth, batches }: Case,
+) -> Result<u64, Failure> {
+    let collected = |batches: u32| {
+        callgrind.count(program, &[library, &depth.to_string(), &batches.to_string()], None)
+    };
+    let (first, both) = (collected(batches)?, collected(2 * batches)?);
+    Ok(both.saturating_sub(first) / u64::from(batches * depth))
+}

@@ -1,0 +1,75 @@
+//! `cargo xtask bench`: compares figures that are measured in one run on one machine.
+//!
+//! [`cluster`] compares the whole store with other systems, and [`core`] compares raft-core with
+//! raft-rs. [`storage`] compares the log with the bare disk, and measures the store.
+//! [`instructions`] counts the instructions of a put and a get, and fails if they have increased.
+
+mod cluster;
+mod core;
+mod instructions;
+mod storage;
+
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use xtask::failure;
+
+#[derive(Parser, Debug)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Benchmark a three-node cluster, or a single component
+    #[command(args_conflicts_with_subcommands = true)]
+    Bench {
+        #[command(subcommand)]
+        part: Option<Bench>,
+        #[command(flatten)]
+        options: cluster::Options,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+enum Bench {
+    /// Benchmark raft-core against the `raft` crate, without disk, network or clock
+    Core(core::Options),
+    /// Count the instructions of a put and a get, and compare with the baseline (needs valgrind)
+    Instructions(instructions::Options),
+    /// Benchmark the write-ahead log against raw disk writes, and the store
+    Storage(storage::Options),
+    /// Benchmark three nodes with a million leases
+    Leases,
+    /// Benchmark a small put beside a slow disk, a dead leader and a flood (needs strace)
+    BadDays(cluster::bad_days::Options),
+    /// Benchmark long reads, watches and large deletions at 100 000 and at a million keys
+    Scale(cluster::scale::Options),
+    /// Benchmark three nodes with a large state: starts, reads, backups, and the use of the disk
+    State(cluster::state::Options),
+    /// Benchmark three nodes with ten thousand watchers, half of which never read
+    Watches,
+}
+
+fn main() -> ExitCode {
+    let Task::Bench { part, options } = Task::parse();
+    failure::exit_code(match part {
+        None => cluster::run(&options),
+        Some(Bench::Core(options)) => core::run(&options),
+        Some(Bench::Instructions(options)) => instructions::run(options),
+        Some(Bench::Storage(options)) => storage::run(&options),
+        Some(Bench::Leases) => cluster::run_leases(),
+        Some(Bench::BadDays(options)) => cluster::bad_days::run(&options),
+        Some(Bench::Scale(options)) => cluster::scale::run(&options),
+        Some(Bench::State(options)) => cluster::state::run(&options),
+        Some(Bench::Watches) => cluster::run_watches(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn every_flag_says_what_to_write_instead_of_a_wrong_number() {
+        assert_eq!(flags::unhelpful(&Task::command()), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,89 @@
+//! Prints the output of all nodes on one terminal.
+
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::process::Command;
+use std::{env, iter};
+
+/// The longest line that is printed in one piece.
+const MAX_LINE_BYTES: u64 = 64 << 10;
+
+/// Prints each line after the node's name, in the node's colour, until the node exits.
+pub(crate) fn relay(node: usize, output: impl Read) {
+    let is_plain = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let is_coloured = !is_plain && io::stdout().is_terminal();
+
+    let mut output = BufReader::new(output);
+    while let Ok(Some(line)) = next_line(&mut output) {
+        say(&with_prefix(node, &line, is_coloured));
+    }
+}
+
+fn next_line(stream: &mut impl BufRead) -> io::Result<Option<String>> {
+    let mut line = Vec::new();
+    let count = stream.take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
+    let line = String::from_utf8_lossy(&line);
+    Ok((count > 0).then(|| line.trim_end_matches(['\n', '\r']).to_owned()))
+}
+
+fn with_prefix(id: usize, line: &str, is_coloured: bool) -> String {
+    // Green, yellow, blue, magenta and cyan. Red is for errors.
+    let colour = 32 + (id - 1) % 5;
+    if is_coloured {
+        format!("\x1b[{colour}m[n{id}]\x1b[0m {line}")
+    } else {
+        format!("[n{id}] {line}")
+    }
+}
+
+/// Prints the text in one piece. A closed output is no reason to stop the nodes, so errors are
+/// ignored.
+pub(crate) fn say(text: &str) {
+    let mut out = io::stdout().lock();
+    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+}
+
+/// Formats a command so that it can be pasted into a shell.
+pub(crate) fn command_line(command: &Command) -> String {
+    let words = iter::once(command.get_program()).chain(command.get_args());
+    words.map(|word| quoted(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes a word for a shell if necessary.
+fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_carry_the_name_of_their_node() {
+        assert_eq!(with_prefix(2, "hello", false), "[n2] hello");
+        assert_eq!(with_prefix(1, "hello", true), "\x1b[32m[n1]\x1b[0m hello");
+        assert_eq!(with_prefix(6, "hello", true), "\x1b[32m[n6]\x1b[0m hello");
+    }
+
+    #[test]
+    fn a_line_without_end_arrives_in_pieces() {
+        let long = vec![b'x'; 70_000];
+        let mut stream = BufReader::new(&long[..]);
+        let first = next_line(&mut stream).expect("memory does not fail");
+        assert_eq!(first.map(|line| line.len()), Some(65_536));
+        let rest = next_line(&mut stream).expect("memory does not fail");
+        assert_eq!(rest.map(|line| line.len()), Some(70_000 - 65_536));
+        assert_eq!(next_line(&mut stream).expect("memory does not fail"), None);
+    }
+
+    #[test]
+    fn words_are_quoted_where_a_shell_needs_it() {
+        assert_eq!(quoted("1=127.0.0.1:8080,2=b"), "1=127.0.0.1:8080,2=b");
+        assert_eq!(quoted("a b"), "'a b'");
+        assert_eq!(quoted("it's"), r"'it'\''s'");
+        assert_eq!(quoted(""), "''");
+    }
+}

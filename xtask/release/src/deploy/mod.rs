@@ -1,0 +1,145 @@
+//! `cargo xtask deploy`: uses everything in `packaging` as an operator would.
+//!
+//! `monitoring` gives the rules and the dashboard to `promtool`. `packages.sh` installs the Debian
+//! package and the archive. `render` turns the Compose file and the chart into `Pod`s, `site` runs
+//! them from the image's files with the names of `dns`, and `scenario` disrupts them.
+//!
+//! All parts but the first run in new namespaces for processes, mounts and the network. So they
+//! need root, change nothing on this machine, and leave no process behind. The pods run under
+//! `runc`, but no container engine, kubelet or systemd is involved.
+
+mod dns;
+mod monitoring;
+mod render;
+mod scenario;
+mod site;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::{Args, ValueEnum};
+use xtask::failure::{Context, Failure};
+use xtask::workspace::{source_path, succeed};
+
+use crate::dist::{self, Packages, output_of};
+
+/// Is set for the process that runs one part in its namespaces.
+const ISOLATED: &str = "XTASK_ISOLATED";
+
+const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
+
+/// The options of `cargo xtask deploy`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Options {
+    /// Run only these parts
+    #[arg(value_name = "PART")]
+    parts: Vec<Part>,
+    /// Test the packages in this directory, from `cargo xtask dist`, instead of debug builds
+    #[arg(long, value_name = "DIR")]
+    dist: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The alerting rules and the dashboard (needs promtool)
+    Monitoring,
+    /// The Debian package and the archive (needs dpkg)
+    Packages,
+    /// The image, started as etcd's is (needs runc, as the following do)
+    Image,
+    /// The Compose file (needs Docker Compose, but no engine)
+    Compose,
+    /// The chart (needs helm)
+    Chart,
+    /// The chart with TLS (needs helm)
+    ChartTls,
+}
+
+/// Runs the wanted parts, or all of them.
+pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
+    // The variable alone must not be enough to install packages on this machine.
+    if let (Some(_), 1, [part], Some(dist)) =
+        (std::env::var_os(ISOLATED), std::process::id(), &parts[..], dist)
+    {
+        return run_isolated(*part, &Packages::in_directory(dist)?);
+    }
+    let parts = if parts.is_empty() { Part::value_variants() } else { parts };
+    let built = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
+        dist::package_for_test(built.path())?;
+    }
+    for part in parts {
+        let name = part.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
+        println!("\n--- {name}");
+        if *part == Part::Monitoring {
+            monitoring::check()?;
+            continue;
+        }
+        let program = std::env::current_exe().context(|| "cannot find xtask".into())?;
+        let mut isolated = Command::new("unshare");
+        isolated.args(NAMESPACES).arg(program).env(ISOLATED, "1").args(["deploy", &name, "--dist"]);
+        succeed(isolated.arg(dist.as_deref().unwrap_or(built.path())))
+            .context(|| format!("the part {name} has failed"))?;
+    }
+    Ok(())
+}
+
+/// Runs the parts that take seconds. A part that lacks a tool fails after the others have run.
+pub(crate) fn run_briefly() -> Result<(), Failure> {
+    let exists = |tool| {
+        !Command::new(tool).arg("--help").output().is_err_and(|it| it.kind() == ErrorKind::NotFound)
+    };
+    let allows = |script: &str| {
+        output_of(Command::new("unshare").args(NAMESPACES).args(["sh", "-ec", script])).is_ok()
+    };
+    let overlay = "ip link set lo up; mount -t tmpfs run /run; mkdir /run/upper /run/work; mount \
+                   -t overlay -o lowerdir=/usr,upperdir=/run/upper,workdir=/run/work usr /usr";
+    let bridge = "mount -t tmpfs run /run; ip netns add pod; ip link add name site type bridge; ip \
+                  link add name one type veth peer name two; ip netns exec pod true";
+
+    let mut parts = Vec::new();
+    let mut missing = Vec::new();
+    for (part, is_possible, needs) in [
+        (Part::Monitoring, exists("promtool"), "promtool"),
+        (Part::Packages, exists("dpkg") && allows(overlay), "dpkg, ip and root's mount namespaces"),
+        (Part::Image, exists("runc") && allows(bridge), "runc, ip and root's network namespaces"),
+    ] {
+        if is_possible {
+            parts.push(part);
+        } else {
+            missing.push(format!("{needs} for {part:?}"));
+        }
+    }
+
+    if !parts.is_empty() {
+        run(&Options { parts, dist: None })?;
+    }
+    if !missing.is_empty() {
+        return Err(Failure::not_run("the step packages", &missing.join("; ")));
+    }
+    Ok(())
+}
+
+fn run_isolated(part: Part, packages: &Packages) -> Result<(), Failure> {
+    // Hides the sockets of this machine's services, and holds the names of network namespaces.
+    succeed(Command::new("mount").args(["-t", "tmpfs", "run", "/run"]))?;
+    succeed(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+    let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let site = |work: &Path| site::Site::new(&packages.image, work);
+    match part {
+        Part::Monitoring => monitoring::check(),
+        Part::Packages => {
+            let mut script = Command::new("sh");
+            script.arg(source_path("xtask/release/src/deploy/packages.sh"));
+            succeed(script.args([&packages.debian, &packages.archive]))
+        }
+        Part::Image => scenario::as_etcd(&mut site(work.path())?),
+        Part::Compose => scenario::compose(&mut site(work.path())?, &render::compose()?),
+        Part::Chart | Part::ChartTls => {
+            render::check_backup_values()?;
+            let (pods, archiver) = render::chart(part == Part::ChartTls, 5)?;
+            scenario::chart(&mut site(work.path())?, &pods, &archiver, render::restore()?)
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! [`Site`]: runs pods with `runc`, and does the rest of a container engine's work.
+//!
+//! Each pod is a container with the read-only files of the image, a memory limit, no capabilities,
+//! and its own user, volume and network namespace. A bridge connects the pods with each other, and
+//! with nothing but this process.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::chown;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use xtask::failure::{Context, Failure};
+use xtask::workspace::succeed;
+
+use super::dns::NameServer;
+use crate::dist::{make_directory, output_of, write};
+
+/// The address of this process on the bridge.
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+
+/// The time limit for something that takes a few seconds.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The memory limit of each pod, which is what the chart requests.
+pub(super) const MEMORY_MIB: u64 = 256;
+
+/// What an orchestrator knows of a container.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Pod {
+    pub(super) name: String,
+    pub(super) host: String,
+    /// Empty for that of the image.
+    pub(super) command: Vec<String>,
+    pub(super) variables: Vec<(String, String)>,
+    pub(super) user: u32,
+    pub(super) volume: String,
+    /// The paths and contents of its secrets.
+    pub(super) files: Vec<(String, Vec<u8>)>,
+    pub(super) liveness: Probe,
+    pub(super) readiness: Probe,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) enum Probe {
+    #[default]
+    None,
+    Http {
+        port: u16,
+        path: String,
+    },
+    Command(Vec<String>),
+}
+
+#[derive(Debug)]
+pub(super) struct Site {
+    work: PathBuf,
+    root: PathBuf,
+    /// What the image says about how to run it.
+    config: Value,
+    names: NameServer,
+    running: BTreeMap<String, (Child, Ipv4Addr)>,
+    starts: u32,
+}
+
+impl Site {
+    /// Unpacks the image into `work`, and creates the network.
+    pub(super) fn new(image: &Path, work: &Path) -> Result<Self, Failure> {
+        let (layout, root) = (work.join("image"), work.join("root"));
+        let unpack = |file: &Path, dir: &Path| {
+            make_directory(dir)?;
+            succeed(Command::new("tar").arg("-xf").arg(file).arg("-C").arg(dir))
+        };
+        let read = |file: PathBuf| {
+            let cannot_read = || format!("cannot read {}", file.display());
+            serde_json::from_slice::<Value>(&fs::read(&file).context(cannot_read)?)
+                .context(cannot_read)
+        };
+        let blob = |descriptor: &Value| {
+            let digest = descriptor["digest"].as_str().unwrap_or_default();
+            layout.join("blobs").join(digest.replace(':', "/"))
+        };
+        unpack(image, &layout)?;
+        let manifest = read(blob(&read(layout.join("index.json"))?["manifests"][0]))?;
+        unpack(&blob(&manifest["layers"][0]), &root)?;
+        let config = read(blob(&manifest["config"]))?["config"].take();
+        write(&root.join("etc/hosts"), "127.0.0.1 localhost\n")?;
+        write(&root.join("etc/resolv.conf"), format!("nameserver {GATEWAY}\n"))?;
+        // Otherwise the bridge takes the hardware address of one of the pods, which come and go.
+        ip("link add name site address 02:00:00:00:00:01 up type bridge")?;
+        ip(&format!("address add {GATEWAY}/24 dev site"))?;
+        let names = NameServer::start(GATEWAY).context(|| "cannot start a name server".into())?;
+        Ok(Self { work: work.to_owned(), root, config, names, running: BTreeMap::new(), starts: 0 })
+    }
+
+    /// Returns whether the image has this binary.
+    pub(super) fn has(&self, binary: &str) -> bool {
+        self.root.join("usr/local/bin").join(binary).exists()
+    }
+
+    /// Starts a pod in a new network namespace, at the address that ends in `number`.
+    pub(super) fn start(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
+        let (name, address) = (&pod.name, Ipv4Addr::new(10, 0, 0, number));
+        self.starts += 1;
+        let link = format!("pod{}", self.starts);
+        ip(&format!("netns add {name}"))?;
+        ip(&format!("link add name {link} master site up type veth peer name eth0 netns {name}"))?;
+        // With a hardware address that follows from the IP address, no ARP cache is ever outdated.
+        ip(&format!("-n {name} link set eth0 address 02:00:0a:00:00:{number:02x} up"))?;
+        ip(&format!("-n {name} address add {address}/24 dev eth0"))?;
+        ip(&format!("-n {name} link set lo up"))?;
+        self.names.publish(&pod.host, address);
+
+        let inside = |path: &str| self.root.join(path.trim_start_matches('/'));
+        let volume = self.volume(pod);
+        // As on a new ext4 volume.
+        make_directory(&volume.join("lost+found"))?;
+        chown(&volume, Some(pod.user), Some(pod.user)).context(|| "cannot own a volume".into())?;
+        for (path, contents) in pod.files.iter().filter(|(path, _)| !inside(path).exists()) {
+            write(&inside(path), contents)?;
+        }
+        let log = File::options().create(true).append(true).open(self.log(name));
+        let log = log.context(|| format!("cannot open the log of {name}"))?;
+        let bundle = self.work.join("bundles").join(name);
+        write(&bundle.join("config.json"), self.specification(pod).to_string())?;
+        let mut command = Command::new("runc");
+        command.args(["run", "--bundle"]).arg(bundle).arg(self.container(name));
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
+        let child = child.context(|| format!("cannot start {name}"))?;
+        self.running.insert(name.clone(), (child, address));
+        Ok(())
+    }
+
+    /// Signals a pod, waits for its end, and removes its address.
+    pub(super) fn stop(&mut self, pod: &Pod, signal: Signal) -> Result<(), Failure> {
+        if !self.running.contains_key(&pod.name) {
+            return Ok(());
+        }
+        let arguments = ["kill", &self.container(&pod.name), &signal.as_raw().to_string()];
+        // The container may not exist yet.
+        self.wait("a signal", |_| output_of(Command::new("runc").args(arguments)))?;
+        let status = self.reap(&pod.name)?;
+        if signal == Signal::TERM { self.expect_success(&pod.name, status) } else { Ok(()) }
+    }
+
+    /// Runs a pod that exits by itself.
+    pub(super) fn complete(&mut self, pod: &Pod, number: u8) -> Result<(), Failure> {
+        self.start(pod, number)?;
+        let status = self.reap(&pod.name)?;
+        self.expect_success(&pod.name, status)
+    }
+
+    fn reap(&mut self, name: &str) -> Result<ExitStatus, Failure> {
+        let (mut child, _) = self.running.remove(name).ok_or_else(|| Failure::new("no pod"))?;
+        let status = self.wait(&format!("the end of {name}"), |_| {
+            child.try_wait().ok().flatten().ok_or_else(|| Failure::new("it still runs"))
+        })?;
+        ip(&format!("-n {name} link delete eth0"))?;
+        ip(&format!("netns delete {name}"))?;
+        Ok(status)
+    }
+
+    fn expect_success(&self, name: &str, status: ExitStatus) -> Result<(), Failure> {
+        if status.success() {
+            return Ok(());
+        }
+        Err(self.failure(&format!("{name} ended with {status}:\n{}", self.last_words(name))))
+    }
+
+    pub(super) fn empty_volume(&self, pod: &Pod) -> Result<(), Failure> {
+        fs::remove_dir_all(self.volume(pod)).context(|| format!("cannot empty {}", pod.name))
+    }
+
+    /// Runs a command in a running pod, as `kubectl exec` does, and returns its output.
+    pub(super) fn exec(&self, pod: &Pod, line: &str) -> Result<String, Failure> {
+        let mut runc = Command::new("runc");
+        runc.arg("exec").arg(self.container(&pod.name)).args(line.split(' '));
+        output_of(&mut runc).context(|| format!("'{line}' in {}", pod.name))
+    }
+
+    pub(super) fn probe(&self, pod: &Pod, probe: &Probe) -> Result<(), Failure> {
+        let (port, path) = match probe {
+            Probe::None => return Ok(()),
+            Probe::Command(words) => return self.exec(pod, &words.join(" ")).map(drop),
+            Probe::Http { port, path } => (*port, path),
+        };
+        let (_, address) = self.running[&pod.name];
+        let mut response = String::new();
+        let asked = TcpStream::connect((address, port)).and_then(|mut stream| {
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+            stream.read_to_string(&mut response)
+        });
+        asked.context(|| format!("{path} of {}", pod.name))?;
+        if response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(Failure::new(response)) }
+    }
+
+    /// Retries until `attempt` succeeds. A pod that exits by itself is a failure, although an
+    /// orchestrator would restart it.
+    pub(super) fn wait<T>(
+        &mut self,
+        what: &str,
+        mut attempt: impl FnMut(&Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let mut pods = self.running.iter_mut();
+            let ended = pods.find_map(|(name, it)| Some((name.clone(), it.0.try_wait().ok()??)));
+            if let Some((name, status)) = ended {
+                return Err(self.failure(&format!("{name} ended with {status}")));
+            }
+            match attempt(self) {
+                Ok(result) => return Ok(result),
+                Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
+                Err(why) => return Err(self.failure(&format!("no success with {what}: {why}"))),
+            }
+        }
+    }
+
+    /// Returns everything that the pod with this name has logged.
+    pub(super) fn said(&self, name: &str) -> String {
+        fs::read_to_string(self.log(name)).unwrap_or_default()
+    }
+
+    /// Prints the end of each log, and returns a failure.
+    pub(super) fn failure(&self, why: &str) -> Failure {
+        for name in self.running.keys() {
+            eprintln!("--- {name}\n{}", self.last_words(name));
+        }
+        Failure::new(why)
+    }
+
+    fn last_words(&self, name: &str) -> String {
+        let said = self.said(name);
+        let lines: Vec<_> = said.lines().collect();
+        lines[lines.len().saturating_sub(20)..].join("\n")
+    }
+
+    /// Returns the `config.json` of the OCI runtime specification.
+    fn specification(&self, pod: &Pod) -> Value {
+        let mut variables = strings(&self.config["Env"]);
+        variables.extend(pod.variables.iter().map(|(name, value)| format!("{name}={value}")));
+        let command =
+            if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
+        json!({
+            "ociVersion": "1.0.2",
+            "root": { "path": self.root, "readonly": true },
+            "process": {
+                "args": command,
+                "env": variables,
+                "cwd": self.config["WorkingDir"],
+                "user": { "uid": pod.user, "gid": pod.user },
+                "capabilities": {},
+                "noNewPrivileges": true,
+            },
+            "mounts": [
+                { "destination": "/proc", "type": "proc", "source": "proc" },
+                { "destination": "/dev", "type": "tmpfs", "source": "tmpfs" },
+                { "destination": "/sys/fs/cgroup", "type": "cgroup", "options": ["ro"] },
+                { "destination": pod.volume, "source": self.volume(pod), "options": ["bind"] },
+            ],
+            "linux": {
+                "resources": { "memory": { "limit": MEMORY_MIB << 20 } },
+                "namespaces": [
+                    { "type": "pid" },
+                    { "type": "mount" },
+                    { "type": "network", "path": format!("/run/netns/{}", pod.name) },
+                ],
+            },
+        })
+    }
+
+    /// Returns the id of a pod's container. It also names a control group, which is not isolated
+    /// from those of concurrent runs.
+    fn container(&self, name: &str) -> String {
+        format!("xtask{}-{name}", self.work.file_name().unwrap_or_default().display())
+    }
+
+    /// Returns the directory of a pod's volume, outside of the container.
+    pub(super) fn volume(&self, pod: &Pod) -> PathBuf {
+        self.work.join("volumes").join(&pod.name)
+    }
+
+    fn log(&self, name: &str) -> PathBuf {
+        self.work.join(format!("{name}.log"))
+    }
+}
+
+impl Drop for Site {
+    /// The processes would end with the namespace, but their control groups would stay.
+    fn drop(&mut self) {
+        let containers = output_of(Command::new("runc").args(["list", "--quiet"]));
+        for container in containers.unwrap_or_default().lines() {
+            let _ = Command::new("runc").args(["delete", "--force", container]).output();
+        }
+    }
+}
+
+fn ip(line: &str) -> Result<String, Failure> {
+    output_of(Command::new("ip").args(line.split(' '))).context(|| format!("ip {line}"))
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    let items = list.as_array().into_iter().flatten();
+    items.filter_map(|item| item.as_str().map(str::to_owned)).collect()
+}

@@ -1,0 +1,307 @@
+//! The step `install` of `cargo xtask ci --release`: tests every way to install the programs and
+//! libraries that the READMEs describe.
+//!
+//! 1. The command of the README installs the programs from a git address, and that of the manual
+//!    adds `kv-backup`.
+//! 2. Cargo understands the dependency line of every library.
+//! 3. The server is installed from its package, which has only the files of its own crate.
+//!
+//! The installed programs have to run. The git address is that of a temporary repository with the
+//! current files, committed or not. Everything is built in `target/install`.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use cargo_metadata::{Metadata, MetadataCommand, Package};
+use xtask::failure::{Context, Failure};
+use xtask::workspace::{self, succeed};
+
+/// Address of the project's repository in the READMEs.
+const ADDRESS: &str = "REPOSITORY";
+
+const SERVER: &str = "kv-server";
+const BACKUP: &str = "kv-backup";
+
+/// The crate that is published only because other libraries need it.
+const INTERNAL: &str = "raft-lifecycle";
+
+/// Installs the programs and libraries in every way that the READMEs describe, and uses them.
+///
+/// # Errors
+///
+/// If a README lacks its line, if that line does not work, or if a program does not run.
+pub(crate) fn run() -> Result<(), Failure> {
+    let metadata = metadata()?;
+    let folder = metadata.target_directory.join("install").into();
+    let ways = Ways { root: metadata.workspace_root.clone().into(), folder };
+    // Starts from nothing: cargo does not detect changes in files from a git address or in
+    // packages, where all files have the same time. It would install the programs of the last run.
+    make_empty(&ways.folder)?;
+    let address = ways.make_repository()?;
+    ways.install_from_git(&line_of(&ways.root.join("README.md"), "cargo install ")?, &address)?;
+    ways.install_from_git(&backup_command(&ways.root)?, &address)?;
+    let installed = ways.folder.join("from-git/bin");
+    try_out(&installed.join(SERVER), &installed)?;
+    succeed(Command::new(installed.join(BACKUP)).arg("--version"))?;
+    ways.depend_on_libraries(&metadata, &address)?;
+    ways.install_package(&metadata)?;
+    try_out(&ways.folder.join("from-package/bin").join(SERVER), &installed)
+}
+
+/// Runs the `cargo package` command of `docs/internals/hacking.md`, which compiles each package.
+pub(crate) fn package_libraries() -> Result<(), Failure> {
+    let root = metadata()?.workspace_root;
+    let line = package_command(root.as_std_path())?;
+    // The command makes a temporary directory, and leaves it to its user.
+    let folder = tempfile::tempdir().context(|| "cannot make a temporary folder".into())?;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{line} --allow-dirty")]).env("TMPDIR", folder.path());
+    // The packages have no profiles of their own, and nothing runs what this compiles.
+    succeed(shell.current_dir(root).env("CARGO_PROFILE_DEV_DEBUG", "0"))
+}
+
+/// Returns the members of the workspace and their dependencies. Downloads nothing.
+fn metadata() -> Result<Metadata, Failure> {
+    let mut command = MetadataCommand::new();
+    command.current_dir(workspace::root()).no_deps();
+    command.exec().context(|| "cargo cannot describe the workspace".into())
+}
+
+fn package_command(root: &Path) -> Result<String, Failure> {
+    line_of(&root.join("docs/internals/hacking.md"), "cargo package ")
+}
+
+fn backup_command(root: &Path) -> Result<String, Failure> {
+    let start = format!("cargo install --locked --git {ADDRESS} {BACKUP}");
+    line_of(&root.join("docs/start/install.md"), &start)
+}
+
+struct Ways {
+    root: PathBuf,
+    /// The folder for everything that this step creates.
+    folder: PathBuf,
+}
+
+impl Ways {
+    /// Returns a cargo command that optimises nothing, which would take longer than the short use
+    /// of the programs. All such builds have the same folder and settings, and share dependencies.
+    fn cargo(&self, args: &[&str]) -> Command {
+        let mut command = workspace::cargo(args);
+        command.env("CARGO_TARGET_DIR", &self.folder).env("CARGO_INCREMENTAL", "0");
+        for (setting, value) in [("OPT_LEVEL", "0"), ("DEBUG", "0"), ("LTO", "off")] {
+            command.env(format!("CARGO_PROFILE_DEV_{setting}"), value);
+        }
+        command
+    }
+
+    /// Creates a git repository with the files of the workspace, and returns its address. Does not
+    /// need or change the repository of the workspace itself.
+    fn make_repository(&self) -> Result<String, Failure> {
+        let repository = self.folder.join("repository");
+        let commit = ["commit", "--quiet", "--message", "The files as they are now"];
+        for arguments in [&["init", "--quiet"][..], &["add", "--all"], &commit] {
+            succeed(self.git(&repository).args(arguments))?;
+        }
+        Ok(format!("file://{}", repository.display()))
+    }
+
+    /// Returns a git command that ignores the user's settings, such as signatures or hooks.
+    fn git(&self, repository: &Path) -> Command {
+        let mut git = Command::new("git");
+        git.current_dir(&self.root);
+        git.arg("--git-dir").arg(repository).arg("--work-tree").arg(&self.root);
+        git.args(["-c", "init.defaultBranch=main"]);
+        git.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
+        // Git sets this variable for hooks, and a hook may have started this step.
+        git.env_remove("GIT_INDEX_FILE");
+        for role in ["AUTHOR", "COMMITTER"] {
+            git.env(format!("GIT_{role}_NAME"), "ci").env(format!("GIT_{role}_EMAIL"), "ci");
+        }
+        git
+    }
+
+    /// Runs a documented installation command.
+    fn install_from_git(&self, line: &str, address: &str) -> Result<(), Failure> {
+        let line = line.replace(ADDRESS, address);
+        let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
+        let mut install = self.cargo(&arguments);
+        succeed(install.args(["--debug", "--root"]).arg(self.folder.join("from-git")))
+    }
+
+    /// Lets cargo resolve a project with the dependency lines of all libraries. Compiling them is
+    /// not necessary: the server uses all of them.
+    fn depend_on_libraries(&self, metadata: &Metadata, address: &str) -> Result<(), Failure> {
+        let mut manifest = "[package]\nname = \"dependent\"\nedition = \"2024\"\n\n[workspace]\n\n\
+                            [dependencies]\n"
+            .to_owned();
+        for line in dependency_lines(metadata)? {
+            let _ = writeln!(manifest, "{}", line.replace(ADDRESS, address));
+        }
+        let project = self.folder.join("dependent");
+        make(&project.join("src"))?;
+        write(&project.join("src/main.rs"), "fn main() {}\n")?;
+        self.write_manifest(&project, &manifest)?;
+        succeed(self.cargo(&["tree", "--depth", "1"]).current_dir(&project))
+    }
+
+    /// Installs the server from its package. The crates that it expects on crates.io come from
+    /// their packages, too.
+    fn install_package(&self, metadata: &Metadata) -> Result<(), Failure> {
+        let packages = with_neighbours(metadata, SERVER);
+        let mut package = self.cargo(&["package", "--no-verify", "--allow-dirty", "--offline"]);
+        package.args(packages.iter().flat_map(|it| ["--package", &it.name]));
+        // A lock file would contain the checksums that those crates have on crates.io.
+        succeed(package.args(["--exclude-lockfile", "--quiet"]))?;
+        let folder = self.folder.join("packages");
+        make(&folder)?;
+        let mut manifest = "[workspace]\nresolver = \"3\"\nmembers = [\"*\"]\n\n\
+                            [patch.crates-io]\n"
+            .to_owned();
+        for Package { name, version, .. } in &packages {
+            let packed = self.folder.join(format!("package/{name}-{version}.crate"));
+            succeed(Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(&folder))?;
+            if name.as_str() != SERVER {
+                let _ = writeln!(manifest, "{name} = {{ path = \"{name}-{version}\" }}");
+            }
+        }
+        self.write_manifest(&folder, &manifest)?;
+        // Updates the lock file to the crates that exist here.
+        let mut update = self.cargo(&["update", "--workspace", "--offline", "--quiet"]);
+        succeed(update.current_dir(&folder))?;
+        let mut install = self.cargo(&["install", "--debug", "--offline", "--locked"]);
+        install.arg("--path").arg(folder.join(format!("{SERVER}-{}", packages[0].version)));
+        succeed(install.arg("--root").arg(self.folder.join("from-package")))
+    }
+
+    /// Writes `Cargo.toml`, and copies the lock file to keep the versions that are already
+    /// downloaded.
+    fn write_manifest(&self, folder: &Path, manifest: &str) -> Result<(), Failure> {
+        write(&folder.join("Cargo.toml"), manifest)?;
+        let copied = fs::copy(self.root.join("Cargo.lock"), folder.join("Cargo.lock"));
+        copied.context(|| "cannot copy Cargo.lock".into()).map(drop)
+    }
+}
+
+/// Returns the dependency line from the README of each library that is meant for other projects.
+fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
+    let packages = metadata.workspace_packages();
+    let libraries = packages.iter().filter(|it| it.publish.is_none() && it.name != INTERNAL);
+    let line = |library: &&Package| {
+        let readme = library.manifest_path.with_file_name("README.md");
+        line_of(readme.as_std_path(), &format!("{} = ", library.name))
+    };
+    libraries.map(line).collect()
+}
+
+/// Returns this crate and every crate of the workspace that it needs.
+fn with_neighbours<'a>(metadata: &'a Metadata, name: &str) -> Vec<&'a Package> {
+    let members = metadata.workspace_packages();
+    let find = |name: &str| members.iter().copied().find(|member| member.name.as_str() == name);
+    let mut found: Vec<&Package> = find(name).into_iter().collect();
+    let mut next = 0;
+    while let Some(package) = found.get(next) {
+        let neighbours = package.dependencies.iter().filter(|it| it.path.is_some());
+        for neighbour in neighbours.filter_map(|it| find(&it.name)).collect::<Vec<_>>() {
+            if !found.iter().any(|it| it.name == neighbour.name) {
+                found.push(neighbour);
+            }
+        }
+        next += 1;
+    }
+    found
+}
+
+/// Runs the demo of a server, and writes and reads a key with the `kv-cli` in `cli_directory`.
+fn try_out(server: &Path, cli_directory: &Path) -> Result<(), Failure> {
+    let directory = tempfile::tempdir().context(|| "cannot create a temporary directory".into())?;
+    let script = directory.path().join("script");
+    write(&script, "put colour green\nget colour\n")?;
+
+    let mut demo = Command::new(server);
+    demo.args(["demo", "--port", "0"]).env("PATH", cli_directory).stderr(Stdio::inherit());
+    demo.stdin(File::open(&script).context(|| format!("cannot open {}", script.display()))?);
+    let output = demo.output().context(|| format!("cannot run {demo:?}"))?;
+
+    let output = String::from_utf8_lossy(&output.stdout);
+    if !output.ends_with("\nok\ngreen\n") {
+        return Err(Failure::new(format!("a put and a get in {demo:?} printed {output:?}")));
+    }
+    Ok(())
+}
+
+/// Returns the first line of a file that begins with `start`.
+fn line_of(file: &Path, start: &str) -> Result<String, Failure> {
+    let text = fs::read_to_string(file).context(|| format!("cannot read {}", file.display()))?;
+    // As in a shell, a backslash continues a line.
+    let text = text.replace("\\\n", "");
+    let line = text.lines().find(|line| line.starts_with(start)).map(str::to_owned);
+    line.ok_or_else(|| {
+        Failure::new(format!("{} has no line that starts with {start:?}", file.display()))
+    })
+}
+
+/// Creates an empty folder. Deletes its previous contents.
+fn make_empty(folder: &Path) -> Result<(), Failure> {
+    if folder.exists() {
+        fs::remove_dir_all(folder).context(|| format!("cannot remove {}", folder.display()))?;
+    }
+    make(folder)
+}
+
+fn make(folder: &Path) -> Result<(), Failure> {
+    fs::create_dir_all(folder).context(|| format!("cannot make {}", folder.display()))
+}
+
+fn write(file: &Path, text: &str) -> Result<(), Failure> {
+    fs::write(file, text).context(|| format!("cannot write {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_package_of_the_server_is_built_on_every_library() {
+        let metadata = metadata().expect("cargo describes the workspace");
+        let packed = with_neighbours(&metadata, SERVER);
+        assert_eq!(packed[0].name.as_str(), SERVER);
+        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
+            assert!(packed.iter().any(|it| it.name == library.name), "{} is missing", library.name);
+        }
+    }
+
+    #[test]
+    fn the_documented_command_packages_every_published_library() {
+        let metadata = metadata().expect("cargo describes the workspace");
+        let line = package_command(metadata.workspace_root.as_std_path()).expect("it is there");
+        for library in metadata.workspace_packages().iter().filter(|it| it.publish.is_none()) {
+            assert!(line.split(' ').any(|word| library.name == word), "{}", library.name);
+        }
+    }
+
+    #[test]
+    fn every_library_says_how_to_depend_on_it() {
+        let metadata = metadata().expect("cargo describes the workspace");
+        let lines = dependency_lines(&metadata).expect("each README has one");
+        assert!(lines.iter().any(|line| line.starts_with("raft-core = ")), "{lines:?}");
+    }
+
+    #[test]
+    fn the_manual_installs_kv_backup() {
+        let metadata = metadata().expect("cargo describes the workspace");
+        backup_command(metadata.workspace_root.as_std_path()).expect("it is there");
+    }
+
+    #[test]
+    fn a_readme_without_its_line_is_named() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let readme = folder.path().join("README.md");
+        write(&readme, "# wire\n\nwire = { git = \"REPOSITORY\" }\n").expect("it is written");
+        let line = line_of(&readme, "wire = ");
+        assert_eq!(line.as_deref(), Ok("wire = { git = \"REPOSITORY\" }"));
+        let failure = line_of(&readme, "handoff = ").expect_err("there is no such line");
+        assert!(failure.to_string().contains("README.md has no line"), "{failure}");
+    }
+}

@@ -1,0 +1,55 @@
+//! The commands of `cargo xtask` that build packages, and test every way to install Quorate.
+//!
+//! This package does not depend on `kv-testkit`, with which `cargo xtask dist` would have to
+//! compile the server twice.
+
+mod deploy;
+mod dist;
+mod install;
+mod kubeadm;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use xtask::failure::{self, Failure};
+use xtask::workspace::{self, succeed};
+
+#[derive(Parser, Debug)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Build an archive, a Debian package and a container image
+    Dist(dist::Options),
+    /// Test the packages, the Compose file, the chart and the alerts (needs root)
+    Deploy(deploy::Options),
+    /// Let a real kubeadm build a control plane (needs kubeadm, kubectl, kube-apiserver, etcdutl)
+    Kubeadm(kubeadm::Options),
+
+    // The rest are steps of `cargo xtask ci --release`.
+    Deny {
+        checks: Vec<String>,
+    },
+    Packages,
+    CargoPackage,
+    Install,
+}
+
+fn main() -> ExitCode {
+    failure::exit_code(match Task::parse() {
+        Task::Dist(options) => dist::run(&options),
+        Task::Deploy(options) => deploy::run(&options),
+        Task::Kubeadm(options) => kubeadm::run(&options),
+        Task::Deny { checks } => deny(&checks),
+        Task::Packages => deploy::run_briefly(),
+        Task::CargoPackage => install::package_libraries(),
+        Task::Install => install::run(),
+    })
+}
+
+fn deny(checks: &[String]) -> Result<(), Failure> {
+    if dist::output_of(&mut workspace::cargo(&["deny", "--version"])).is_err() {
+        return Err(Failure::not_run(&format!("the check of {}", checks.join(", ")), "cargo-deny"));
+    }
+
+    let mut deny = workspace::cargo(&["deny", "--locked", "check", "--hide-inclusion-graph"]);
+    succeed(deny.args(checks))
+}
