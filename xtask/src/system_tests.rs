@@ -2,14 +2,8 @@
 //!
 //! Cargo alone cannot do that, because a test cannot depend on the binaries of other packages.
 
-use std::{env, thread};
-
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
-
-/// The number of concurrent tests beyond one per core. Most of the time, a test waits for an
-/// election, the disk or a timeout.
-const EXTRA_THREADS: usize = 6;
 
 const HELP: &str = "\
 Test the binaries as processes, under faults
@@ -30,9 +24,5 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     // After a `--`, typed out of habit from `cargo test`, options would be taken for filters.
     test.args(arguments.iter().filter(|word| *word != "--"));
     test.env("TEST_PROGRAMS", programs);
-    if env::var_os("RUST_TEST_THREADS").is_none() {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        test.env("RUST_TEST_THREADS", (cores + EXTRA_THREADS).to_string());
-    }
     Err(workspace::exec(&mut test))
 }

@@ -1,4 +1,4 @@
-//! Mistakes on the command line. The tests with clusters are in `kv-server`'s `processes/archives`.
+//! Mistakes on the command line. The tests with clusters are in `system-tests`, under `backup`.
 
 use std::process::Command;
 

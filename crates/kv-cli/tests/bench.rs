@@ -1,13 +1,14 @@
 //! Tests `bench` against a scripted server: its figures, and its behaviour when the leader changes.
 
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use kv_proto::{Consistency, PutReply, RangeReply, Role, Rpc, RpcReply};
+use kv_testkit::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -64,7 +65,7 @@ fn a_bench_leaves_the_store_as_it_was() {
 #[test]
 fn a_bench_that_is_stopped_reports_and_removes_its_keys() {
     let server = Fake::store();
-    let bench = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
+    let bench = programs::command(env!("CARGO_BIN_EXE_kv-cli"))
         .args(["--endpoints", &server.address, "bench", "--duration=60m", "--keys=50"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -1,6 +1,8 @@
 //! Compares help texts and error messages word for word. `TRYCMD=overwrite cargo test -p kv-cli`
 //! updates the expected texts, to be reviewed in the diff.
 
+use kv_testkit::programs;
+
 #[test]
 fn help_and_bad_input_are_what_they_were() {
     trycmd::TestCases::new().case("tests/cli/*.trycmd");
@@ -26,7 +28,7 @@ fn bash_completes_after_a_subcommand() {
         ("get --rev", "--revision\n"),
         ("lease keep-alive --on", "--once\n"),
     ] {
-        let mut bash = std::process::Command::new("bash");
+        let mut bash = programs::command("bash");
         bash.args(["-c", script, env!("CARGO_BIN_EXE_kv-cli")]).args(typed.split(' '));
         let output = bash.output().expect("bash is installed");
         assert_eq!(String::from_utf8_lossy(&output.stdout), completed, "{output:?}");

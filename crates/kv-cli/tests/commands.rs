@@ -1,8 +1,7 @@
 //! Tests the output and the exit code of every command, against a server with the real protocol.
 
-use std::process::Command;
-
 use kv_proto::{Difference, KeyValue, RangeReply, Revision, Role, Rpc, RpcReply, Sending};
+use kv_testkit::programs;
 use serde_json::{Value, json};
 
 use crate::fake::{Fake, Greeting, Play, nobody, status};
@@ -90,7 +89,7 @@ fn a_raw_value_is_what_was_put_to_the_last_byte() {
     let value = include_bytes!("input/binary.bin");
     expect(&kv_cli(&["--endpoints", &server.address, "put", "k", "-"], value), 0, "ok\n", "");
     for (flag, end) in [(Some("--raw"), &b""[..]), (None, b"\n")] {
-        let mut get = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+        let mut get = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
         let get = get.args(["--endpoints", &server.address, "get", "k"]).args(flag).output();
         assert_eq!(get.expect("the program runs").stdout, [value, end].concat(), "{flag:?}");
     }

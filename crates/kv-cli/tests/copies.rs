@@ -2,23 +2,23 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use kv_testkit::{Cluster, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::local::Local;
 use crate::runs::{Run, fed, parsed};
 
 /// Runs a command that must succeed.
-fn run(server: &Local, arguments: &[&str]) -> Run {
+fn run(server: &Cluster, arguments: &[&str]) -> Run {
     let run = fed(server, arguments, "");
     assert_eq!(run.code, 0, "{arguments:?}: {}", run.err);
     run
 }
 
 /// Puts `key` with a new lease, and returns the lease.
-fn put_leased(server: &Local, key: &str) -> String {
+fn put_leased(server: &Cluster, key: &str) -> String {
     let lease = run(server, &["lease", "grant", "10m"]).out.trim().to_owned();
     run(server, &["put", key, "me", "--lease", &lease]);
     lease
@@ -26,7 +26,7 @@ fn put_leased(server: &Local, key: &str) -> String {
 
 #[test]
 fn an_imported_key_keeps_its_lease() {
-    let (old, new) = (Local::start(), Local::start());
+    let (old, new) = (Cluster::in_process(1), Cluster::in_process(1));
     let lease = put_leased(&old, "lock");
     let export = run(&old, &["export"]);
     let expected = json!({"key": "lock", "value": "me", "lease": lease, "lease_ttl_ms": 600_000});
@@ -43,7 +43,7 @@ fn an_imported_key_keeps_its_lease() {
 
 #[test]
 fn a_key_whose_lease_has_expired_is_not_brought_back() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     run(&server, &["put", "plain", "1"]);
     let lease = put_leased(&server, "lock");
     run(&server, &["lease", "revoke", &lease]);
@@ -55,7 +55,7 @@ fn a_key_whose_lease_has_expired_is_not_brought_back() {
 
 #[test]
 fn undo_restores_a_lease_or_warns_that_it_is_gone() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let lease = put_leased(&server, "lock");
     run(&server, &["delete", "lock"]);
     assert!(run(&server, &["undo", "lock"]).err.contains("has its earlier lease again"));
@@ -67,7 +67,7 @@ fn undo_restores_a_lease_or_warns_that_it_is_gone() {
 
 #[test]
 fn large_values_and_many_keys_are_copied_under_a_low_transaction_limit() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     run(&server, &["config", "set", "max-txn-ops", "7"]);
     let line = |key: &str, bytes| format!("{}\n", json!({"key": key, "value": "v".repeat(bytes)}));
     let mut lines: String = (0..150).map(|number| line(&format!("k{number:03}"), 1)).collect();
@@ -81,7 +81,7 @@ fn large_values_and_many_keys_are_copied_under_a_low_transaction_limit() {
 
 #[test]
 fn a_file_is_checked_before_its_first_line_is_stored() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let file = folder.path().join("file").display().to_string();
     let good = format!("{}\n", json!({"key": "a", "value": "1"})).repeat(3);
     for (bad, expected) in [
@@ -99,7 +99,7 @@ fn a_file_is_checked_before_its_first_line_is_stored() {
 
 #[test]
 fn ignored_fields_cause_a_warning() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let import = fed(&server, &["import", "-"], r#"{"key":"a","value":"1","ttl":1,"lease":7}"#);
     assert!(import.code == 0 && import.err.contains("ignored (lease, ttl)"), "{import:?}");
     assert_eq!(run(&server, &["get", "a"]).out, "1\n");
@@ -107,14 +107,14 @@ fn ignored_fields_cause_a_warning() {
 
 #[test]
 fn an_export_outlasts_a_compaction() {
-    let (server, value) = (Local::start(), "v".repeat(1 << 20));
-    let kv = kv_client::Kv::new([&server.address]).unwrap();
+    let (server, value) = (Cluster::in_process(1), "v".repeat(1 << 20));
+    let kv = kv_client::Kv::new([&server.client_address(1)]).unwrap();
     // They do not fit into one page.
     for key in ["a", "b", "c", "d"] {
         kv.put(key, &value).unwrap();
     }
-    let mut export = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    export.args(["--endpoints", &server.address, "--timeout", "20s", "export"]);
+    let mut export = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
+    export.args(["--endpoints", &server.client_address(1), "--timeout", "20s", "export"]);
     let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
     // It blocks at the second line, until that is read.
     let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();

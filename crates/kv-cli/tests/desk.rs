@@ -1,30 +1,30 @@
 //! Runs shell scripts with the program, as a user would.
 
-use std::process::Command;
-
+use kv_testkit::{Cluster, programs};
 use tempfile::TempDir;
 
-use crate::local::Local;
 use crate::runs::Run;
 
 /// A user with a home directory and a server of their own.
 pub(crate) struct Desk {
-    pub(crate) server: Local,
+    pub(crate) server: Cluster,
     pub(crate) home: TempDir,
 }
 
 impl Desk {
     pub(crate) fn new() -> Self {
-        Self { server: Local::start(), home: TempDir::new().unwrap() }
+        Self { server: Cluster::in_process(1), home: TempDir::new().unwrap() }
     }
 
     /// Runs a shell script in which `kv` is the program, and `$SERVER` the server's address.
     pub(crate) fn sh(&self, script: &str) -> Run {
         let script = format!("kv() {{ \"$PROGRAM\" --timeout 20s \"$@\"; }}; {script}");
-        let mut shell = Command::new("sh");
+        let mut shell = programs::command("sh");
         shell.args(["-ec", &script]).current_dir(&self.home).env_remove("VISUAL");
-        shell.env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli")).env("SERVER", &self.server.address);
-        shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.address));
+        shell
+            .env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli"))
+            .env("SERVER", &self.server.client_address(1));
+        shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.client_address(1)));
         let output = shell.env("XDG_STATE_HOME", self.home.path()).env("TMPDIR", self.home.path());
         let output = output.output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());

@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use kv_testkit::Cluster;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::local::Local;
 use crate::runs::{parsed, run};
 
 /// Would clear a terminal in two ways, and turn the rest of the line around.
@@ -45,7 +45,7 @@ const COMMANDS: [(&str, bool); 28] = [
 
 #[test]
 fn commands_print_every_format_and_no_control_characters() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     for format in ["text", "json", "table"] {
         for (command, is_list) in COMMANDS {
             let line = format!("-o {format} {}", command.replace('@', CONTROLS));
@@ -63,12 +63,12 @@ fn commands_print_every_format_and_no_control_characters() {
     }
     assert_eq!(parsed(&run(&server, &["export"])), json!({"key": CONTROLS, "value": CONTROLS}));
     let members = run(&server, &["member", "list"]).out;
-    assert!(members.ends_with(&format!("\t{}\tvoter\n", server.address)), "{members}");
+    assert!(members.ends_with(&format!("\t{}\tvoter\n", server.client_address(1))), "{members}");
 }
 
 #[test]
 fn files_are_read_as_windows_saves_them() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let encodings: [fn(&str) -> Vec<u8>; 3] = [
         |text| text.into(),
         |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),

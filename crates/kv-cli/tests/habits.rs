@@ -38,7 +38,7 @@ fn a_context_counts_unless_something_else_names_a_cluster() {
     desk.expect(&sh("KV_ENDPOINTS=127.0.0.1:1 kv --context here put k v"), "ok\n");
     desk.expect(&sh("kv context use here >/dev/null; kv get k"), "v\n");
     desk.expect(&sh("KV_CONTEXT=here kv lock l -- \"$PROGRAM\" get k"), "v\n");
-    let list = format!("\taway\t127.0.0.1:1\t\n*\there\t{}\t\n", desk.server.address);
+    let list = format!("\taway\t127.0.0.1:1\t\n*\there\t{}\t\n", desk.server.client_address(1));
     desk.expect("kv context list", &list);
     // It wins over the variable of etcdctl, which names the server.
     desk.expect("kv context use away >/dev/null; kv get k --endpoints $SERVER", "v\n");
@@ -56,7 +56,7 @@ fn a_context_counts_unless_something_else_names_a_cluster() {
 fn the_contexts_of_version_0_1_2_are_read_completely() {
     let desk = Desk::new();
     let stored = include_str!("released/contexts.json");
-    let stored = stored.replace("127.0.0.1:61021", &desk.server.address);
+    let stored = stored.replace("127.0.0.1:61021", &desk.server.client_address(1));
     fs::create_dir(desk.home.path().join("kv-cli")).unwrap();
     fs::write(desk.home.path().join("kv-cli/contexts.json"), &stored).unwrap();
     desk.expect("unset ETCDCTL_ENDPOINTS; kv put k v", "ok\n");
@@ -140,7 +140,10 @@ fn a_variable_that_overrides_the_context_is_named() {
     let desk = Desk::new();
     desk.sh("kv context add here --endpoints $SERVER; kv context add away --endpoints 127.0.0.1:1");
     desk.sh("echo \"endpoints = '$SERVER'\" > file");
-    let goes = format!("overrides the context \"away\", so commands go to {}", desk.server.address);
+    let goes = format!(
+        "overrides the context \"away\", so commands go to {}",
+        desk.server.client_address(1)
+    );
     for (setting, origin) in [
         ("KV_ENDPOINTS=$SERVER", "KV_ENDPOINTS"),
         ("KV_CONTEXT=here", "KV_CONTEXT"),

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 use std::fs;
 
+use kv_testkit::Cluster;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::local::Local;
 use crate::runs::{Run, fed, kv_cli, parsed};
 
 const SAMPLES: &str = "tests/input/import";
@@ -33,7 +33,7 @@ fn assert_rejected(run: &Run, expected: &str) {
 
 #[test]
 fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let (host, both) = ("p/i/host\tdb.internal\n", "p/db/host\tdb.internal\np/db/port\t5432\n");
     for (file, flags, expected) in [
         ("app.env", &[][..], "p/DB_HOST\tdb.internal\np/DB_PORT\t5432\n"),
@@ -60,7 +60,7 @@ fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
 
 #[test]
 fn binary_empty_and_leased_keys_from_etcdctl_survive_our_own_json() {
-    let (server, path) = (Local::start(), format!("{SAMPLES}/etcdctl-3.7.json"));
+    let (server, path) = (Cluster::in_process(1), format!("{SAMPLES}/etcdctl-3.7.json"));
     let import = fed(&server, &["import", &path, "-o", "json"], "");
     assert_eq!(parsed(&import), json!({"keys": 3}));
     assert!(import.err.contains("skipped: 1") && import.err.contains("--ignore-leases"));
@@ -76,7 +76,7 @@ fn binary_empty_and_leased_keys_from_etcdctl_survive_our_own_json() {
 
 #[test]
 fn nothing_of_an_invalid_document_is_stored_even_from_a_pipe() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let many = |line: &str| (0..300).map(|n| line.replace('N', &n.to_string())).collect::<String>();
     for (file, expected) in [
         (many("kN=1\n") + "oops\n", "line 301 "),

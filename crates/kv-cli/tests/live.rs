@@ -1,25 +1,25 @@
 //! Tests the commands that wait, remember or run programs, against a real server.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kv_testkit::{Cluster, Signal, programs, send_signal, wait_until};
 use serde_json::json;
 use tempfile::{NamedTempFile, TempDir};
 
-use crate::local::Local;
 use crate::runs::{Run, kv_cli, parsed};
 
 /// A server, and a folder for the files of a test.
 pub(crate) struct Node {
-    pub(crate) server: Local,
+    pub(crate) server: Cluster,
     pub(crate) folder: TempDir,
 }
 
 impl Node {
     pub(crate) fn start() -> Self {
-        Self { server: Local::start(), folder: TempDir::new().expect("a directory") }
+        Self { server: Cluster::in_process(1), folder: TempDir::new().expect("a directory") }
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Run {
@@ -28,7 +28,8 @@ impl Node {
 
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Run {
         kv_cli(
-            &[&["--endpoints", &self.server.address, "--timeout", "20s"], arguments].concat(),
+            &[&["--endpoints", &self.server.client_address(1), "--timeout", "20s"], arguments]
+                .concat(),
             input,
         )
     }
@@ -45,10 +46,10 @@ impl Node {
     /// As [`spawn`](Self::spawn), through a program that executes its arguments.
     pub(crate) fn spawn_under(&self, wrapper: &str, arguments: &[&str]) -> Running {
         let errors = NamedTempFile::new_in(&self.folder).expect("a file");
-        let mut child = Command::new("env")
+        let mut child = programs::command("env")
             // Tests that run under `nohup` or in the background inherit ignored signals.
             .args(["--default-signal", wrapper])
-            .args([env!("CARGO_BIN_EXE_kv-cli"), "--endpoints", &self.server.address])
+            .args([env!("CARGO_BIN_EXE_kv-cli"), "--endpoints", &self.server.client_address(1)])
             .args(arguments)
             .env("KV_TIMEOUT", "20s")
             .current_dir(&self.folder)
@@ -82,15 +83,6 @@ pub(crate) struct Running {
     errors: NamedTempFile,
 }
 
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < Duration::from_mins(1), "timed out waiting for: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
 impl Running {
     pub(crate) fn id(&self) -> i32 {
         self.child.id().cast_signed()
@@ -117,10 +109,9 @@ impl Running {
         line
     }
 
-    /// Sends a signal (`-INT`), and returns the exit code if the program ends with one.
-    pub(crate) fn end(&mut self, signal: &str) -> Option<i32> {
-        let id = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().expect("kill runs").success());
+    /// Sends a signal, and returns the exit code if the program ends with one.
+    pub(crate) fn end(&mut self, signal: Signal) -> Option<i32> {
+        send_signal(self.child.id(), signal);
         self.child.wait().expect("it ends").code()
     }
 }
@@ -217,7 +208,7 @@ fn a_lock_has_one_holder_and_rising_tokens() {
     assert_eq!((refused.code, refused.out.as_str()), (3, ""), "{refused:?}");
     let mut next = node.spawn(&["lock", "jobs"]);
     // A signal releases the lock at once, long before its lease ends.
-    holder.end("-INT");
+    holder.end(Signal::INT);
     assert!(token(&next.line()) > first);
 }
 
@@ -260,7 +251,7 @@ fn a_program_ends_with_the_command_that_holds_its_lock() {
         }
     };
     wait_until(true);
-    lock.end("-KILL");
+    lock.end(Signal::KILL);
     wait_until(false);
 }
 
@@ -272,7 +263,7 @@ fn an_election_tells_the_others_who_leads() {
     first.line();
     assert!(observer.line().ends_with("\ta:1\n"));
     let mut second = node.spawn(&["elect", "scheduler", "b:2"]);
-    first.end("-TERM");
+    first.end(Signal::TERM);
     second.line();
     assert!(observer.line().ends_with("\tb:2\n"));
 }

@@ -1,11 +1,11 @@
 //! Tests that no work outlives its lock, and that long-running commands outlast outages.
 
 use std::fs;
-use std::process::Command;
 
+use kv_testkit::{programs, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::live::{Node, Running, wait_until};
+use crate::live::{Node, Running};
 use crate::prompt::Person;
 
 /// Runs a worker below a shell, and another one as a daemon in a session of its own. Each appends
@@ -66,9 +66,9 @@ fn revoke(node: &Node, key: &str) {
 
 /// Starts an interactive shell with a controlling terminal, in which `$kv` is the program.
 fn terminal(node: &Node) -> Person {
-    let mut shell = Command::new("setsid");
+    let mut shell = programs::command("setsid");
     shell.args(["--ctty", "bash", "--norc", "--noprofile", "+o", "history", "-i"]);
-    shell.current_dir(node.folder.path()).env("KV_ENDPOINTS", &node.server.address);
+    shell.current_dir(node.folder.path()).env("KV_ENDPOINTS", &node.server.client_address(1));
     Person::running(shell.env("KV_TIMEOUT", "20s").env("kv", env!("CARGO_BIN_EXE_kv-cli")))
 }
 
@@ -159,7 +159,7 @@ fn a_hangup_is_forwarded_unless_nohup_ignores_it() {
     }
     let mut holder = node.spawn(&["lock", "job", "--ttl", "1h"]);
     holder.line();
-    holder.end("-HUP");
+    holder.end(Signal::HUP);
     assert_eq!(queue(&node), [""; 0]);
 }
 
@@ -215,20 +215,20 @@ fn long_running_commands_outlast_an_outage_and_report_it() {
         running.line();
     }
 
-    node.server.stop();
+    node.server.stop(1);
     // By then the standby's lease, which is as long, looks expired as well.
     assert_eq!(holder.wait(), Some(4));
     assert!(!holder.says("may expire").contains(['{', '"']), "Rust's debug format");
     for running in [&keeper, &standby, &observer, &watch] {
         running.says("lost contact with the cluster");
     }
-    node.server.resume();
+    node.server.restart(1);
     for running in [&keeper, &observer, &watch] {
         running.says("regained contact with the cluster");
     }
     node.expect(&[(&["put", "k", "new", "--lease", &lease], 0, "ok\n")]);
     assert!(watch.line().ends_with("\tk\tnew\n"));
-    leader.end("-TERM");
+    leader.end(Signal::TERM);
     standby.line();
     assert!(observer.line().ends_with("\tsecond\n"));
     node.expect(&[(&["lease", "revoke", &lease], 0, "1\n")]);
@@ -243,7 +243,7 @@ fn a_waiter_whose_lease_is_gone_rejoins_the_queue() {
     let mut waiter = node.spawn(&["lock", "job", "--ttl", "1h"]);
     waiter.says("waiting for the lock");
     revoke(&node, &queue(&node)[1]);
-    holder.end("-TERM");
+    holder.end(Signal::TERM);
     waiter.says("rejoined");
     assert!(waiter.line().contains("\tjob/"));
 }
@@ -256,8 +256,8 @@ fn a_watch_of_the_current_values_catches_up_after_a_compaction() {
     (0..3).for_each(|_| drop(watch.line()));
     // A restart closes the connection, so the changes cannot be waiting in the socket.
     signal(watch.id(), Signal::STOP);
-    node.server.stop();
-    node.server.resume();
+    node.server.stop(1);
+    node.server.restart(1);
     let run = node.run_with(&[], b"put b 2\ndelete c\nput b 3\nput z 1\ncompact --keep 0\n");
     assert_eq!(run.code, 0, "{run:?}");
     signal(watch.id(), Signal::CONT);

@@ -13,7 +13,6 @@ mod habits;
 mod imports;
 mod keys;
 mod live;
-mod local;
 mod locks;
 mod moves;
 mod progress;

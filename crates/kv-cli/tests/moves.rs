@@ -1,10 +1,10 @@
 //! `cp` and `mv`.
 
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use kv_client::Kv;
+use kv_testkit::programs;
 use serde_json::json;
 
 use crate::desk::Desk;
@@ -79,8 +79,8 @@ fn several_transactions_need_consent_and_a_free_destination() {
 fn a_person_is_asked_before_the_first_change() {
     let desk = desk("a/1 a/2 a/3");
     desk.sh("kv config set max-txn-ops 2");
-    let mut program = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
-    program.args(["--endpoints", &desk.server.address, "--timeout", "20s"]);
+    let mut program = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
+    program.args(["--endpoints", &desk.server.client_address(1), "--timeout", "20s"]);
     let mut person = Person::running(&mut program);
     for (reply, result, left) in [("\n", "nothing was changed", "3\n"), ("y\n", "run: undo", "0\n")]
     {
@@ -96,7 +96,7 @@ fn a_person_is_asked_before_the_first_change() {
 #[test]
 fn large_values_are_moved() {
     let desk = Desk::new();
-    let (kv, value) = (Kv::new([&desk.server.address]).unwrap(), vec![b'v'; 1_400_000]);
+    let (kv, value) = (Kv::new([&desk.server.client_address(1)]).unwrap(), vec![b'v'; 1_400_000]);
     for key in [b"a/1", b"a/2"] {
         kv.with(|it| it.with_long_values(|it| it.put(key, &value))).unwrap();
     }
@@ -109,7 +109,8 @@ fn large_values_are_moved() {
 #[test]
 fn no_concurrent_write_is_lost() {
     let desk = desk("a/seed");
-    let (kv, is_done) = (Kv::new([&desk.server.address]).unwrap(), AtomicBool::new(false));
+    let (kv, is_done) =
+        (Kv::new([&desk.server.client_address(1)]).unwrap(), AtomicBool::new(false));
     let written = thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let goes_on = |_: &u64| !is_done.load(Ordering::Relaxed);

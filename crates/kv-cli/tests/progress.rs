@@ -4,13 +4,14 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use kv_proto::{BackupPiece, Rpc, RpcReply};
 use kv_store::{Options, Position};
+use kv_testkit::programs;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::TempDir;
 
@@ -23,7 +24,7 @@ fn shown(server: &Fake, arguments: &[&str]) -> String {
     unlockpt(&ours).expect("it is ours");
     let name = ptsname(&ours, Vec::new()).expect("it has a name");
     let theirs = File::options().read(true).write(true).open(OsStr::from_bytes(name.as_bytes()));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
     command.args(["--endpoints", &server.address, "--timeout", "20s"]).args(arguments);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(theirs.expect("it can be opened"));
     let mut program = command.spawn().expect("the program starts");

@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
+use kv_testkit::programs;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::TempDir;
@@ -34,7 +35,7 @@ impl Person {
     }
 
     fn at_address(address: &str) -> Self {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+        let mut program = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
         Self::running(program.args(["--endpoints", address, "--timeout", "20s"]))
     }
 

@@ -1,15 +1,15 @@
-//! Runs every example of `docs/recipes.md`, and the failure that each one has to survive.
+//! Runs every example of `docs/use/recipes.md`, and the failure that each one has to survive.
 
-use std::env;
-use std::fs;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
+use std::{env, fs};
 
+use kv_testkit::{programs, wait_until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::live::{Node, wait_until};
+use crate::live::Node;
 
-const BOOK: &str = include_str!("../../../docs/recipes.md");
+const BOOK: &str = include_str!("../../../docs/use/recipes.md");
 
 /// Stands in for `kv-cli`, and first runs the file `fault` if there is one.
 const WRAPPER: &str = "if [ -e fault ]; then . ./fault; fi; exec \"$kv\" \"$@\"";
@@ -35,16 +35,16 @@ impl Example {
             // Written by a child: a file that this process has open may be inherited by the child
             // of another test, and cannot be executed until that one closes it.
             let install = "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\" && chmod +x \"$0\"";
-            let mut shell = Command::new("sh");
+            let mut shell = programs::command("sh");
             let status = shell.args(["-c", install, name, script]).current_dir(folder).status();
             assert!(status.expect("there is a shell").success());
         }
-        let shell = Command::new("sh")
+        let shell = programs::command("sh")
             .args(["-c", block.split_once("```").expect("it is closed").0])
             .current_dir(folder)
             .env("PATH", format!("{}:{}", folder.display(), env::var("PATH").expect("it is set")))
             .env("kv", env!("CARGO_BIN_EXE_kv-cli"))
-            .envs([("KV_ENDPOINTS", node.server.address.as_str()), ("KV_TIMEOUT", "20s")])
+            .envs([("KV_ENDPOINTS", node.server.client_address(1).as_str()), ("KV_TIMEOUT", "20s")])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .process_group(0)

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use kv_proto::{BackupPiece, Command as Write, Put, Rpc, RpcReply};
 use kv_store::{Options, Position, Store, snapshot};
+use kv_testkit::programs;
 use tempfile::TempDir;
 
 use crate::fake::{Fake, Play};
@@ -47,7 +48,7 @@ fn sends(pieces: Vec<Vec<u8>>) -> Fake {
 }
 
 fn save(server: &Fake, file: &Path, more: &[&str]) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
     command.args(["--endpoints", &server.address, "snapshot", "save"]).arg(file).args(more);
     let Output { status, stdout, stderr } = command.output().expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("it is text");
@@ -154,7 +155,7 @@ fn a_backup_in_a_directory_that_cannot_be_read_is_saved() {
     let letter_box = folder.path().join("box");
     fs::create_dir(&letter_box).expect("it can be made");
     let server = sends(pieces(5));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cli"));
+    let mut command = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
     // Root can read every directory, so the program runs as another user then.
     if chown(&letter_box, Some(NOBODY), None).is_ok() {
         command.uid(NOBODY);

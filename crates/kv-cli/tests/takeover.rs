@@ -2,28 +2,28 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use etcd_file::{Lease, Put, Totals, Version, Writer};
+use kv_testkit::{Cluster, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::local::Local;
 use crate::runs::{kv_cli, parsed, run};
 
 /// Saved with `etcdctl snapshot save`.
 const SNAPSHOT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-file/tests/data/etcd-3.4.23.db");
 
-fn pairs(server: &Local) -> Value {
+fn pairs(server: &Cluster) -> Value {
     parsed(&run(server, &["-o", "json", "list", "--values"]))["kvs"].clone()
 }
 
 #[test]
 fn a_snapshot_of_etcd_becomes_the_content_of_a_new_cluster() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let import = run(&server, &["-o", "json", "import", "--from-snapshot", SNAPSHOT]);
     assert_eq!(import.code, 0, "{import:?}");
     let pairs = pairs(&server);
@@ -38,7 +38,7 @@ fn a_snapshot_of_etcd_becomes_the_content_of_a_new_cluster() {
 #[test]
 fn a_running_store_is_copied_with_revisions_and_leases() {
     // It answers as an etcd does.
-    let (old, new) = (Local::start(), Local::start());
+    let (old, new) = (Cluster::in_process(1), Cluster::in_process(1));
     for number in 0..30 {
         let number = number.to_string();
         assert_eq!(run(&old, &["put", &format!("keys/{number}"), &number]).code, 0);
@@ -51,7 +51,8 @@ fn a_running_store_is_copied_with_revisions_and_leases() {
     ] {
         assert_eq!(run(&old, &command).code, 0, "{command:?}");
     }
-    let import = run(&new, &["-o", "json", "import", "--now", "--from-etcd", &old.address]);
+    let import =
+        run(&new, &["-o", "json", "import", "--now", "--from-etcd", &old.client_address(1)]);
     assert_eq!(import.code, 0, "{import:?}");
     assert_eq!(parsed(&import)["keys"], json!(30));
     assert_eq!(pairs(&new), pairs(&old));
@@ -60,7 +61,7 @@ fn a_running_store_is_copied_with_revisions_and_leases() {
 
 #[test]
 fn what_cannot_be_taken_over_is_refused_with_a_way_out() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let file = run(&server, &["import", "--from-snapshot", "Cargo.toml"]);
     assert!(file.code == 2 && file.err.contains("not a valid etcd snapshot"), "{file:?}");
     // A server that is no etcd and no store.
@@ -88,7 +89,7 @@ fn database(folder: &TempDir, pairs: &[(&str, usize, u64)]) -> String {
 
 #[test]
 fn keys_that_do_not_fit_are_named_before_anything_is_written() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let long_key = format!("long-key/{}", "k".repeat(5000));
     let pairs =
         [("fine", 1, 7), (&long_key, 1, 0), ("huge", 3 << 20, 0), ("tight", (3 << 19) - 20, 0)];
@@ -105,7 +106,7 @@ fn keys_that_do_not_fit_are_named_before_anything_is_written() {
 
 #[test]
 fn a_lease_that_has_just_expired_does_not_stop_an_import() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let file = database(&folder, &[("held", 1, 7), ("expired", 1, 8)]);
     let import = run(&server, &["import", "--from-snapshot", &file]);
     assert!(import.code == 0 && import.err.contains("has no checksum"), "{import:?}");
@@ -114,7 +115,7 @@ fn a_lease_that_has_just_expired_does_not_stop_an_import() {
 
 #[test]
 fn a_cluster_in_use_gets_nothing_from_a_rejected_import() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     assert_eq!(run(&server, &["put", "mine", "1"]).code, 0);
     let file = database(&folder, &[("a", 1, 7), ("b", 1, 0)]);
     let import = run(&server, &["import", "--from-snapshot", &file]);
@@ -126,7 +127,7 @@ fn a_cluster_in_use_gets_nothing_from_a_rejected_import() {
 
 #[test]
 fn a_snapshot_with_a_bumped_revision_is_imported() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let file = SNAPSHOT.replace("3.4.23", "3.7.4-bumped");
     let import = run(&server, &["-o", "json", "import", "--from-snapshot", &file]);
     assert_eq!(parsed(&import), json!({"revision": 1_000_003, "keys": 2}));
@@ -134,7 +135,7 @@ fn a_snapshot_with_a_bumped_revision_is_imported() {
 
 #[test]
 fn users_passwords_and_permissions_are_imported_and_in_force() {
-    let server = Local::start();
+    let server = Cluster::in_process(1);
     let file = SNAPSHOT.replace("3.4.23", "3.7.4-users");
     let import = run(&server, &["import", "--from-snapshot", &file]);
     assert!(import.err.contains("Authentication is enabled"), "{import:?}");
@@ -145,9 +146,12 @@ fn users_passwords_and_permissions_are_imported_and_in_force() {
     assert_eq!(users.out, "ann\tapp\ncert\t\nroot\troot\n");
 
     // This one serves them as an etcd does: in a snapshot.
-    let next = Local::start();
+    let next = Cluster::in_process(1);
     let import = |login: &[&str]| {
-        run(&next, &[&["import", "--now", "--from-etcd", &server.address], login].concat())
+        run(
+            &next,
+            &[&["import", "--now", "--from-etcd", &server.client_address(1)], login].concat(),
+        )
     };
     assert!(import(&[]).err.contains("add --etcd-user"));
     assert!(import(&["--etcd-user", "ann:secret"]).err.contains("the role root"));
@@ -163,7 +167,7 @@ fn users_passwords_and_permissions_are_imported_and_in_force() {
 
 #[test]
 fn a_file_of_another_kind_is_rejected_with_the_command_that_loads_it() {
-    let (server, folder) = (Local::start(), TempDir::new().expect("a directory"));
+    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let [backup, export] =
         ["backup", "export"].map(|name| folder.path().join(name).display().to_string());
     assert_eq!(run(&server, &["snapshot", "save", &backup]).code, 0);
@@ -181,17 +185,17 @@ fn a_file_of_another_kind_is_rejected_with_the_command_that_loads_it() {
 
 #[test]
 fn only_enter_finishes_an_import_and_an_unfinished_one_can_be_aborted() {
-    let (old, new) = (Local::start(), Local::start());
+    let (old, new) = (Cluster::in_process(1), Cluster::in_process(1));
     assert_eq!(run(&old, &["put", "early", "1"]).code, 0);
-    let mut import = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
+    let mut import = programs::command(env!("CARGO_BIN_EXE_kv-cli"))
         .args([
             "--endpoints",
-            &new.address,
+            &new.client_address(1),
             "--timeout",
             "20s",
             "import",
             "--from-etcd",
-            &old.address,
+            &old.client_address(1),
         ])
         .stdin(Stdio::null())
         .stderr(Stdio::piped())
@@ -212,9 +216,16 @@ fn only_enter_finishes_an_import_and_an_unfinished_one_can_be_aborted() {
     assert_eq!(run(&new, &["put", "mine", "3"]).code, 0);
     assert_eq!(run(&new, &["list"]).out, "mine\n");
 
-    let new = Local::start();
-    let flags =
-        ["--endpoints", &new.address, "--timeout", "20s", "import", "--from-etcd", &old.address];
+    let new = Cluster::in_process(1);
+    let flags = [
+        "--endpoints",
+        &new.client_address(1),
+        "--timeout",
+        "20s",
+        "import",
+        "--from-etcd",
+        &old.client_address(1),
+    ];
     assert_eq!(kv_cli(&flags, b"\n").code, 0);
     assert_eq!(pairs(&new), pairs(&old));
 }

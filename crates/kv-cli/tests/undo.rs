@@ -23,7 +23,7 @@ const WRONG: &str = "kv get app/ --prefix | grep -c wrong || true";
 fn an_import_prints_the_command_that_reverts_all_of_it_and_nothing_else() {
     let desk = desk();
     let import = desk.sh("kv --endpoints $SERVER import wrong.env --prefix app/");
-    assert!(import.err.contains(&format!("--endpoints {} undo", desk.server.address)));
+    assert!(import.err.contains(&format!("--endpoints {} undo", desk.server.client_address(1))));
     desk.sh("kv put app/K999 later");
     assert_eq!(
         desk.follow(&import, "undo").out,
@@ -88,7 +88,7 @@ fn a_value_that_is_older_than_the_history_is_restored() {
 #[test]
 fn the_largest_value_that_can_be_stored_is_restored() {
     let (desk, key) = (Desk::new(), "k".repeat(200));
-    let kv = Kv::new([&desk.server.address]).unwrap();
+    let kv = Kv::new([&desk.server.client_address(1)]).unwrap();
     let put = |value: &Vec<u8>| {
         kv.with(|it| it.with_long_values(|it| it.put(key.as_bytes(), value))).is_ok()
     };

@@ -23,7 +23,11 @@ const top = async (node, ...words) => JSON.parse(await node.cli("-o", "json", "t
 
 test("the busiest keys of all nodes are counted once, and lead to their changes", async () => {
   const addresses = await freeAddresses(6);
-  const flags = (at) => ["--node-id", `${at + 1}`, "--cluster", addresses.slice(0, 3).join()];
+  const flags = (at) => [
+    ...["--node-id", `${at + 1}`, "--cluster", addresses.slice(0, 3).join()],
+    // A busy machine must not cause elections.
+    ...["--election-timeout-min", "1500ms", "--election-timeout-max", "3s"],
+  ];
   const nodes = await Promise.all(
     [0, 1, 2].map((at) => startNode(flags(at), [addresses[at], addresses[at + 3]])),
   );

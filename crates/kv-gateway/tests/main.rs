@@ -4,5 +4,6 @@ mod client;
 mod health;
 mod hostile;
 mod metrics;
+#[allow(unreachable_pub, reason = "`kv-testkit` exports this reader")]
 mod text_format;
 mod threads;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub struct Page {
     samples: BTreeMap<String, f64>,
     families: BTreeSet<String>,
 }
@@ -21,7 +21,7 @@ struct Family {
 
 impl Page {
     /// Reads a page, or panics with the line that is wrong.
-    pub(crate) fn read(text: &str) -> Self {
+    pub fn read(text: &str) -> Self {
         assert!(text.ends_with('\n'), "the last line has no end");
         let (mut page, mut family) = (Self::default(), Family::default());
         for line in text.lines() {
@@ -68,7 +68,7 @@ impl Page {
     }
 
     /// Returns the value of a series, written as in the text.
-    pub(crate) fn value(&self, series: &str) -> f64 {
+    pub fn value(&self, series: &str) -> f64 {
         *self.samples.get(series).unwrap_or_else(|| panic!("there is no {series}: {self:#?}"))
     }
 }

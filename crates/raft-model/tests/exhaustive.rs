@@ -1,5 +1,5 @@
 //! Every state of small clusters, within bounds that a test has time for. The same with wider ones:
-//! `cargo xtask model`, and what it found is in `docs/testing.md`.
+//! `cargo xtask model`, and what it found is in `docs/internals/testing.md`.
 
 use raft_model::{ClusterModel, Limits, Scenario, explore};
 

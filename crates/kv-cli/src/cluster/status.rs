@@ -41,7 +41,7 @@ pub(crate) fn check(
 }
 
 /// Runs `status`. Fails if the cluster cannot serve, rejects writes, or has split. Lesser problems
-/// are only warnings, because scripts wait for this command during restarts and upgrades.
+/// are only warnings. A member that is down fails the command only with `--require members`.
 pub(crate) fn run(
     client: &mut Client,
     format: Format,

@@ -1,12 +1,12 @@
 //! Runs the program against a server of the test.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use kv_testkit::{Cluster, programs};
 use serde_json::Value;
 
 use crate::fake::Fake;
-use crate::local::Local;
 
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -16,7 +16,7 @@ pub(crate) struct Run {
 }
 
 pub(crate) fn kv_cli(arguments: &[&str], input: &[u8]) -> Run {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_kv-cli"))
+    let mut child = programs::command(env!("CARGO_BIN_EXE_kv-cli"))
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -39,12 +39,12 @@ pub(crate) fn at(server: &Fake, arguments: &[&str]) -> Run {
 }
 
 /// Runs one command against a real server, with this standard input.
-pub(crate) fn fed(server: &Local, arguments: &[&str], input: &str) -> Run {
-    let flags = ["--endpoints", &server.address, "--timeout", "20s"];
+pub(crate) fn fed(server: &Cluster, arguments: &[&str], input: &str) -> Run {
+    let flags = ["--endpoints", &server.client_address(1), "--timeout", "20s"];
     kv_cli(&[&flags, arguments].concat(), input.as_bytes())
 }
 
-pub(crate) fn run(server: &Local, arguments: &[&str]) -> Run {
+pub(crate) fn run(server: &Cluster, arguments: &[&str]) -> Run {
     fed(server, arguments, "")
 }
 

@@ -85,7 +85,7 @@ impl Stopper {
     }
 
     /// Stops without waiting for HTTP clients to go to another node.
-    pub(crate) fn stop_without_drain(&self) {
+    pub fn stop_without_drain(&self) {
         // If the loop is gone, it has stopped.
         let _ = self.events.send(Event::Stop);
     }

@@ -1,0 +1,6 @@
+//! What each call means, through three nodes and the native protocol.
+
+mod keys;
+mod leases;
+mod transactions;
+mod watches;

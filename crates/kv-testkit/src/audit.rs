@@ -1,0 +1,35 @@
+//! Reads the audit log of a node.
+
+use kv_client::Client;
+use kv_proto::audit::AuditFilter;
+use serde_json::Value;
+
+use crate::{Cluster, wait_for};
+
+/// Returns all records of a node, oldest first, once it has applied what the leader has.
+#[track_caller]
+pub fn records(cluster: &Cluster, root: &mut Client, node: usize) -> Vec<Value> {
+    let nodes = root.cluster_status().unwrap().nodes.into_iter();
+    let committed = nodes.filter_map(|it| Some(it.status.ok()?.applied_index)).max().unwrap();
+
+    // A node that has just restarted may reject the call until it has caught up.
+    let all = AuditFilter::Records { keys: None, user: None, since_unix_millis: 0 };
+    let page = wait_for("the records", || {
+        let page = root.audit(&cluster.client_address(node), &all, u32::MAX);
+        page.ok().filter(|page| page.recorded_index >= committed)
+    });
+    page.lines.iter().rev().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Returns user, action, key and detail of the records with one of these actions.
+pub fn select(records: &[Value], actions: &[&str]) -> Vec<String> {
+    let text = |record: &Value| {
+        let fields = ["user", "action", "key", "detail"].map(|name| record[name].as_str());
+        fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    records
+        .iter()
+        .filter(|it| actions.iter().any(|action| it["action"] == *action))
+        .map(text)
+        .collect()
+}

@@ -1,0 +1,114 @@
+//! TCP relays in the process of the test, which can hold back what they carry.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use kv_proto::FrameReader;
+
+/// A port that leads to another one. It closes when it is dropped.
+#[derive(Debug)]
+pub(super) struct Relay {
+    pub(super) port: u16,
+    is_closed: Arc<AtomicBool>,
+}
+
+impl Relay {
+    /// Connects each caller with `target`, and passes both sockets to `carry`, the caller's first.
+    pub(super) fn start(
+        target: String,
+        carry: impl Fn(&TcpStream, &TcpStream) -> io::Result<()> + Clone + Send + 'static,
+    ) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let relay = Self { port: listener.local_addr().unwrap().port(), is_closed: Arc::default() };
+        let is_closed = Arc::clone(&relay.is_closed);
+        thread::spawn(move || {
+            let callers = listener.incoming().take_while(|_| !is_closed.load(Ordering::SeqCst));
+            for caller in callers.flatten() {
+                let target = target.clone();
+                let carry = carry.clone();
+                thread::spawn(move || {
+                    let node = TcpStream::connect(target)?;
+                    caller.set_nodelay(true)?;
+                    node.set_nodelay(true)?;
+                    carry(&caller, &node)
+                });
+            }
+        });
+        relay
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        // Wakes the thread that accepts.
+        let _ = TcpStream::connect(self.address());
+    }
+}
+
+/// Carries what the caller sends, while `respond` serves the other direction.
+pub(super) fn carry_both_ways(
+    caller: &TcpStream,
+    node: &TcpStream,
+    is_cut: impl Fn() -> bool + Send,
+    respond: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let _ = copy(caller, node, is_cut);
+            node.shutdown(Shutdown::Write)
+        });
+        let _ = respond();
+        caller.shutdown(Shutdown::Both)
+    })
+}
+
+/// Copies bytes to the end of the stream. As in a real network, neither side is told of a cut, and
+/// the bytes that were sent meanwhile arrive after it.
+pub(super) fn copy(
+    mut from: &TcpStream,
+    mut to: &TcpStream,
+    is_cut: impl Fn() -> bool,
+) -> io::Result<()> {
+    let mut buffer = [0; 16_000];
+    loop {
+        let count = from.read(&mut buffer);
+        hold_while(&is_cut);
+        match count? {
+            0 => return Ok(()),
+            count => to.write_all(&buffer[..count])?,
+        }
+    }
+}
+
+pub(super) fn hold_while(is_cut: impl Fn() -> bool) {
+    while is_cut() {
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Waits for the body of the next frame.
+pub(super) fn next_frame(frames: &mut FrameReader, mut from: &TcpStream) -> io::Result<Vec<u8>> {
+    loop {
+        if let Some(body) = frames.next_frame().map_err(io::Error::other)? {
+            return Ok(body.to_vec());
+        }
+        if frames.fill(&mut from)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
+
+pub(super) fn send_frame(mut to: &TcpStream, body: &[u8]) -> io::Result<()> {
+    let mut frame = Vec::new();
+    wire::frame::write_frame(&mut frame, &(), &[body]).unwrap();
+    to.write_all(&frame)
+}

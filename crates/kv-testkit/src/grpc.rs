@@ -1,0 +1,221 @@
+//! [`Client`]: a blocking client of etcd's gRPC API. It has one connection, and never retries.
+
+use std::time::Duration;
+use std::{fmt, io};
+
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
+use hyper::header::HeaderMap;
+use hyper::{Request, Response};
+use prost::Message;
+use prost::bytes::{Buf, Bytes, BytesMut};
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+
+/// How much may arrive before it is read.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+#[derive(Debug)]
+pub struct Client {
+    runtime: Runtime,
+    requests: SendRequest<Bytes>,
+    address: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The code of gRPC.
+    pub code: u16,
+    /// The text, as it is on the wire.
+    pub message: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (code {})", self.message, self.code)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl Client {
+    pub fn connect(address: &str) -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let connected = async {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            let (requests, connection) = h2::client::Builder::new()
+                .initial_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES)
+                .handshake(stream)
+                .await
+                .map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            Ok::<_, io::Error>(requests)
+        };
+        let requests = runtime.block_on(connected)?;
+        Ok(Self { runtime, requests, address: address.to_owned() })
+    }
+
+    /// Calls a method with one request and one response: `/etcdserverpb.KV/Put`.
+    pub fn call<A: Message + Default>(
+        &mut self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<A, Failure> {
+        let mut stream = self.open(method, &[])?;
+        stream.send(request);
+        stream.finish();
+        let response = stream.receive()?;
+        // The status comes after it.
+        let end = stream.receive::<A>()?;
+        match (response, end) {
+            (Some(response), None) => Ok(response),
+            _ => Err(broken("another number of responses than one")),
+        }
+    }
+
+    /// Opens a stream of requests and responses, with additional headers.
+    pub fn open(
+        &mut self,
+        method: &str,
+        headers: &[(&'static str, &str)],
+    ) -> Result<Stream<'_>, Failure> {
+        self.begin(method, headers)
+    }
+
+    /// Opens several streams. The connection is read only while one of them waits for a response.
+    pub fn open_many(&mut self, method: &str, count: usize) -> Result<Vec<Stream<'_>>, Failure> {
+        self.open_many_with(method, &[], count)
+    }
+
+    pub fn open_many_with(
+        &mut self,
+        method: &str,
+        headers: &[(&'static str, &str)],
+        count: usize,
+    ) -> Result<Vec<Stream<'_>>, Failure> {
+        (0..count).map(|_| self.begin(method, headers)).collect()
+    }
+
+    fn begin(&self, method: &str, headers: &[(&'static str, &str)]) -> Result<Stream<'_>, Failure> {
+        let mut request = Request::post(format!("http://{}{method}", self.address))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())
+            .map_err(broken)?;
+        for (name, value) in headers {
+            if *name == ":method" {
+                *request.method_mut() = value.parse().map_err(broken)?;
+            } else {
+                request.headers_mut().insert(*name, value.parse().map_err(broken)?);
+            }
+        }
+        let mut requests = self.runtime.block_on(self.requests.clone().ready()).map_err(broken)?;
+        let (response, sender) = requests.send_request(request, false).map_err(broken)?;
+        Ok(Stream {
+            runtime: &self.runtime,
+            sender,
+            responses: Responses::Awaited(response),
+            arrived: BytesMut::new(),
+        })
+    }
+}
+
+/// A stream of requests and responses. It is reset when this is dropped.
+#[derive(Debug)]
+pub struct Stream<'c> {
+    runtime: &'c Runtime,
+    sender: SendStream<Bytes>,
+    responses: Responses,
+    arrived: BytesMut,
+}
+
+#[derive(Debug)]
+enum Responses {
+    Awaited(ResponseFuture),
+    Begun(RecvStream),
+}
+
+impl Stream<'_> {
+    pub fn send(&mut self, request: &impl Message) {
+        self.send_bytes(encode(request));
+    }
+
+    pub fn send_bytes(&mut self, bytes: Bytes) {
+        // If the server has ended the stream, its status says why.
+        let _ = self.sender.send_data(bytes, false);
+    }
+
+    /// Tells the server that there are no more requests.
+    pub fn finish(&mut self) {
+        let _ = self.sender.send_data(Bytes::new(), true);
+    }
+
+    /// Waits for the next response. Returns `None` if the stream has closed without an error.
+    pub fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
+        let message = self.runtime.block_on(next(&mut self.responses, &mut self.arrived))?;
+        message.map(|message| A::decode(message).map_err(broken)).transpose()
+    }
+
+    /// As [`receive`](Self::receive), but gives up after some time. `None` means that nothing has
+    /// come.
+    pub fn receive_within<A: Message + Default>(
+        &mut self,
+        time: Duration,
+    ) -> Option<Result<Option<A>, Failure>> {
+        let next = async {
+            tokio::time::timeout(time, next(&mut self.responses, &mut self.arrived)).await
+        };
+        let message = self.runtime.block_on(next).ok()?;
+        Some(message.and_then(|message| {
+            message.map(|message| A::decode(message).map_err(broken)).transpose()
+        }))
+    }
+}
+
+async fn next(responses: &mut Responses, arrived: &mut BytesMut) -> Result<Option<Bytes>, Failure> {
+    if let Responses::Awaited(response) = responses {
+        let (head, body) = response.await.map(Response::into_parts).map_err(broken)?;
+        if head.headers.contains_key("grpc-status") {
+            return status(&head.headers);
+        }
+        *responses = Responses::Begun(body);
+    }
+    let Responses::Begun(body) = responses else { return Ok(None) };
+    loop {
+        // A message follows a compression flag and its length.
+        let length = arrived.get(1..5).map(|mut length| length.get_u32() as usize);
+        if let Some(length) = length.filter(|length| arrived.len() >= 5 + length) {
+            return Ok(Some(arrived.split_to(5 + length).split_off(5).freeze()));
+        }
+        let Some(data) = body.data().await else {
+            let trailers = body.trailers().await.map_err(broken)?;
+            return status(&trailers.unwrap_or_default());
+        };
+        let data = data.map_err(broken)?;
+        body.flow_control().release_capacity(data.len()).map_err(broken)?;
+        arrived.extend_from_slice(&data);
+    }
+}
+
+/// Returns `None` if the headers have the status of success.
+fn status(headers: &HeaderMap) -> Result<Option<Bytes>, Failure> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    match text("grpc-status").map(str::parse) {
+        Some(Ok(0)) => Ok(None),
+        Some(Ok(code)) => {
+            Err(Failure { code, message: text("grpc-message").unwrap_or_default().to_owned() })
+        }
+        _ => Err(broken("a response without a status")),
+    }
+}
+
+fn broken(why: impl fmt::Display) -> Failure {
+    Failure { code: 14, message: why.to_string() }
+}
+
+pub fn encode(message: &impl Message) -> Bytes {
+    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+    [&[0], &length[..], &message.encode_to_vec()].concat().into()
+}

@@ -1,0 +1,306 @@
+//! The certificates of users in a secure cluster, through `kv-cli`: revocation, and years passing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kv_testkit::faults::SmallDisk;
+use kv_testkit::programs::server;
+use kv_testkit::{
+    Cluster, Need, Process, Signal, faketime, programs, require, run, wait_for, wait_until,
+};
+
+use crate::access::secure::{credentials, node};
+
+/// Runs commands against a secure cluster. With `faketime`, all processes share a wall clock.
+struct Operator {
+    cluster: Cluster,
+    faketime: Option<PathBuf>,
+}
+
+impl Operator {
+    fn new(size: usize) -> Self {
+        Self { cluster: Cluster::unstarted(size), faketime: None }
+    }
+
+    fn with_clock(size: usize, days: i64) -> Self {
+        let operator = Self { faketime: Some(faketime()), ..Self::new(size) };
+        operator.set_clock(days);
+        operator
+    }
+
+    fn set_clock(&self, days: i64) {
+        let folder = self.cluster.directory();
+        fs::write(folder.join("clock.new"), format!("{days:+}d\n")).unwrap();
+        fs::rename(folder.join("clock.new"), folder.join("clock")).unwrap();
+    }
+
+    fn on_clock(&self, mut command: Command) -> Command {
+        if let Some(library) = &self.faketime {
+            command.env("LD_PRELOAD", library).env("FAKETIME_NO_CACHE", "1");
+            command.env("FAKETIME_TIMESTAMP_FILE", self.cluster.directory().join("clock"));
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
+        }
+        command
+    }
+
+    fn start(&mut self, id: usize, flags: &[&str]) {
+        let mut command = self.on_clock(node(&self.cluster, id, flags));
+        command.env("RUST_LOG", "info");
+        self.cluster.restart_as(id, command);
+    }
+
+    /// Starts the nodes, and issues the credentials `alice` to a user who may write.
+    fn bootstrap(&mut self) {
+        self.start(1, &["--secure"]);
+        for id in 2..=self.cluster.size() {
+            let (token, contact) = (self.as_root("join-token"), self.cluster.raft_address(1));
+            self.start(id, &["--join", &contact, "--join-token", token.trim()]);
+            let votes = || self.as_root("member list").matches("voter").count();
+            wait_until("the vote", || votes() == id);
+        }
+        self.as_root("role add web");
+        self.as_root("role grant web readwrite web/ --prefix");
+        self.as_root("user add alice --role web --no-password");
+        self.as_root("cert client alice");
+    }
+
+    fn root(&self) -> PathBuf {
+        credentials(&self.cluster, 1)
+    }
+
+    /// Returns the exit code and all output. Only a rejected handshake takes the whole timeout.
+    fn try_as(&self, dir: impl AsRef<Path>, timeout: &str, words: &str) -> (i32, String) {
+        let mut command = self.on_clock(programs::command(programs::path("kv-cli")));
+        command
+            .current_dir(self.cluster.directory())
+            .env("XDG_STATE_HOME", self.cluster.directory());
+        command.env("KV_CREDENTIALS", dir.as_ref()).args(["--timeout", timeout]);
+        let (code, out, err) = run(command.args(words.split(' ')));
+        (code.unwrap(), out + &err)
+    }
+
+    fn as_user(&self, dir: impl AsRef<Path>, words: &str) -> String {
+        let (code, said) = self.try_as(dir, "30s", words);
+        assert_eq!(code, 0, "{words}: {said}");
+        said
+    }
+
+    fn as_root(&self, words: &str) -> String {
+        self.as_user(self.root(), words)
+    }
+
+    /// Waits until the exit code of a write says that these credentials are rejected.
+    fn assert_rejected(&self, dir: impl AsRef<Path>) {
+        wait_for("the rejection", || match self.try_as(&dir, "1s", "put web/key stolen") {
+            (6, _) => Some(()),
+            (4, _) => None,
+            other => panic!("{other:?}"),
+        });
+    }
+
+    /// Returns the state of each listed certificate.
+    fn states(&self) -> Vec<String> {
+        // A warning about root's own certificate may follow.
+        let said = self.as_root("-o json cert list");
+        let list: serde_json::Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+        let state =
+            |it: &serde_json::Value| format!("{} {}", it["user"], it["state"]).replace('"', "");
+        let mut states: Vec<_> = list.as_array().unwrap().iter().map(state).collect();
+        states.sort();
+        states
+    }
+}
+
+#[test]
+fn all_certificates_of_a_user_are_revoked_together_and_root_gets_new_ones() {
+    let mut operator = Operator::new(1);
+    operator.bootstrap();
+    operator.as_root("cert client alice --out second");
+    operator.as_root("cert client alice --out third");
+    operator.as_root("cert revoke third");
+    operator.assert_rejected("third");
+    operator.as_user("alice", "put web/key 1");
+    assert_eq!(operator.states(), ["alice revoked", "alice valid", "alice valid"]);
+
+    assert_eq!(operator.try_as(operator.root(), "30s", "cert revoke --user nobody").0, 1);
+    operator.as_root("cert revoke --user alice");
+    for dir in ["alice", "second"] {
+        operator.assert_rejected(dir);
+    }
+    operator.as_root("cert client alice");
+    operator.as_user("alice", "put web/key 2");
+    assert_eq!(
+        operator.states(),
+        ["alice revoked", "alice revoked", "alice revoked", "alice valid"]
+    );
+
+    // The credentials in a data directory have no record.
+    let leaked = operator.cluster.directory().join("leaked");
+    assert!(
+        Command::new("cp").arg("-r").arg(operator.root()).arg(&leaked).status().unwrap().success()
+    );
+    operator.as_root("cert revoke --user=root");
+    operator.assert_rejected(&leaked);
+    wait_until("new credentials", || operator.try_as(operator.root(), "5s", "user list").0 == 0);
+    assert!(operator.as_root("audit").contains("all of root"));
+}
+
+#[test]
+fn a_full_disk_delays_no_revocation_and_leaves_root_able_to_free_space() {
+    let mut operator = Operator::new(1);
+    let disk = SmallDisk::mount(&operator.cluster.data_dir(1), 200);
+    operator.bootstrap();
+    operator.as_user("alice", "put web/key 1");
+    disk.fill();
+    operator.as_root("cert revoke alice");
+    assert_eq!(operator.try_as("alice", "30s", "delete web/key").0, 6);
+    operator.as_root("cert revoke --user root");
+    wait_until("new credentials", || {
+        operator.try_as(operator.root(), "5s", "delete web/key").0 == 0
+    });
+}
+
+#[test]
+fn a_reset_is_executed_only_while_its_command_waits() {
+    let mut operator = Operator::with_clock(1, 0);
+    operator.bootstrap();
+    let data = operator.cluster.data_dir(1);
+    let ask = |operator: &Operator, name: &str| {
+        let mut command = operator.on_clock(server());
+        let child = Process::spawn(command.arg(name).arg(&data));
+        wait_until("the request", || data.join(name).exists());
+        child
+    };
+    operator.cluster.kill(1);
+    for name in ["reset-authority", "reset-root-password"] {
+        ask(&operator, name).terminate(Signal::INT);
+        assert!(!data.join(name).exists(), "release 0.1.2 would execute it");
+        ask(&operator, name).terminate(Signal::KILL);
+    }
+    operator.start(1, &["--node-id", "1"]);
+    // The node has to do its part for each stage, and looks for requests in between.
+    operator.as_root("cert rotate");
+    operator.as_user("alice", "put web/key 1");
+
+    // An operator who corrects the clocks may be late with one.
+    operator.cluster.kill(1);
+    fs::remove_file(data.join("reset-authority")).unwrap();
+    let mut reset = ask(&operator, "reset-authority");
+    let (code, _, said) = run(server().arg("reset-authority").arg(&data));
+    assert!(code == Some(1) && said.contains("another reset"), "{said}");
+    operator.set_clock(1);
+    operator.start(1, &["--node-id", "1"]);
+    assert!(reset.wait_for_exit().success());
+    assert_ne!(operator.try_as("alice", "1s", "put web/key 2").0, 0);
+    assert!(!operator.cluster.log(1).contains("the password of root was reset"));
+}
+
+#[test]
+fn a_restore_finishes_the_rotation_during_which_the_cluster_was_lost() {
+    let mut operator = Operator::new(1);
+    operator.bootstrap();
+    operator.as_root("cert rotate");
+    let (folder, data) = (operator.cluster.directory().to_owned(), operator.cluster.data_dir(1));
+    fs::rename(folder.join("alice"), folder.join("before")).unwrap();
+    operator.as_root("cert client alice");
+    operator.as_root("snapshot save backup");
+    operator.cluster.kill(1);
+    fs::rename(&data, folder.join("lost")).unwrap();
+    let mut restore = server();
+    restore.current_dir(&folder).args(["restore", "--snapshot", "backup", "--node-id", "1"]);
+    restore.args([
+        "--keyring",
+        "lost/tls/keyring",
+        "--cluster",
+        &operator.cluster.member_list(),
+        "--data-dir",
+    ]);
+    let (code, _, said) = run(restore.arg(&data));
+    assert!(code == Some(0) && said.contains("middle of a rotation"), "{said}");
+    operator.start(1, &["--node-id", "1"]);
+    operator.as_user("alice", "put web/key 1");
+    assert_ne!(operator.try_as("before", "1s", "put web/key 2").0, 0);
+}
+
+#[test]
+fn a_password_cannot_be_set_without_effect() {
+    let mut operator = Operator::new(1);
+    operator.bootstrap();
+    fs::write(operator.cluster.directory().join("password"), "secret").unwrap();
+    let words = "user passwd alice --new-password-file password";
+    let (code, said) = operator.try_as(operator.root(), "30s", words);
+    assert!(code == 2 && said.contains("added without a password"), "{said}");
+}
+
+#[test]
+fn eleven_years_need_an_operator_only_where_doctor_has_asked_for_one() {
+    let mut operator = Operator::with_clock(2, 0);
+    operator.bootstrap();
+    let mut rotations = 0;
+    for step in 1..=12 {
+        operator.set_clock(340 * step);
+        // Otherwise a node has to notice by itself that its certificates have expired.
+        for id in (1..=2).filter(|_| step % 4 > 0) {
+            operator.cluster.kill(id);
+            operator.start(id, &["--node-id", &id.to_string()]);
+        }
+        let said = operator.as_user("alice", "put web/key value");
+        assert!(said.contains("\"CN=alice\" expires at"), "{said}");
+        let findings = wait_for("the doctor's warning", || {
+            Some(operator.try_as(operator.root(), "5s", "doctor").1)
+                .filter(|it| it.contains("of a user"))
+        });
+        assert!(operator.states().contains(&"alice expiring".into()));
+        let is_rotation_due = findings.contains("certificate authority expires");
+        if is_rotation_due {
+            rotations += 1;
+            operator.as_root("cert rotate");
+        }
+        operator.as_root("cert client alice");
+        if is_rotation_due {
+            operator.as_root("cert rotate --finish");
+        }
+        assert!(!operator.as_user("alice", "put web/key value").contains("expires"));
+        assert!(!operator.try_as(operator.root(), "5s", "doctor").1.contains("expires"));
+    }
+    assert_eq!(rotations, 1);
+    assert!(operator.cluster.log(1).contains("the certificate of user \"alice\" expires"));
+}
+
+#[test]
+fn a_cluster_that_was_founded_under_a_wrong_clock_can_be_entered() {
+    let mut operator = Operator::with_clock(2, 400);
+    operator.bootstrap();
+    let restart_at = |operator: &mut Operator, days| {
+        operator.cluster.kill_all();
+        operator.set_clock(days);
+        (1..=2).for_each(|id| operator.start(id, &["--node-id", &id.to_string()]));
+    };
+    restart_at(&mut operator, 0);
+    operator.as_root("put web/key kept");
+
+    restart_at(&mut operator, 7300);
+    wait_until("the remedy", || operator.cluster.log(1).contains("reset-authority"));
+    let (code, _, err) =
+        run(operator.on_clock(server()).arg("reset-authority").arg(operator.cluster.data_dir(1)));
+    assert_eq!(code, Some(0), "{err}");
+    operator.as_root("cert client alice");
+    assert_eq!(operator.as_user("alice", "get web/key"), "kept\n");
+}
+
+#[test]
+fn a_lone_node_that_listens_everywhere_is_reached_at_the_address_of_its_machine() {
+    require(Need::NetworkNamespaces);
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"ip link set lo up && ip address add 192.0.2.7/32 dev lo || exit
+        "$1" --secure --bind 0.0.0.0:8080 --data-dir data >&2 &
+        while kill -0 $! && [ ! -e data/credentials/client.pem ]; do sleep 0.1; done
+        "$0" --credentials data/credentials --endpoints 192.0.2.7:9080 --timeout 30s \
+            status --require endpoints; echo "exit $?"; kill $!; wait"#;
+
+    let mut isolated = Command::new("unshare");
+    isolated.args(["--net", "sh", "-c", script]).arg(programs::path("kv-cli"));
+    let (code, out, log) = run(programs::wrap(isolated, &server()).current_dir(&directory));
+    assert!(code == Some(0) && out.ends_with("exit 0\n"), "{out}{log}");
+}

@@ -1,0 +1,519 @@
+//! TLS on both ports, with every protocol.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, thread};
+
+use kv_client::tls::{ClientTls, KeyFiles, Options};
+use kv_client::{Client, Config, Connection, Credentials, Deadline, Kv};
+use kv_proto::auth::{AuthCall, AuthCommand, ROOT};
+use kv_proto::{Range, Role, Rpc, RpcError, RpcReply};
+use kv_testkit::http::get;
+use kv_testkit::programs::{server, single_node};
+use kv_testkit::{
+    Cluster, Process, Signal, TIMEOUT, free_address, programs, rejected, run, wait_for, wait_until,
+};
+use wire::transport::Transport;
+
+use crate::pki::{Authority, Pki};
+
+/// The files of a cluster whose clients and nodes have different authorities.
+struct Files {
+    pki: Pki,
+    ca: Authority,
+}
+
+impl Files {
+    fn new() -> Self {
+        let pki = Pki::new();
+        let ca = pki.authority("ca", None);
+        for name in ["server", "alice", "bob"] {
+            pki.issue(name, &ca);
+        }
+        pki.issue("peer", &pki.authority("peer-ca", None));
+        pki.revoke("crl", &ca, &[]);
+        Self { pki, ca }
+    }
+
+    fn flag(&self, flag: &str, file: &str) -> String {
+        format!("--{flag}={}", self.pki.path(file).display())
+    }
+
+    fn flags(&self) -> Vec<String> {
+        let files = [
+            ("cert-file", "server.crt"),
+            ("key-file", "server.key"),
+            ("trusted-ca-file", "ca.crt"),
+            ("client-crl-file", "crl"),
+            ("peer-cert-file", "peer.crt"),
+            ("peer-key-file", "peer.key"),
+            ("peer-trusted-ca-file", "peer-ca.crt"),
+        ];
+        let flags = files.map(|(flag, file)| self.flag(flag, file));
+        flags.into_iter().chain(["--client-cert-auth=true".into()]).collect()
+    }
+
+    fn start(&self, size: usize, more: &[&str]) -> Cluster {
+        let flags = self.flags();
+        let flags: Vec<_> = flags.iter().map(String::as_str).chain(more.iter().copied()).collect();
+        let mut cluster = Cluster::unstarted(size).with_flags(&flags);
+        cluster.start_all();
+
+        // `Cluster::wait_for_features` would ask in plaintext.
+        let config = self.config("alice");
+        for address in cluster.endpoints() {
+            wait_for("the feature level", || {
+                let deadline = Deadline::after(TIMEOUT);
+                let mut connection = Connection::open_with(&address, &config, &deadline).unwrap();
+                let reply = connection.call(Rpc::Time, &deadline).ok()?.reply;
+                matches!(reply, RpcReply::Time(Some(_))).then_some(())
+            });
+        }
+        cluster
+    }
+
+    fn config(&self, name: &str) -> Config {
+        let [cert, key] = ["crt", "key"].map(|end| self.pki.path(&format!("{name}.{end}")));
+        let mut options = Options::default();
+        options.identity = Some(KeyFiles::new(cert, key));
+        options.trusted_ca_file = Some(self.pki.path("ca.crt"));
+        let mut config = Config::default().with_timeout(TIMEOUT);
+        config.tls = Some(ClientTls::load(options).unwrap());
+        config
+    }
+}
+
+/// Adds the user root, without a password, and enables authentication.
+fn enable_authentication(root: &mut Client) {
+    root.add_user(ROOT, None).unwrap();
+    grant_root(root, ROOT);
+    root.change_auth(AuthCommand::Enable).unwrap();
+}
+
+fn grant_root(root: &mut Client, user: &str) {
+    root.change_auth(AuthCommand::GrantRole { user: user.into(), role: ROOT.into() }).unwrap();
+}
+
+fn open(address: &str, config: &Config) -> Arc<dyn Transport> {
+    let socket = Arc::new(TcpStream::connect(address).unwrap());
+    config.tls.as_ref().unwrap().connect(socket, address, TIMEOUT).unwrap()
+}
+
+/// Returns the whole response to a JSON request, or to a GET if the body is empty.
+fn https(address: &str, config: &Config, path: &str, body: &str) -> String {
+    let (stream, mut response) = (open(address, config), String::new());
+    let method = if body.is_empty() { "GET" } else { "POST" };
+    let head = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    (&*stream).write_all((head + body).as_bytes()).unwrap();
+    (&*stream).read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn a_cluster_replicates_forwards_joins_and_rejoins_over_tls() {
+    let files = Files::new();
+    let small_log = ["--log-keep-entries=5", "--log-keep-size=64KiB", "--log-segment-size=64KiB"];
+    let (mut cluster, config) = (files.start(3, &small_log), files.config("alice"));
+    let kv = Kv::with_config([format!("https://{}", cluster.client_address(1))], config.clone())
+        .unwrap();
+    // Each is far larger than a record of TLS, and than the buffer of a socket.
+    let value: Vec<u8> =
+        (0..250_000_u32).flat_map(|it| it.wrapping_mul(0x9e37_79b9).to_le_bytes()).collect();
+    for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        kv.put(key, &value).unwrap();
+    }
+    assert!(*kv.get("h").unwrap().unwrap().value == *value);
+    // At least two of them are followers, which forward the write.
+    for address in (1..=3).map(|id| cluster.client_address(id)) {
+        let response = https(&address, &config, "/v3/kv/put", r#"{"key":"eA=="}"#);
+        assert!(response.contains("200 OK"), "{response}");
+        let pair = https(&address, &config, "/v3/kv/range", r#"{"key":"YQ=="}"#);
+        assert!(pair.len() > value.len() && pair.trim_end().ends_with('}'));
+    }
+    let members = https(&cluster.client_address(1), &config, "/v3/cluster/member/list", "{}");
+    assert!(members.contains("https://") && !members.contains("http://"), "{members}");
+
+    let has_all = |address: &str| {
+        let count = r#"{"key":"AA==","range_end":"AA==","count_only":true,"serializable":true}"#;
+        https(address, &config, "/v3/kv/range", count).contains(r#""count":"9""#).then_some(())
+    };
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.data_dir(3)).unwrap();
+    cluster.restart(3);
+    wait_for("the data on the emptied node", || has_all(&cluster.client_address(3)));
+
+    let newcomer = cluster.join(&[1], &["--learner"]);
+    cluster.wait_until_ready(newcomer);
+    wait_for("the data on the new node", || has_all(&cluster.client_address(newcomer)));
+}
+
+#[test]
+fn a_waiting_node_tells_its_reason_only_to_clients_that_it_would_admit() {
+    let files = Files::new();
+    let (mut cluster, config) = (files.start(3, &[]), files.config("alice"));
+    crate::lifecycle::lobby::make_node_2_wait(&mut cluster, &[]);
+    let address = cluster.client_address(2);
+    let ask = |config| Client::with_config([&address], config).unwrap().status(&address);
+    wait_for("the wait", || ask(config.clone()).err()?.waiting_reason().map(drop));
+    assert!(https(&address, &config, "/readyz", "").contains("503 Service Unavailable"));
+    let plain = ask(Config::default()).unwrap_err();
+    assert!(plain.to_string().contains("requires TLS"), "{plain}");
+    assert_eq!(get(&address, "/readyz").0, 400);
+    let stranger = ask(files.config("peer")).unwrap_err();
+    assert_eq!(stranger.waiting_reason(), None, "{stranger}");
+}
+
+#[test]
+fn the_common_name_is_the_user_unless_a_login_replaces_it() {
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let mut cluster = files.start(1, &[]);
+    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let open = |name| Connection::open_with(&address, &files.config(name), &deadline).unwrap();
+    let may_read = |it: &mut Connection| it.call(Rpc::Range(Range::key("k")), &deadline).is_ok();
+    let is_served = |name| {
+        https(&address, &files.config(name), "/v3/kv/put", r#"{"key":"eA=="}"#).contains("200 OK")
+    };
+    // It is opened before its user exists.
+    let mut of_root = open(ROOT);
+    let mut root = Client::with_config([&address], files.config(ROOT)).unwrap();
+    enable_authentication(&mut root);
+    root.add_user("alice", None).unwrap();
+    assert!(may_read(&mut of_root) && is_served(ROOT));
+    for name in ["alice", "bob"] {
+        assert!(!may_read(&mut open(name)) && !is_served(name), "{name}");
+    }
+    let login = Rpc::Auth(Box::new(AuthCall::Login(Credentials::password("alice", "wrong"))));
+    assert!(of_root.call(login, &deadline).is_err() && !may_read(&mut of_root));
+
+    cluster.kill(1);
+    let mut command = server();
+    let unnamed = cluster.command(1);
+    command.args(unnamed.get_args().filter(|it| *it != "--client-cert-auth=true"));
+    cluster.restart_as(1, command);
+    assert!(!is_served(ROOT), "without the flag, a certificate names no user");
+}
+
+#[test]
+fn a_follower_that_lacks_the_user_of_a_certificate_catches_up_before_it_denies() {
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let cluster = files.start(3, &[]);
+    let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
+    let mut root = Client::with_config(&addresses, files.config(ROOT)).unwrap();
+    enable_authentication(&mut root);
+    let leader = root.range(&Range::key("k")).unwrap().header.node_id;
+    let follower = if leader == 1 { 2 } else { 1 };
+    let deadline = Deadline::after(TIMEOUT);
+    let calls = || [Rpc::Status, Rpc::Range(Range::key("k"))];
+    let mut of_bob =
+        Connection::open_with(&addresses[follower - 1], &files.config("bob"), &deadline).unwrap();
+    let mut needs_login = |meanwhile: &mut dyn FnMut()| {
+        for call in calls() {
+            of_bob.queue(call, &deadline).unwrap();
+        }
+        of_bob.flush(&deadline).unwrap();
+        meanwhile();
+        let mut error = || of_bob.next_response(&deadline).unwrap().into_result().err();
+        [error(), error()].map(|it| it.as_ref().is_some_and(RpcError::needs_login))
+    };
+    wait_for("the denial", || (needs_login(&mut || {}) == [true; 2]).then_some(()));
+
+    cluster.signal(follower, Signal::STOP);
+    root.add_user("bob", None).unwrap();
+    grant_root(&mut root, "bob");
+    // The requests are there when it wakes up, and the user is not yet applied.
+    assert_eq!(needs_login(&mut || cluster.signal(follower, Signal::CONT)), [false; 2]);
+}
+
+#[test]
+fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
+    let files = Files::new();
+    let probes = free_address();
+    let cluster = files.start(1, &["--metrics-bind", &probes]);
+    let (address, deadline) = (cluster.client_address(1), Deadline::after(TIMEOUT));
+    let failure = |address, config: &Config| {
+        Connection::open_with(address, config, &deadline).unwrap_err().to_string()
+    };
+    assert!(failure(&address, &Config::default()).contains("requires TLS"));
+    assert!(matches!(get(&address, "/health"), (400, why) if why.contains("requires TLS")));
+    assert!(failure(&address, &files.config("peer")).contains("does not trust the issuer"));
+    cluster.wait_for_log(1, r#"the certificate "CN=peer" is issued by "CN=peer-ca""#);
+    assert!(failure(&probes, &files.config("alice")).contains("does not use TLS"));
+
+    let mut of_bob = Connection::open_with(&address, &files.config("bob"), &deadline).unwrap();
+    of_bob.call(Rpc::Status, &deadline).unwrap();
+    files.pki.revoke("crl", &files.ca, &["bob"]);
+    wait_for("the revocation", || of_bob.call(Rpc::Status, &deadline).err());
+    assert!(failure(&address, &files.config("bob")).contains("as revoked"));
+
+    // The client gets its alert before the node counts the rejection.
+    let has_all = |metrics: &String| metrics.contains("kv_client_handshakes_rejected_total 4\n");
+    let metrics = wait_for("four rejections", || Some(get(&probes, "/metrics").1).filter(has_all));
+    assert!(metrics.contains("kv_tls_expiry_timestamp_seconds{port=\"raft\"}"), "{metrics}");
+    assert_eq!([get(&probes, "/livez").0, get(&probes, "/v3/kv/range").0], [200, 404]);
+}
+
+#[test]
+fn stalled_handshakes_displace_each_other_and_no_client() {
+    let files = Files::new();
+    let mut cluster = Cluster::unstarted(1);
+    // This leaves 64 connections for clients, of which each thread may have 8 in their handshake.
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 320 && exec \"$@\"", "sh"]);
+    let mut command = programs::wrap(limited, &cluster.command(1));
+    command.args(files.flags());
+    cluster.restart_as(1, command);
+    let (address, config) = (cluster.client_address(1), files.config("alice"));
+    let deadline = Deadline::after(TIMEOUT);
+    let mut connected = Connection::open_with(&address, &config, &deadline).unwrap();
+    let stall = |_| {
+        let mut socket = TcpStream::connect(&address).unwrap();
+        let _ = socket.write_all(&[22, 3, 1, 2, 0]);
+        socket
+    };
+    let _stalled: Vec<_> = (0..200).map(stall).collect();
+    cluster.wait_for_log(1, "it has the oldest of 8 unfinished handshakes");
+    connected.call(Rpc::Status, &deadline).unwrap();
+    Kv::with_config([&address], config).unwrap().put("key", "value").unwrap();
+}
+
+#[test]
+fn nodes_without_a_valid_certificate_are_kept_out_and_told_why() {
+    let files = Files::new();
+    // With short election timeouts, node 1 campaigns before the test checks that it has not won.
+    let mut cluster = Cluster::unstarted(3).with_preset_timing();
+    let peer = |name: &str| {
+        let [cert, key] = ["crt", "key"].map(|end| format!("{name}.{end}"));
+        [
+            ("peer-cert-file", &*cert),
+            ("peer-key-file", &*key),
+            ("peer-trusted-ca-file", "peer-ca.crt"),
+        ]
+        .map(|(flag, file)| files.flag(flag, file))
+    };
+    cluster.restart_with(1, &peer("peer").each_ref().map(String::as_str));
+    let mut stranger = cluster.command(2);
+    stranger.args(peer("alice"));
+    cluster.spawn_as(2, stranger);
+    cluster.wait_for_log(1, r#"the certificate "CN=alice" is issued by "CN=ca""#);
+    cluster.wait_for_log(2, r#"the other side rejected the certificate "CN=alice""#);
+    cluster.spawn(3);
+    // Node 1 may have a cluster, for all that they know.
+    for id in [2, 3] {
+        cluster.wait_for_log(id, "do not match, so this node cannot ask it");
+    }
+    let status = cluster.client().status(&cluster.client_address(1)).unwrap();
+    assert_ne!(status.reply.node.role, Role::Leader);
+}
+
+#[test]
+fn a_running_cluster_moves_to_tls_without_a_failed_write() {
+    let (files, mut cluster) = (Files::new(), Cluster::start(3));
+    let (flags, plain) = (files.flags(), cluster.kv());
+    let addresses: Vec<_> = (1..=3).map(|id| cluster.client_address(id)).collect();
+    let encrypted = Kv::with_config(&addresses, files.config("alice")).unwrap();
+    for (step, kv) in [("accept", &plain), ("dial", &plain), ("require", &encrypted)] {
+        let is_done = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let restarts = scope.spawn(|| {
+                let flags: Vec<_> =
+                    flags.iter().map(String::as_str).chain(["--tls", step]).collect();
+                for id in 1..=3 {
+                    cluster.stop(id);
+                    cluster.restart_with(id, &flags);
+                }
+                is_done.store(true, Ordering::Relaxed);
+            });
+            while !is_done.load(Ordering::Relaxed) && !restarts.is_finished() {
+                kv.put("key", step).unwrap();
+            }
+        });
+        kv.put("key", step).unwrap();
+        let members = https(&addresses[0], &files.config("alice"), "/v3/cluster/member/list", "{}");
+        assert!(members.contains(r#""clientURLs":["https://"#), "{step}: {members}");
+    }
+    assert!(Connection::open(&addresses[0], &Deadline::after(TIMEOUT)).is_err());
+}
+
+#[test]
+fn self_signed_certificates_need_no_files_and_the_one_for_clients_is_kept() {
+    let mut cluster = Cluster::unstarted(2).with_flags(&["--auto-tls", "--peer-auto-tls"]);
+    cluster.start_all();
+    let mut options = Options::default();
+    let both =
+        (1..=2).map(|id| fs::read_to_string(cluster.data_dir(id).join("fixtures/client/cert.pem")));
+    let trusted = cluster.directory().join("both.pem");
+    fs::write(&trusted, both.collect::<Result<String, _>>().unwrap()).unwrap();
+    options.trusted_ca_file = Some(trusted);
+    let mut config = Config::default().with_timeout(TIMEOUT);
+    config.tls = Some(ClientTls::load(options).unwrap());
+    cluster.kill(1);
+    cluster.restart(1);
+    Kv::with_config([cluster.client_address(1)], config).unwrap().put("key", "value").unwrap();
+}
+
+#[test]
+fn flags_that_would_protect_less_than_they_suggest_are_rejected() {
+    let files = Files::new();
+    let [cert, key, ca, _, peer_cert, peer_key, ..] = &files.flags()[..] else { panic!() };
+    for (flags, remedy) in [
+        (&[cert, key, "--client-cert-auth"][..], "needs --trusted-ca-file"),
+        (&[ca], "add --cert-file"),
+        (&[peer_cert, peer_key], "needs --peer-trusted-ca-file"),
+        (&["--peer-auto-tls", "--peer-client-cert-auth"], "needs certificates"),
+        (&["--tls=require"], "needs certificates"),
+        (&[cert, &files.flag("key-file", "bob.key")], "is not the key of"),
+    ] {
+        let (code, said) = rejected(single_node(&files.pki.path("data")).0.args(flags));
+        assert!(code == Some(2) && said.contains(remedy), "{flags:?}: {said}");
+    }
+}
+
+#[test]
+fn kv_cli_uses_tls_for_every_connection_and_passes_it_to_its_children() {
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+    let cli = |arguments: &[&str]| {
+        let mut command = programs::cli(&[format!("https://{}", cluster.client_address(1))]);
+        // `watch` sets this variable for its command, so it must not name a key file.
+        run(command
+            .env("KV_KEY", "/a/key")
+            .args(tls.map(|(flag, file)| files.flag(flag, file)))
+            .args(arguments))
+    };
+    let program = programs::path("kv-cli");
+    let child = program.to_str().unwrap();
+    assert_eq!(cli(&["lock", "name", "--", child, "put", "key", "value"]).0, Some(0));
+    assert_eq!(cli(&["get", "key"]).1, "value\n");
+    assert_eq!(cli(&["bench", "--total", "200", "--connections", "2"]).0, Some(0));
+    files.pki.write("crl", "damaged");
+    wait_until("the finding", || cli(&["doctor"]).1.contains("TLS file of the client port"));
+    let check = |file| cli(&["cert", "check", files.pki.path(file).to_str().unwrap()]);
+    assert_eq!([check("alice.crt").0, check("bob.crt").0, check("crl").0], [0, 3, 2].map(Some));
+    let check = |file, key, own: &str| {
+        let mut command = programs::command(&program);
+        command.env("KV_CERT", files.pki.path(own)).env("KV_CERT_KEY", files.pki.path("alice.key"));
+        run(command.args(["cert", "check"]).arg(files.pki.path(file)).args(key)).0
+    };
+    assert_eq!(check("bob.crt", None, "alice.crt"), Some(0), "the key is that of another file");
+    assert_eq!(check("bob.crt", None, "bob.crt"), Some(3));
+    assert_eq!(check("bob.crt", Some(files.flag("key", "alice.key")), "alice.crt"), Some(3));
+    let join = format!("kv-server --join {} ", cluster.raft_address(1));
+    assert!(cli(&["member", "add"]).1.starts_with(&join));
+}
+
+#[test]
+fn a_node_that_joins_through_a_client_port_is_told_to_use_the_raft_address() {
+    let files = Files::new();
+    let cluster = files.start(1, &[]);
+    for flags in [files.flags(), Vec::new()] {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut command, _) = single_node(directory.path());
+        command.args(flags).args(["--join", &cluster.client_address(1)]);
+        Process::spawn(&mut command).wait_for_log("Raft address");
+    }
+}
+
+#[test]
+fn a_saved_login_needs_its_certificate_and_its_protection_and_children_inherit_the_user() {
+    let files = Files::new();
+    files.pki.issue(ROOT, &files.ca);
+    let cluster = files.start(1, &["--tls=accept"]);
+    let address = [cluster.client_address(1)];
+    let mut root = Client::with_config(&address, files.config(ROOT)).unwrap();
+    enable_authentication(&mut root);
+    root.add_user("ann", Some("secret".to_owned().into())).unwrap();
+    grant_root(&mut root, "ann");
+    files.pki.write("password", "secret");
+    let cli = |certificate: Option<&str>, words: &str| {
+        let mut command = programs::cli(&address);
+        command.env("XDG_STATE_HOME", cluster.directory()).current_dir(files.pki.path(""));
+        if let Some(name) = certificate {
+            command.args(format!("--cacert ca.crt --cert {name}.crt --key {name}.key").split(' '));
+        }
+        let (_, out, error) = run(command.args(words.split(' ')));
+        out + &error
+    };
+    let in_child = format!(
+        "--user ann --password-file password lock name -- env -C / {} auth status",
+        programs::path("kv-cli").display()
+    );
+    for (certificate, words, said) in [
+        (Some("bob"), &*in_child, "you are ann"),
+        (Some("bob"), "login ann --password-file password", "logged in as ann"),
+        (Some("./bob"), "auth status", "you are ann"),
+        (Some(ROOT), "auth status", "you are root"),
+        (Some("bob"), "--insecure-skip-tls-verify auth status", "you are not logged in"),
+        (None, "auth status", "you are not logged in"),
+    ] {
+        let output = cli(certificate, words);
+        assert!(output.contains(said), "{certificate:?} {words}: {output}");
+    }
+}
+
+#[test]
+fn status_and_doctor_tell_a_node_that_is_cut_off_from_one_that_rejects_the_client() {
+    let files = Files::new();
+    let mut cluster = Cluster::unstarted(3);
+    // Node 3 has a certificate of the wrong authority, so the leader is one of the others.
+    // An empty node would wait for a peer that it cannot ask, so node 3 gets its log alone.
+    for (id, peer) in [(3, "/alice."), (1, "/peer."), (2, "/peer."), (3, "/alice.")] {
+        if id == 1 {
+            cluster.kill(3);
+        }
+        files.pki.issue(&format!("server{id}"), &files.ca);
+        let own = |flag: &String| {
+            flag.replace("/peer.", peer).replace("/server.", &format!("/server{id}."))
+        };
+        let flags: Vec<_> = files.flags().iter().map(own).collect();
+        cluster.restart_with(id, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    let addresses = [1, 2, 3].map(|id| cluster.client_address(id));
+    let cli = |name| {
+        let tls = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
+        let tls = tls.map(|(flag, file)| files.flag(flag, file));
+        run(programs::cli(&addresses).args(tls).arg(name))
+    };
+    wait_for("the findings", || {
+        let (code, out, _) = cli("doctor");
+        let found = ["node 3: it has no leader", "node 1: it cannot connect to node 3\n"];
+        (code == Some(3) && found.iter().all(|it| out.contains(it))).then_some(())
+    });
+
+    // The leader's client port gets a certificate of the wrong authority.
+    let client = Client::with_config(&addresses, files.config("alice")).unwrap();
+    let leader = wait_for("a leader", || client.status(&addresses[0]).ok()?.reply.node.leader);
+    let leader = usize::try_from(leader).unwrap();
+    for end in ["crt", "key"] {
+        files.pki.write(&format!("server{leader}.{end}"), files.pki.read(&format!("peer.{end}")));
+    }
+    wait_for("a status without the leader", || {
+        let (code, out, _) = cli("status");
+        (code == Some(0) && out.contains("2 of 3 nodes up; node ")).then_some(())
+    });
+}
+
+#[test]
+fn an_import_reads_an_etcd_that_demands_a_certificate() {
+    let files = Files::new();
+    let (old, new) = (files.start(1, &[]), Cluster::start(1));
+    Kv::with_config([old.client_address(1)], files.config("alice")).unwrap().put("k", "v").unwrap();
+    let import = |flags: &[(&str, &str)]| {
+        let mut command = programs::cli(&[new.client_address(1)]);
+        command.args(["import", "--now", "--from-etcd", &old.client_address(1)]);
+        run(command.args(flags.iter().map(|(flag, file)| files.flag(flag, file))))
+    };
+    let flags = [("etcd-cacert", "ca.crt"), ("etcd-cert", "bob.crt"), ("etcd-key", "bob.key")];
+    for (count, cause) in [(0, "add --etcd-cacert"), (1, "certificate")] {
+        let (code, _, said) = import(&flags[..count]);
+        assert!(code == Some(4) && said.contains(cause), "{said}");
+    }
+    let (code, _, said) = import(&flags);
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(&*new.kv().get("k").unwrap().unwrap().value, b"v");
+}

@@ -1,0 +1,6 @@
+//! Backups, archives, restores and recovery.
+
+mod archives;
+mod backups;
+pub(crate) mod recover;
+pub(crate) mod restore;

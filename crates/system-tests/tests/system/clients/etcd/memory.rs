@@ -1,0 +1,129 @@
+//! The memory that watches and long reads take in a node.
+
+use std::io::{BufRead, BufReader};
+use std::thread;
+
+use kv_gateway::etcd::messages::WatchRequestRequestUnion::CreateRequest;
+use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse, WatchCreateRequest};
+use kv_proto::Setting;
+use kv_testkit::etcd::long_list::{KEYS, all, begin_json, filled, finish_json, pairs, pairs_of};
+use kv_testkit::etcd::watch::{HUGE_KEYS, ask, events, keys, next, write_huge_revision};
+use kv_testkit::etcd::{PUT, RANGE, Served, connect, put, range};
+use kv_testkit::http::begin_post;
+use kv_testkit::{Cluster, peak_memory_bytes};
+
+use crate::clients::resident_kib;
+
+#[test]
+fn ten_thousand_watches_take_little_memory_and_the_stalled_half_holds_up_no_other() {
+    const HALF: usize = 5000;
+    const BATCH: usize = 50;
+    let Served { cluster, mut client } = Served::start(1);
+    let before = resident_kib(&cluster);
+    let key = |number: usize| format!("key/{number:04}").into();
+    let mut clients = [(); 2].map(|()| {
+        // A client sends only while it waits. Without a call, the node could give up on the second
+        // connection's handshake while the first one opens its streams.
+        let mut client = connect(&cluster, 1);
+        client.call::<PutResponse>(PUT, &put("other", "")).unwrap();
+        client
+    });
+    let [mut reading, mut stalled] =
+        clients.each_mut().map(|it| it.open_many("/etcdserverpb.Watch/Watch", HALF).unwrap());
+
+    // In batches, because ten thousand round trips are slow on a busy machine.
+    for first in (0..HALF).step_by(BATCH) {
+        for number in first..first + BATCH {
+            let own = WatchCreateRequest { key: key(number), ..WatchCreateRequest::default() };
+            ask(&mut reading[number], CreateRequest(own));
+            ask(&mut stalled[number], CreateRequest(keys("key/", "key0")));
+        }
+        for number in first..first + BATCH {
+            assert!(next(&mut reading[number]).created);
+            assert!(next(&mut stalled[number]).created);
+        }
+    }
+
+    // These are a gigabyte of events for the stalled streams.
+    let mut revisions = Vec::new();
+    for number in (0..HALF).step_by(25) {
+        let put = PutRequest { key: key(number), value: vec![0; 1000].into(), ..put("", "") };
+        let revision = client.call::<PutResponse>(PUT, &put).unwrap().header.unwrap().revision;
+        assert_eq!(events(&next(&mut reading[number]))[0].2, revision);
+        revisions.push(revision);
+    }
+    let taken = resident_kib(&cluster) - before;
+    println!("they take {taken} KiB");
+    assert!(taken < 300_000, "{taken} KiB");
+    // One of them continues, and has missed nothing.
+    let mut seen = Vec::new();
+    stalled.truncate(1);
+    while seen.len() < revisions.len() {
+        seen.extend(events(&next(&mut stalled[0])).iter().map(|(.., revision)| *revision));
+    }
+    assert_eq!(seen, revisions);
+}
+
+#[test]
+fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
+    let mut served = Served::start(1);
+    let whole = write_huge_revision(&mut served);
+    for key in ["other/1", "other/2"] {
+        served.cluster.client().put(key.as_bytes(), &vec![0; 100_000]).unwrap();
+    }
+    served.cluster.set(Setting::MaxAnswerMemory, 4 << 20);
+    served.cluster.set(Setting::CacheSize, 1 << 20);
+    let (address, revision) = (served.cluster.client_address(1), whole.start_revision);
+    let options = r#""key":"YQ==","range_end":"bQ==","prev_kv":true"#;
+    let request = format!(r#"{{"create_request":{{{options},"start_revision":{revision}}}}}"#);
+    let pause = |_| {
+        let mut watch = BufReader::new(begin_post(&address, "/v3/watch", "", &request));
+        let mut head = Vec::new();
+        while !head.ends_with(br#""events":["#) {
+            assert!(watch.read_until(b'[', &mut head).unwrap() > 0);
+        }
+        watch
+    };
+    let before_kib = resident_kib(&served.cluster);
+    let mut paused: Vec<_> = (0..20).map(pause).collect();
+    // Each line has 16 MB.
+    let grown_mib = resident_kib(&served.cluster).saturating_sub(before_kib) >> 10;
+    assert!(grown_mib < 150, "{grown_mib} MiB");
+    let listed = served.range(&range("other", "other0"));
+    assert_eq!(listed.kvs.len(), 2, "they block no large read");
+    let rest = paused.remove(0).lines().map(Result::unwrap).take_while(|it| !it.contains("bGFzdA"));
+    assert_eq!(rest.map(|it| it.matches("prev_kv").count()).sum::<usize>(), HUGE_KEYS);
+}
+
+#[test]
+fn many_lists_wait_their_turn_in_little_memory_and_small_reads_do_not() {
+    const CLIENTS: usize = 8;
+    let mut served = filled(Cluster::start(1));
+    served.put("small", "value");
+    // The caches of the node fill with the first list.
+    served.range(&all());
+    let cluster = &served.cluster;
+    let before_bytes = peak_memory_bytes(cluster.pid(1));
+    // None of these reads its response for now.
+    let mut stalled: Vec<_> = (0..CLIENTS).map(|_| begin_json(cluster)).collect();
+    thread::scope(|scope| {
+        for _ in 0..CLIENTS {
+            scope.spawn(|| {
+                let response = connect(cluster, 1).call(RANGE, &all()).unwrap();
+                assert!(pairs_of(&response) == pairs());
+            });
+            scope.spawn(|| {
+                let mut client = cluster.client();
+                let pages = client.list(b"key/");
+                assert_eq!(pages.map(|page| page.unwrap().reply.kvs.len()).sum::<usize>(), KEYS);
+            });
+        }
+        for _ in 0..20 {
+            served.client.call::<RangeResponse>(RANGE, &range("small", "")).unwrap();
+        }
+    });
+    assert!(finish_json(stalled.remove(0)) == pairs(), "it continues where it has stopped");
+    // Whole responses would take 300 MB. The allocator keeps some memory for each thread.
+    let grown_bytes = peak_memory_bytes(cluster.pid(1)) - before_bytes;
+    assert!(grown_bytes < 80 << 20, "{} MiB more", grown_bytes >> 20);
+}

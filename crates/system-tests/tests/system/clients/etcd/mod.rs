@@ -1,0 +1,9 @@
+//! etcd's API, where a test needs the processes of the nodes. Most of its tests are in
+//! `kv-server/tests/in_process/etcd`.
+
+mod failover;
+mod many_keys;
+mod members;
+mod memory;
+mod stopping;
+mod threads;

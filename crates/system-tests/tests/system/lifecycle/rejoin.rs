@@ -1,0 +1,67 @@
+//! `--rejoin`: nodes that have lost their data directory.
+
+use std::fs;
+
+use kv_testkit::{Cluster, rejected, wait_for};
+
+use crate::lifecycle::fixtures::IMPATIENT_REJOIN;
+use crate::storage::snapshots::{
+    MANY, SHORT_LOG, assert_there, installs, is_log_cut, put_many, while_writing,
+};
+
+#[test]
+fn a_wiped_node_is_rebuilt_while_writes_go_on_and_votes_again() {
+    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
+    put_many(&cluster, 0, MANY);
+    for wiped in [cluster.leader(), cluster.leader() % 3 + 1] {
+        wait_for("the log to be cut", || is_log_cut(&cluster, wiped).then_some(()));
+        let before = installs(&cluster, wiped);
+        while_writing(&mut cluster, MANY, |cluster| {
+            cluster.kill(wiped);
+            fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
+            cluster.leader();
+            cluster.restart_with(wiped, &["--rejoin"]);
+            wait_for("a snapshot", || (installs(cluster, wiped) > before).then_some(()));
+            cluster.wait_for_log(wiped, "can vote again");
+        });
+        cluster.wait_until_equal();
+        // A majority exists only with this node.
+        let other = wiped % 3 + 1;
+        cluster.kill(other);
+        assert_there(&cluster, (0..MANY).step_by(100));
+        cluster.restart(other);
+        cluster.wait_until_equal();
+    }
+}
+
+#[test]
+fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
+    let mut cluster = Cluster::start(3);
+    put_many(&cluster, 0, 50);
+    let wiped = cluster.leader();
+    let away = wiped % 3 + 1;
+    cluster.kill(wiped);
+    cluster.kill(away);
+    fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
+    let (code, said) = rejected(cluster.command(wiped).args(IMPATIENT_REJOIN));
+    assert_eq!(code, Some(1), "{said}");
+    let silent = format!("n{away} at {}", cluster.raft_address(away));
+    assert!(said.contains(&silent) && said.contains("start the others first"), "{said}");
+    // Without the flag, it waits for that node.
+    cluster.spawn(wiped);
+    cluster.wait_for_log(wiped, "is waiting to rejoin");
+    cluster.restart(away);
+    cluster.wait_until_equal();
+    assert_there(&cluster, 0..50);
+}
+
+#[test]
+fn the_flag_has_no_effect_with_an_existing_log() {
+    let mut cluster = Cluster::start(3);
+    put_many(&cluster, 0, 50);
+    cluster.kill_all();
+    for id in 1..=3 {
+        cluster.restart_with(id, &["--rejoin"]);
+    }
+    assert_there(&cluster, 0..50);
+}

@@ -1,0 +1,262 @@
+//! Nodes that are started as etcd.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+
+use kv_client::{Kv, Options};
+use kv_gateway::etcd::messages::{
+    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, MemberAddRequest, MemberAddResponse,
+    MemberPromoteRequest, MemberPromoteResponse, StatusRequest, StatusResponse,
+};
+use kv_proto::admin::Alarm;
+use kv_proto::{Compact, RpcError, Setting};
+use kv_testkit::grpc::Client;
+use kv_testkit::http::get;
+use kv_testkit::programs::server;
+use kv_testkit::{TIMEOUT, rejected, run, wait_for, wait_for_ok};
+
+use crate::migration::fixtures::{AsEtcd, EXISTING};
+
+#[test]
+fn a_copy_with_another_initial_cluster_never_calls_the_original() {
+    let names = ['a', 'b', 'c'];
+    let mut original = AsEtcd::new();
+    original.start("abc", "abc", &[]);
+    original.kv('a').put("key", "").unwrap();
+    original.kill("abc");
+
+    let mut copy = AsEtcd::new();
+    let ports = names.map(|name| {
+        fs::rename(original.data_dir(name), copy.data_dir(name)).unwrap();
+        std::net::TcpListener::bind(original.peer_address(name).replace("localhost", "127.0.0.1"))
+    });
+    for _ in 0..2 {
+        copy.start("abc", "abc", &[]);
+        assert!(names.iter().all(|name| copy.kv(*name).get("key").unwrap().is_some()));
+        copy.kill("abc");
+    }
+    for port in ports.map(Result::unwrap) {
+        port.set_nonblocking(true).unwrap();
+        assert_eq!(port.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}
+
+#[test]
+fn compaction_by_revision_leaves_a_burst_of_writes_readable() {
+    let mut etcd = AsEtcd::new();
+    let flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=2"];
+    etcd.start("a", "a", &flags);
+    let mut client =
+        kv_client::Client::new([etcd.client_address('a')], Options { timeout: TIMEOUT }).unwrap();
+    let mut first = kv_proto::Range::key("key");
+    first.options.revision = Some(client.put(b"key", b"").unwrap().header.revision);
+    // With --keep-revisions alone, the history is checked several times meanwhile.
+    for _ in 0..30 {
+        client.put(b"key", b"").unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    assert_eq!(client.range(&first).unwrap().reply.kvs[0].version, 1);
+}
+
+#[test]
+fn a_cluster_grows_as_kubeadm_grows_it_and_lists_its_members_as_given() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("b", "b", &["--max-txn-ops=200"]);
+    etcd.kv('b').put("k", "v").unwrap();
+    assert_eq!(get(&etcd.metrics_address('b'), "/readyz").0, 200);
+    let mut client = etcd.grpc('b');
+    let peer_urls = vec![etcd.peer_url('a'), "http://spare.example:1".into()];
+    let add = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true };
+    let added: MemberAddResponse = client.call("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
+    let added = added.member.unwrap();
+    assert_eq!((&*added.name, &added.peer_urls), ("", &peer_urls));
+    etcd.start("a", "ab", &EXISTING);
+    assert!(etcd.members('a')[1].is_learner);
+    // A learner is promoted only once it has caught up.
+    wait_for_ok("the promotion", || {
+        let promote = MemberPromoteRequest { id: added.id };
+        client.call::<MemberPromoteResponse>("/etcdserverpb.Cluster/MemberPromote", &promote)
+    });
+    etcd.kill("ba");
+
+    // The flags of the first start are outdated by now.
+    etcd.spawn("b", "b", &[]);
+    etcd.spawn("a", "ab", &EXISTING);
+    etcd.wait_until_serving("ab");
+    let members = etcd.members('a');
+    assert_eq!(members.len(), 2);
+    for (member, name) in members.into_iter().zip(['b', 'a']) {
+        assert_eq!((member.name, member.is_learner), (name.to_string(), false));
+        let founded = vec![etcd.peer_url('b')];
+        assert_eq!(&member.peer_urls, if name == 'a' { &peer_urls } else { &founded });
+        assert_eq!(member.client_urls, [etcd.client_url(name), format!("http://{name}.example:1")]);
+    }
+    assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
+    let [set, _] = etcd.kv('a').with(kv_client::Client::settings).unwrap().reply;
+    assert_eq!(set.get(Setting::MaxTxnOps), Some(200));
+}
+
+#[test]
+fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
+    let mut etcd = AsEtcd::new();
+    for (name, initial) in [("a", "abc"), ("b", "cba"), ("c", "bca")] {
+        etcd.spawn(name, initial, &[]);
+    }
+    etcd.wait_until_serving("abc");
+    etcd.kv('a').put("k", "v").unwrap();
+    etcd.kill("b");
+    fs::remove_dir_all(etcd.data_dir('b')).unwrap();
+    etcd.start("b", "abc", &[]);
+    let names = |etcd: &AsEtcd| etcd.members('b').into_iter().map(|it| it.name).collect::<Vec<_>>();
+    assert_eq!(names(&etcd), ["a", "b", "c"]);
+    etcd.kill("abc");
+
+    let data = etcd.data_dir('b');
+    let recoveries = || {
+        let files = fs::read_dir(&data).unwrap().map(Result::unwrap);
+        files.filter(|it| it.file_name().to_string_lossy().starts_with("before-recovery")).count()
+    };
+    let force = "--force-new-cluster";
+    let (code, _) = rejected(etcd.command('b', "abc").args([force, "--tls-min-version=9"]));
+    assert_ne!(code, Some(0));
+    assert_eq!(recoveries(), 0);
+    for flags in [&[force][..], &[force], &[]] {
+        etcd.start("b", "abc", flags);
+        assert_eq!((names(&etcd), recoveries()), (vec!["b".to_owned()], 1));
+        assert_eq!(&*etcd.kv('b').get("k").unwrap().unwrap().value, b"v");
+        etcd.kill("b");
+    }
+}
+
+#[test]
+fn a_forced_cluster_has_no_member_that_was_added_and_never_started() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &[]);
+    let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('b')], is_learner: false };
+    let mut client = etcd.grpc('a');
+    client.call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
+    assert_eq!(etcd.members('a').len(), 2);
+    etcd.stop('a');
+    etcd.start("a", "a", &["--force-new-cluster"]);
+    assert_eq!(etcd.members('a').len(), 1);
+}
+
+/// The list of an installer has the members in another order than their ids, or only this one.
+#[test]
+fn an_emptied_member_that_was_added_later_rejoins_although_its_flags_call_it_a_founder() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("bc", "bc", &[]);
+    etcd.kv('b').put("k", "v").unwrap();
+    etcd.start("a", "abc", &EXISTING);
+    wait_for("its vote", || etcd.members('b').iter().all(|it| !it.is_learner).then_some(()));
+    let empty = |etcd: &mut AsEtcd| {
+        etcd.kill("a");
+        fs::remove_dir_all(etcd.data_dir('a')).unwrap();
+    };
+    let assert_back = |etcd: &AsEtcd| {
+        let members: Vec<_> = etcd.members('a').into_iter().map(|it| (it.id, it.name)).collect();
+        assert_eq!(members, [(1, "b".into()), (2, "c".into()), (3, "a".into())]);
+        assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
+    };
+    empty(&mut etcd);
+    etcd.start("a", "abc", &[]);
+    assert_back(&etcd);
+    empty(&mut etcd);
+    // A slower heartbeat makes it listen longer for the others, on a machine that is busy.
+    etcd.start("a", "a", &["--heartbeat-interval=250", "--election-timeout=1250"]);
+    assert_back(&etcd);
+
+    // Now nobody can tell it at its start.
+    etcd.kill("bc");
+    empty(&mut etcd);
+    etcd.spawn("a", "abc", &[]);
+    wait_for("its start", || Client::connect(&etcd.client_address('a')).ok());
+    etcd.start("bc", "bc", &[]);
+    etcd.wait_until_serving("a");
+    assert_back(&etcd);
+}
+
+#[test]
+fn the_version_and_the_native_options_are_printed_without_a_start() {
+    let etcd = |flags: &[&str]| run(server().arg("etcd").args(flags));
+    assert!(etcd(&["--version"]).1.starts_with("etcd Version: 3.7."));
+    let (code, printed, _) = etcd(&["--print-config", "-auto-compaction-retention", "8"]);
+    assert!(code == Some(0) && printed.contains("keep-time = \"8h\""), "{printed}");
+    let (code, _, said) = etcd(&["--wal-dir=/elsewhere"]);
+    assert!(code == Some(2) && said.contains("--wal-dir"), "{said}");
+}
+
+/// Overwrites a key until the quota rejects that.
+fn fill(kv: &Kv) {
+    let error = (0..1000).find_map(|_| kv.put("k", [0; 4096]).err()).expect("a rejection");
+    assert_eq!(error.rpc_error(), Some(RpcError::Alarm(Alarm::NoSpace)));
+}
+
+#[test]
+fn the_alarm_of_the_quota_stays_until_it_is_disarmed() {
+    let mut etcd = AsEtcd::new();
+    let quota = ["--quota-backend-bytes=100000"];
+    etcd.start("ab", "ab", &quota);
+    fill(&etcd.kv('a'));
+    etcd.kill("ab");
+
+    etcd.start("ab", "ab", &quota);
+    let mut client = etcd.grpc('b');
+    let mut status = || -> StatusResponse {
+        etcd.members('b');
+        client.call("/etcdserverpb.Maintenance/Status", &StatusRequest::default()).unwrap()
+    };
+    let full = status();
+    assert!(full.db_size_in_use > full.db_size_quota && full.db_size_quota == 100_000, "{full:?}");
+    etcd.kv('a').compact(Compact::Keep(0)).unwrap();
+    let compacted = status();
+    assert!(compacted.db_size_in_use < 5000 && compacted.errors[0].contains("NOSPACE"));
+    let metrics = get(&etcd.metrics_address('b'), "/metrics").1;
+    assert!(metrics.contains(&format!("_in_use_in_bytes {}\n", compacted.db_size_in_use)));
+    assert!(metrics.contains("etcd_server_quota_backend_bytes 100000\n"), "{metrics}");
+    assert!(get(&etcd.metrics_address('b'), "/health").1.contains("ALARM NOSPACE"));
+    etcd.kv('b').delete("k").unwrap();
+    status();
+    let metrics = get(&etcd.metrics_address('b'), "/metrics").1;
+    assert!(metrics.contains("etcd_mvcc_delete_total 1\n"), "{metrics}");
+    assert_eq!(get(&etcd.metrics_address('b'), "/readyz").0, 200, "a restart would not help");
+    assert!(etcd.kv('a').put("k", "v").is_err());
+    let mut call = |request: AlarmRequest| -> AlarmResponse {
+        client.call("/etcdserverpb.Maintenance/Alarm", &request).unwrap()
+    };
+    for raised in call(AlarmRequest::default()).alarms {
+        let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+        call(AlarmRequest { action, member_id: raised.member_id, alarm });
+    }
+    etcd.kv('a').put("k", "v").unwrap();
+}
+
+#[test]
+fn clients_reach_a_node_by_unix_socket_and_without_tls_where_a_url_allows_it() {
+    let mut etcd = AsEtcd::new();
+    let (open, secure) = (etcd.client_url('a'), etcd.client_address('b'));
+    let urls = format!("{open},https://{secure},unix://open.sock,unixs:secure.sock");
+    let flags = ["--auto-tls", "--listen-client-urls", &urls, "--advertise-client-urls", &urls];
+    let directory = etcd.directory().to_owned();
+    let socket = |name| directory.join(name);
+    let ask = |name| {
+        let (mut stream, mut response) =
+            (UnixStream::connect(socket(name)).unwrap(), String::new());
+        stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    };
+    // A killed node leaves its sockets behind.
+    etcd.start("a", "a", &flags);
+    etcd.kill("a");
+    etcd.start("a", "a", &flags);
+    assert!(ask("open.sock").contains(r#""health":"true""#));
+    assert!(ask("secure.sock").contains("requires TLS"));
+    assert!(get(&secure, "/health").1.contains("requires TLS"));
+    assert_eq!(etcd.members('a')[0].client_urls.join(","), urls);
+    // Installers take these for the sign that the member has started before.
+    assert!(["member/snap/db", "member/wal"].iter().all(|it| etcd.data_dir('a').join(it).exists()));
+    etcd.stop('a');
+    assert!(!socket("open.sock").exists());
+}

@@ -1,0 +1,8 @@
+//! Data and flags that come from etcd, or from a released version.
+
+mod etcd_members;
+mod etcd_mode;
+mod etcd_restore;
+mod fixtures;
+mod released;
+mod takeover;

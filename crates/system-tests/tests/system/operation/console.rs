@@ -1,0 +1,62 @@
+//! The web console's calls while nodes are down, paused or catching up.
+
+use std::thread;
+use std::time::Duration;
+
+use kv_testkit::http::console_call;
+use kv_testkit::{Cluster, Signal, wait_for, wait_until};
+use serde_json::{Value, json};
+
+use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_cut, is_receiving, put_many};
+
+#[test]
+fn slow_requests_are_listed_by_the_node_that_served_them() {
+    // The threshold is a third of the maximum. A pause of that length must not cause an election.
+    let timing = ["--election-timeout-min=3s", "--election-timeout-max=4s"];
+    let mut cluster = Cluster::start_with(3, &timing);
+    let (leader, mut client) = (cluster.leader(), cluster.client());
+    client.put(b"key", b"value").unwrap();
+    let (address, follower) = (cluster.client_address(leader), leader % 3 + 1);
+    cluster.kill(follower);
+    let (_, response) = console_call(&address, None, "slow", &json!({}));
+    assert_eq!(response[follower.to_string()], Value::Null);
+
+    // A write waits for the only other node, which is paused for longer than the threshold.
+    let other = follower % 3 + 1;
+    let threshold = response[leader.to_string()]["thresholdMillis"].as_f64().unwrap();
+    let last_index = || cluster.status(leader).unwrap().last_index;
+    let before = last_index();
+    cluster.signal(other, Signal::STOP);
+    thread::scope(|scope| {
+        scope.spawn(|| client.put(b"key", b"late").unwrap());
+        wait_until("the write to reach the leader", || last_index() > before);
+        thread::sleep(Duration::from_secs_f64(1.3 * threshold / 1e3));
+        cluster.signal(other, Signal::CONT);
+    });
+
+    wait_for("a slow put", || {
+        let (_, response) = console_call(&address, None, "slow", &json!({}));
+        let mut all =
+            response.as_object()?.values().filter_map(|it| it["requests"].as_array()).flatten();
+        all.any(|it| it["operation"] == "put" && it["millis"].as_f64() >= Some(threshold))
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_node_that_is_catching_up_plans_no_put_back() {
+    let mut cluster =
+        Cluster::start_with(3, &[&SHORT_LOG[..], &["--snapshot-rate", "16KiB"]].concat());
+    let to = cluster.client().put(b"app/a", b"good").unwrap().header.revision.to_string();
+    cluster.wait_until_equal();
+    let behind = cluster.leader() % 3 + 1;
+    cluster.stop(behind);
+    cluster.client().put(b"app/a", b"bad").unwrap();
+    put_many(&cluster, 0, MANY);
+    wait_until("the log to be cut", || is_log_cut(&cluster, cluster.leader()));
+    cluster.restart(behind);
+    wait_until("the snapshot", || is_receiving(&cluster, behind));
+    let request = json!({ "prefix": "YXBwLw==", "to": to });
+    let (status, plan) = console_call(&cluster.client_address(behind), None, "plan", &request);
+    assert_ne!(status, 200, "{plan}");
+}

@@ -1,0 +1,44 @@
+//! How `kv-cli` and the console report an unhealthy cluster.
+
+use kv_gateway::etcd::messages::{AlarmAction, AlarmRequest, AlarmResponse, AlarmType};
+use kv_proto::{Import, Revision};
+use kv_testkit::grpc::Client;
+use kv_testkit::http::{console_call, get};
+use kv_testkit::{Cluster, programs, run};
+
+fn raise_alarm(cluster: &Cluster, id: usize) {
+    let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
+    let request = AlarmRequest { action, alarm, member_id: id as u64 };
+    let mut client = Client::connect(&cluster.client_address(id)).unwrap();
+    client.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &request).unwrap();
+}
+
+#[test]
+fn status_doctor_and_console_fail_if_writes_are_rejected_or_may_reach_another_cluster() {
+    let (cluster, other) = (Cluster::start(1), Cluster::start(1));
+    let own = [cluster.client_address(1)];
+    let expect_in_console = |problem: &str| {
+        let (_, page) = console_call(&own[0], None, "cluster", &serde_json::json!({}));
+        let is_named = page["findings"].to_string().contains(problem);
+        assert!(page["state"] == "rejects_writes" && is_named, "{page}");
+    };
+    let expect = |endpoints: &[String], problem: &str| {
+        for name in ["status", "doctor"] {
+            let (code, out, _) = run(programs::cli(endpoints).arg(name));
+            assert!(code == Some(3) && out.contains(problem), "{name}: {code:?}\n{out}");
+        }
+    };
+    assert_eq!(run(programs::cli(&own).arg("status")).0, Some(0));
+    expect(&[cluster.client_address(1), other.client_address(1)], "different clusters");
+
+    let mut import = Import::default();
+    import.revision = Revision::new(5);
+    cluster.client().import(&import).unwrap();
+    expect(&own, "an import is in progress");
+    expect_in_console("an import is in progress");
+    assert_eq!(get(&own[0], "/readyz").0, 200, "the import must still reach the node");
+
+    raise_alarm(&cluster, 1);
+    expect(&own, "the alarm NOSPACE");
+    expect_in_console("the alarm NOSPACE");
+}

@@ -1,0 +1,15 @@
+//! Snapshots, and disks that are damaged, full or failing.
+
+mod compaction;
+pub(crate) mod damage;
+mod divergence;
+mod failing_disk;
+mod full_disk;
+mod history;
+mod interrupted;
+mod memory;
+mod names;
+mod removed_files;
+mod repairs;
+pub(crate) mod snapshots;
+mod values;

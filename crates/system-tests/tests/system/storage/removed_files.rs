@@ -1,0 +1,58 @@
+//! Data files that are removed while a node runs.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use kv_testkit::Cluster;
+use kv_testkit::workload::put_all;
+
+/// Such a node would otherwise acknowledge writes that are lost when its process ends.
+#[test]
+fn a_node_whose_files_are_removed_stops_and_names_the_file() {
+    thread::scope(|scope| {
+        // The node may create a file meanwhile.
+        scope.spawn(|| stops_after("", |dir| while fs::remove_dir_all(dir).is_err() {}));
+        scope.spawn(|| stops_after("", |dir| fs::rename(dir, dir.with_extension("old")).unwrap()));
+        scope.spawn(|| stops_after(".log", remove_segments));
+        scope.spawn(|| {
+            stops_after("state.manifest", |dir| {
+                fs::remove_file(dir.join("state.manifest")).unwrap();
+            });
+        });
+    });
+}
+
+fn remove_segments(dir: &Path) {
+    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    let segments = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    segments.for_each(|path| fs::remove_file(path).unwrap());
+}
+
+fn stops_after(missing: &str, remove: impl Fn(&Path)) {
+    let mut cluster = Cluster::start(1);
+    put_all(&cluster, 0, 5);
+    let dir = cluster.data_dir(1);
+    remove(&dir);
+    assert_eq!(cluster.wait_for_exit(1).code(), Some(1));
+    let said = cluster.log(1);
+    let reason = said.lines().next_back().unwrap_or_default();
+    for part in [&*dir.to_string_lossy(), missing, "was removed", "--rejoin"] {
+        assert!(reason.contains(part), "{part:?} is missing: {reason}");
+    }
+}
+
+/// The log removes and renames its segments all the time.
+#[test]
+fn a_node_continues_when_it_removes_its_own_files() {
+    let flags = ["--log-segment-size", "1MiB", "--log-keep-entries", "50"];
+    let mut cluster = Cluster::start_with(1, &flags);
+    let begun = Instant::now();
+    let mut number = 0;
+    // Long enough for two checks.
+    while begun.elapsed() < Duration::from_secs(7) {
+        put_all(&cluster, number, number + 100);
+        number += 100;
+    }
+    assert!(cluster.is_running(1), "{}", cluster.log(1));
+}
