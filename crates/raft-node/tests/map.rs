@@ -59,7 +59,7 @@ impl Drop for Process {
 /// A port that is followed by three free ones.
 fn free_ports() -> u16 {
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    // Lower ports belong to other tests that run concurrently: see docs/hacking.md.
+    // Lower ports belong to the clusters of `kv-testkit`.
     let first = 31_000 + u16::try_from(std::process::id() % 1_500).expect("it is small");
     (first..).step_by(4).find(|port| (1..=3).all(|id| is_free(port + id))).expect("there are some")
 }

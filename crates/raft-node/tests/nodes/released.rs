@@ -1,5 +1,5 @@
-//! A typed state of a released version, which every later version must open completely.
-//! `tests/released/README.md` lists the commands that wrote it.
+//! Typed states of released versions, which every later version must open completely.
+//! `tests/released/README.md` lists the commands that wrote them.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::backups::restored;
 use crate::{Cluster, TIMEOUT};
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/typed-0.1.2.tar.gz");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
 
 /// The sample has the names of these fields and variants, so they must not change.
 #[derive(Default, Serialize, Deserialize)]
@@ -46,10 +46,11 @@ fn deposit(account: &str, amount: u64) -> Order {
 }
 
 /// Returns a stopped cluster with the sample's directory and `backup`.
-fn unpack() -> Cluster<Typed<Bank>> {
+fn unpack(version: &str) -> Cluster<Typed<Bank>> {
     let cluster = Cluster::unstarted(1, |_| Typed::new(Bank::default()));
+    let sample = format!("{SAMPLES}/typed-{version}.tar.gz");
     let unpacked =
-        Command::new("tar").args(["-xzf", SAMPLE, "-C"]).arg(cluster.dir.path()).status();
+        Command::new("tar").args(["-xzf", &sample, "-C"]).arg(cluster.dir.path()).status();
     assert!(unpacked.expect("tar runs").success());
     cluster
 }
@@ -64,9 +65,8 @@ fn assert_content(node: &Node<Typed<Bank>>, expected: &[(&str, u64)]) {
     assert_eq!(node.read(|bank| bank.balances.clone()), Ok(expected.collect()));
 }
 
-#[test]
-fn a_typed_state_of_version_0_1_2_opens_with_its_snapshot_and_its_log() {
-    let mut cluster = unpack();
+fn assert_directory_opens(version: &str) {
+    let mut cluster = unpack(version);
     let mut settings = crate::settings(1, cluster.members.clone(), cluster.dir.path());
     settings.listener = cluster.listeners.remove(&1);
     settings.timeout = TIMEOUT;
@@ -74,9 +74,28 @@ fn a_typed_state_of_version_0_1_2_opens_with_its_snapshot_and_its_log() {
     assert_content(&node, &[("ann", 101), ("bob", 25)]);
 }
 
-#[test]
-fn a_typed_backup_of_version_0_1_2_becomes_a_new_cluster() {
-    let old = unpack();
+fn assert_backup_restores(version: &str) {
+    let old = unpack(version);
     let new = restored(&old.dir.path().join("backup"), |_| Typed::new(Bank::default()));
     assert_content(&new.nodes[&2], &[("ann", 100), ("bob", 25), ("cy", 3)]);
+}
+
+#[test]
+fn a_typed_state_of_version_0_1_2_opens_with_its_snapshot_and_its_log() {
+    assert_directory_opens("0.1.2");
+}
+
+#[test]
+fn a_typed_backup_of_version_0_1_2_becomes_a_new_cluster() {
+    assert_backup_restores("0.1.2");
+}
+
+#[test]
+fn a_typed_state_of_version_0_2_0_opens_with_its_snapshot_and_its_log() {
+    assert_directory_opens("0.2.0");
+}
+
+#[test]
+fn a_typed_backup_of_version_0_2_0_becomes_a_new_cluster() {
+    assert_backup_restores("0.2.0");
 }
