@@ -86,6 +86,13 @@ fn remove_keys(authority: &mut Authority) {
 
 /// Turns the tables of a state into those of its backup.
 pub(crate) fn remove_secrets(tables: &mut Tables) {
+    // A replay that has applied no entry still has the tables of its backup. A second pass would
+    // find no keyring and erase the IDs of the CAs, so the cluster would be restored without TLS.
+    let has_secrets = !tables.get(TOKEN_KEY).is_empty() || !tables.get(KEYRING).is_empty();
+    if !has_secrets && !tables.get(STAND_INS).is_empty() {
+        return;
+    }
+
     // All three were decoded when the store was opened, or written by it.
     let token_key = Secret::from(String::from_utf8_lossy(tables.get(TOKEN_KEY)));
     let mut keyring = Keyring::decode(tables.get(KEYRING)).unwrap_or_default();
