@@ -1,8 +1,8 @@
-//! Writes the commands and flags of a program as a page of Markdown.
+//! Writes the whole help of a program and its subcommands as a page of Markdown.
 
 use std::io::{self, Write};
 
-use clap::builder::StyledStr;
+use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
 
 pub(crate) fn write(program: &mut Command, out: &mut impl Write) -> io::Result<()> {
@@ -16,7 +16,9 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
     if let Some(about) = command.get_long_about().or(command.get_about()) {
         writeln!(out, "\n{}", escape(about))?;
     }
-    // Flags of every command are listed once, with the program.
+    write_verbatim(&command.clone().render_usage(), out)?;
+
+    // Global flags are listed once, with the program.
     let is_listed = |arg: &&Arg| {
         let is_builtin = ["help", "version"].contains(&arg.get_id().as_str());
         !arg.is_hide_set() && !is_builtin && (is_program || !arg.is_global_set())
@@ -25,35 +27,87 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
         if place == 0 {
             writeln!(out, "\n| argument | meaning |\n| --- | --- |")?;
         }
-        let row = [format!("`{arg}`"), meaning(arg)].map(|cell| cell.replace('|', "\\|"));
+        let row = [spelling(arg), meaning(arg)].map(|cell| cell.replace('|', "\\|"));
         writeln!(out, "| {} |", row.join(" | "))?;
     }
+
+    // Grammars, examples and exit codes follow the options, and rely on their alignment.
+    if let Some(text) = command.get_after_long_help().or(command.get_after_help()) {
+        write_verbatim(text, out)?;
+    }
+
     let is_shown = |it: &&Command| !it.is_hide_set() && it.get_name() != "help";
     let mut commands = command.get_subcommands().filter(is_shown);
     commands.try_for_each(|it| describe(it, &format!("{path} {}", it.get_name()), out))
 }
 
+fn write_verbatim(text: &StyledStr, out: &mut impl Write) -> io::Result<()> {
+    writeln!(out, "\n```text\n{}\n```", text.to_string().trim_end())
+}
+
+fn spelling(arg: &Arg) -> String {
+    match (arg.get_short(), arg.get_long()) {
+        (Some(short), Some(_)) => format!("`-{short}`, `{arg}`"),
+        _ => format!("`{arg}`"),
+    }
+}
+
 fn meaning(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help()).map(escape).unwrap_or_default();
-    let mut text = help.replace("\n\n", ". ").replace('\n', " ").replace(".. ", ". ");
-    if !arg.get_action().takes_values() {
-        return text;
-    }
-    let values = arg.get_possible_values();
-    let values: Vec<_> = values.iter().filter(|it| !it.is_hide_set()).collect();
-    if !values.is_empty() && !arg.is_hide_possible_values_set() {
-        let names: Vec<_> = values.iter().map(|it| it.get_name()).collect();
-        text = format!("{text} [one of: {}]", names.join(", "));
-    }
-    match arg.get_default_values() {
-        [value] if !arg.is_hide_default_value_set() => {
-            format!("{text} [default: {}]", value.display())
+    let mut parts = vec![help.replace("\n\n", ". ").replace('\n', " ").replace(".. ", ". ")];
+
+    if arg.get_action().takes_values() {
+        let values = arg.get_possible_values();
+        let choices: Vec<_> = values.iter().filter(|it| !it.is_hide_set()).map(choice).collect();
+        if !choices.is_empty() && !arg.is_hide_possible_values_set() {
+            parts.push(format!("[one of: {}]", choices.join(", ")));
         }
-        _ => text,
+
+        if let [value] = arg.get_default_values()
+            && !arg.is_hide_default_value_set()
+        {
+            parts.push(format!("[default: {}]", value.display()));
+        }
+    }
+
+    if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
+        parts.push(format!("[env: `{}`]", variable.display()));
+    }
+    parts.join(" ")
+}
+
+fn choice(value: &PossibleValue) -> String {
+    match value.get_help() {
+        Some(help) => format!("`{}` ({})", value.get_name(), escape(help)),
+        None => format!("`{}`", value.get_name()),
     }
 }
 
 /// Otherwise a placeholder would be taken for HTML, and a wildcard for emphasis.
 fn escape(text: &StyledStr) -> String {
     text.to_string().replace('<', "\\<").replace('*', "\\*")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_has_everything_that_help_prints() {
+        let soil = Arg::new("soil").short('s').long("soil").env("MOLE_SOIL").help("Where to dig");
+        let soil = soil.value_parser([PossibleValue::new("clay").help("Slow")]);
+        let dig = Command::new("dig").arg(soil).after_help("Steps:\n  down <N>\n");
+
+        let mut page = Vec::new();
+        write(&mut Command::new("mole").subcommand(dig), &mut page).unwrap();
+        let page = String::from_utf8(page).unwrap();
+
+        for expected in [
+            "Usage: mole dig [OPTIONS]",
+            "| `-s`, `--soil <soil>` | Where to dig [one of: `clay` (Slow)] [env: `MOLE_SOIL`] |",
+            "```text\nSteps:\n  down <N>\n```",
+        ] {
+            assert!(page.contains(expected), "{expected:?} is not in {page}");
+        }
+    }
 }
