@@ -9,20 +9,28 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
+use libtest_mimic::{Arguments, Trial};
+
 /// Number of lines that the first run prints before it is killed.
 const LINES: usize = 8;
 
 /// Set in the environment of the processes that run as the example.
 const IS_EXAMPLE: &str = "DURABLE_COUNTER_EXAMPLE";
 
-fn main() -> Result<ExitCode, Box<dyn Error>> {
+fn main() -> ExitCode {
     if std::env::var_os(IS_EXAMPLE).is_some() {
-        return Ok(example::main());
+        return example::main();
     }
-    the_count_goes_on_after_the_whole_cluster_was_killed()?;
-    invalid_arguments_print_the_usage()?;
-    println!("a counter survives the death of the whole cluster");
-    Ok(ExitCode::SUCCESS)
+
+    let tests = vec![
+        Trial::test("the_count_goes_on_after_the_whole_cluster_was_killed", || {
+            Ok(the_count_goes_on_after_the_whole_cluster_was_killed()?)
+        }),
+        Trial::test("invalid_arguments_print_the_usage", || {
+            Ok(invalid_arguments_print_the_usage()?)
+        }),
+    ];
+    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }
 
 fn command() -> std::io::Result<Command> {

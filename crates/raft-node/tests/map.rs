@@ -16,6 +16,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use libtest_mimic::{Arguments, Trial};
+
 /// How often a request is repeated: for more than a minute.
 const ATTEMPTS: usize = 60;
 
@@ -64,7 +66,7 @@ fn free_ports() -> u16 {
     (first..).step_by(4).find(|port| (1..=3).all(|id| is_free(port + id))).expect("there are some")
 }
 
-/// Asks the nodes in turn until one has the answer.
+/// Asks the nodes in turn until one succeeds. Every request here follows a start or a kill.
 fn ask(nodes: &mut [Process], line: &str) -> String {
     let mut last = String::new();
     for attempt in 0..ATTEMPTS {
@@ -90,14 +92,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     } else if is_set("LEDGER_PORT") {
         return ledger::main();
     }
-    a_map_survives("MAP_PORT");
-    a_map_survives("DISK_MAP_PORT");
-    println!("both maps survive the death of each node, and the loss of a disk");
-    a_ledger_moves_no_money_twice();
-    println!("a ledger applies each transfer once, whichever node is killed");
-    a_ledger_is_upgraded_and_rolled_back_under_load();
-    println!("a ledger is upgraded node by node, and rolled back half-way");
-    Ok(())
+
+    let tests = vec![
+        trial("a_map_survives_each_kill_and_a_lost_disk", || a_map_survives("MAP_PORT")),
+        trial("a_disk_map_survives_each_kill_and_a_lost_disk", || a_map_survives("DISK_MAP_PORT")),
+        trial("a_ledger_moves_no_money_twice", a_ledger_moves_no_money_twice),
+        trial(
+            "a_ledger_is_upgraded_and_rolled_back_under_load",
+            a_ledger_is_upgraded_and_rolled_back_under_load,
+        ),
+    ];
+    // One at a time, because all of them get the same ports.
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, tests).exit()
+}
+
+fn trial(name: &str, test: fn()) -> Trial {
+    Trial::test(name, move || {
+        test();
+        Ok(())
+    })
 }
 
 fn a_ledger_moves_no_money_twice() {
