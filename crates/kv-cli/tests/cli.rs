@@ -5,7 +5,20 @@ use kv_testkit::programs;
 
 #[test]
 fn help_and_bad_input_are_what_they_were() {
-    trycmd::TestCases::new().case("tests/cli/*.trycmd");
+    const IS_ISOLATED: &str = "TEST_HAS_CLEAN_ENVIRONMENT";
+
+    if std::env::var_os(IS_ISOLATED).is_some() {
+        trycmd::TestCases::new().case("tests/cli/*.trycmd");
+    } else {
+        // trycmd cannot remove variables, and the developer's own would change the output.
+        let mut this_test = programs::command(std::env::current_exe().unwrap());
+        this_test.args(["--exact", "cli::help_and_bad_input_are_what_they_were"]);
+        let output = this_test.env(IS_ISOLATED, "1").output().unwrap();
+
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stdout.contains("ok. 1 passed"), "{stdout}{stderr}");
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl Desk {
         shell.args(["-ec", &script]).current_dir(&self.home).env_remove("VISUAL");
         shell
             .env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli"))
-            .env("SERVER", &self.server.client_address(1));
+            .env("SERVER", self.server.client_address(1));
         shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.client_address(1)));
         let output = shell.env("XDG_STATE_HOME", self.home.path()).env("TMPDIR", self.home.path());
         let output = output.output().unwrap();

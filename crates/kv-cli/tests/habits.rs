@@ -167,7 +167,13 @@ fn the_credentials_of_etcdctl_count_beside_endpoints_or_are_named() {
     let desk = Desk::new();
     let sh = |script| format!("unset ETCDCTL_ENDPOINTS; {script}");
     desk.fails(&sh("ETCDCTL_CACERT=gone.crt kv --endpoints https://$SERVER get k"), 2, "gone.crt");
-    desk.fails(&sh("ETCDCTL_CERT=gone.pem kv --endpoints https://$SERVER get k"), 2, "gone.pem");
+
+    // A minimal system has no CAs of its own, and that error would come first.
+    let ca = rcgen::generate_simple_self_signed([]).unwrap().cert;
+    std::fs::write(desk.home.path().join("ca.crt"), ca.pem()).unwrap();
+    let get = "ETCDCTL_CACERT=ca.crt ETCDCTL_CERT=gone.pem kv --endpoints https://$SERVER get k";
+    desk.fails(&sh(get), 2, "gone.pem");
+
     // What has worked without TLS still does.
     let plain = desk.sh(&sh("ETCDCTL_CACERT=gone.crt kv --endpoints $SERVER put k v"));
     assert_eq!((plain.code, &*plain.err), (0, ""));

@@ -226,7 +226,7 @@ fn a_program_runs_under_a_lock_and_its_exit_code_is_passed_on() {
     assert!(missing.err.starts_with("kv-cli: cannot run /no/such/program: "), "{missing:?}");
     // A write that arrives after the lock was lost is refused.
     let file = node.folder.path().join("environment");
-    let save = format!("echo \"$KV_LOCK_KEY $KV_LOCK_TOKEN\" > {}", file.display());
+    let save = format!("echo \"$KV_LOCK_KEY $KV_LOCK_TOKEN\" > '{}'", file.display());
     node.expect(&[(&command(&save), 0, "")]);
     let saved = std::fs::read_to_string(&file).expect("it was written");
     let (key, token) = saved.trim().split_once(' ').expect("two words");
@@ -238,7 +238,7 @@ fn a_program_runs_under_a_lock_and_its_exit_code_is_passed_on() {
 fn a_program_ends_with_the_command_that_holds_its_lock() {
     let node = Node::start();
     let file = node.folder.path().join("id");
-    let script = format!("echo $$ > {}; echo ready; exec sleep 600", file.display());
+    let script = format!("echo $$ > '{}'; echo ready; exec sleep 600", file.display());
     let mut lock = node.spawn(&["lock", "jobs", "--", "sh", "-c", &script]);
     assert_eq!(lock.line(), "ready\n");
     let id = std::fs::read_to_string(&file).expect("it was written");

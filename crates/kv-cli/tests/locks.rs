@@ -68,7 +68,7 @@ fn revoke(node: &Node, key: &str) {
 fn terminal(node: &Node) -> Person {
     let mut shell = programs::command("setsid");
     shell.args(["--ctty", "bash", "--norc", "--noprofile", "+o", "history", "-i"]);
-    shell.current_dir(node.folder.path()).env("KV_ENDPOINTS", &node.server.client_address(1));
+    shell.current_dir(node.folder.path()).env("KV_ENDPOINTS", node.server.client_address(1));
     Person::running(shell.env("KV_TIMEOUT", "20s").env("kv", env!("CARGO_BIN_EXE_kv-cli")))
 }
 
@@ -116,7 +116,7 @@ fn in_a_terminal_workers_do_not_outlive_the_lock() {
     ];
     for (name, ttl, disturb) in cases {
         let mut person = terminal(&node);
-        person.types(format!("$kv lock {name} --ttl {ttl} -- sh -c '{WORK}'\n").as_bytes());
+        person.types(format!("\"$kv\" lock {name} --ttl {ttl} -- sh -c '{WORK}'\n").as_bytes());
         let workers = Workers::wait_for(&node);
         disturb(&mut person);
         wait_until(name, || workers.are_gone());
@@ -127,7 +127,7 @@ fn in_a_terminal_workers_do_not_outlive_the_lock() {
 fn workers_do_not_outlive_a_command_that_traps_ctrl_c() {
     let node = Node::start();
     let mut person = terminal(&node);
-    person.types(format!("$kv lock job -- sh -c 'trap \"exit 1\" INT; {WORK}'\n").as_bytes());
+    person.types(format!("\"$kv\" lock job -- sh -c 'trap \"exit 1\" INT; {WORK}'\n").as_bytes());
     let workers = Workers::wait_for(&node);
     person.types(b"\x03");
     wait_until("the end of the workers", || workers.are_gone());
@@ -138,7 +138,7 @@ fn a_command_reads_both_its_input_and_the_terminal() {
     let node = Node::start();
     let mut person = terminal(&node);
     let ask = "read a; echo asks-$a; read b < /dev/tty; echo got-$b";
-    person.types(format!("echo data | $kv lock job -- sh -c '{ask}'\n").as_bytes());
+    person.types(format!("echo data | \"$kv\" lock job -- sh -c '{ask}'\n").as_bytes());
     person.sees("asks-data");
     person.types(b"secret\n");
     person.sees("got-secret");

@@ -179,7 +179,9 @@ fn a_file_of_another_kind_is_rejected_with_the_command_that_loads_it() {
         (&["import", "--from-snapshot", &export], format!("kv-cli import {export}")),
     ] {
         let import = run(&server, arguments);
-        assert!(import.code == 2 && import.err.contains(&command), "{import:?}");
+        // The message quotes a path that contains a space.
+        let unquoted = import.err.replace(['\'', '"'], "");
+        assert!(import.code == 2 && unquoted.contains(&command), "{import:?}");
     }
 }
 
