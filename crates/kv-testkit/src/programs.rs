@@ -34,7 +34,7 @@ pub fn path(name: &str) -> PathBuf {
 /// Such variables could point a test at a real cluster.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    command.stdin(Stdio::null()).env_remove("RUST_LOG");
+    command.stdin(Stdio::null()).env_remove("RUST_LOG").env_remove("COLUMNS");
 
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();

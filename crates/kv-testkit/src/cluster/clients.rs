@@ -98,8 +98,16 @@ impl Cluster {
     /// Waits for a leader, and returns its number.
     #[track_caller]
     pub fn leader(&self) -> usize {
-        let leads = |node: &usize| self.status(*node).is_some_and(|it| it.role == Role::Leader);
-        wait_for("a leader", || self.running_nodes().find(leads))
+        // A paused node must not use up the whole wait.
+        let client = self.client_with_timeout(POLL_TIMEOUT);
+        let status = |node| Some(client.status(&self.client_address(node)).ok()?.reply.node);
+
+        wait_for("a leader", || {
+            // A deposed leader keeps its role until it hears of the newer term.
+            let statuses = self.running_nodes().filter_map(|node| Some((node, status(node)?)));
+            let leaders = statuses.filter(|(_, status)| status.role == Role::Leader);
+            leaders.max_by_key(|(_, status)| status.term).map(|(node, _)| node)
+        })
     }
 
     /// Waits until the running nodes know that the cluster has raised its feature level. Until

@@ -1,13 +1,14 @@
 //! Starts, stops and kills the nodes of a [`Cluster`], and reads their logs.
 
-use std::fs;
+use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 
 use super::in_process::InProcess;
 use super::{Cluster, Instance};
 use crate::process::{read_log, ready_node_id, spawn_with_log};
-use crate::{Process, Signal, send_signal, wait_for, wait_until};
+use crate::{Process, Signal, is_free, send_signal, wait_for, wait_until};
 
 /// Starting nodes.
 impl Cluster {
@@ -97,9 +98,25 @@ impl Cluster {
     pub fn stop(&mut self, node: usize) {
         match self.node_mut(node).instance.take() {
             Some(Instance::Spawned(mut process)) => process.stop(),
-            Some(Instance::InProcess(server)) => drop(server),
+            Some(Instance::InProcess(server)) => {
+                drop(server);
+                self.wait_until_released(node);
+            }
             None => panic!("node {node} is not running"),
         }
+    }
+
+    /// Waits until a stopped in-process node could start again. A child that another test is
+    /// spawning holds copies of the node's sockets and of its lock, until the child calls `exec`.
+    fn wait_until_released(&self, node: usize) {
+        for address in [self.raft_address(node), self.client_address(node)] {
+            let port = address.parse::<SocketAddr>().unwrap().port();
+            wait_until("the node's port to be free", || is_free(port));
+        }
+
+        let lock = File::open(self.data_dir(node).join("lock")).unwrap();
+        wait_until("the node's lock to be free", || lock.try_lock().is_ok());
+        lock.unlock().unwrap();
     }
 
     /// Kills a node with SIGKILL, if it is running.

@@ -307,7 +307,11 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if thread::panicking() {
+        // Clients fail over, so a test can get all its results although a node has crashed.
+        let has_panic = !self.is_in_process
+            && self.numbers().any(|node| self.log(node).contains("panicked at"));
+
+        if thread::panicking() || has_panic {
             for node in self.numbers() {
                 eprintln!("\n--- node {node}: {}", self.describe(node));
                 if !self.is_in_process {
@@ -322,9 +326,27 @@ impl Drop for Cluster {
                 server.begin_shutdown();
             }
         }
+
+        assert!(!has_panic || thread::panicking(), "a node has panicked: see its log above");
     }
 }
 
 fn to_strings(flags: &[&str]) -> Vec<String> {
     flags.iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a node has panicked")]
+    fn a_panic_of_a_node_fails_a_test_that_has_not_noticed_it() {
+        let mut node = Command::new("echo");
+        node.arg("thread \"apply\" panicked at store.rs:1:1");
+
+        let mut cluster = Cluster::unstarted(1);
+        cluster.spawn_as(1, node);
+        cluster.wait_for_exit(1);
+    }
 }

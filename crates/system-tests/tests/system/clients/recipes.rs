@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_client::kv_proto::{EventKind, Revision, Watch};
 use kv_client::recipes::Wait;
-use kv_testkit::{Cluster, TIMEOUT, wait_for, wait_for_ok};
+use kv_testkit::{Cluster, TIMEOUT, wait_for};
 
 const TTL: Duration = Duration::from_secs(5);
 
@@ -61,8 +61,7 @@ fn a_lock_has_one_holder_at_a_time_while_leaders_are_killed() {
             let (kv, is_held, highest, rounds) = (kv.clone(), &is_held, &highest, &rounds);
             scope.spawn(move || {
                 for _ in 0..ROUNDS {
-                    // A lease whose answer was lost with the leader ends by itself.
-                    let held = wait_for_ok("the lock", || kv.lock("jobs", TTL));
+                    let held = kv.lock("jobs", TTL).unwrap();
                     assert!(!is_held.swap(true, Ordering::SeqCst), "there are two holders");
                     let token = held.token().get();
                     assert!(highest.swap(token, Ordering::SeqCst) < token);

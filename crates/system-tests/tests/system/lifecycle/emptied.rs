@@ -42,12 +42,12 @@ fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     let mut cluster = three_of_which_one_is_emptied();
     cluster.restart(3);
     cluster.spawn(2);
-    let mut client = cluster.client_with_timeout(Duration::from_secs(1));
-    wait_for("the emptied node to wait", || {
-        let found = is_there(&mut client, 0);
-        assert_ne!(found, Some(false), "an acknowledged write is gone");
-        cluster.log(2).contains("is waiting").then_some(())
-    });
+    cluster.wait_for_log(2, "is waiting");
+
+    // The timeout spans several elections.
+    let mut client = cluster.client_with_timeout(Duration::from_secs(6));
+    assert_eq!(is_there(&mut client, 0), None, "the two nodes serve without the writes");
+
     cluster.restart(1);
     cluster.wait_until_equal();
     assert_there(&cluster, 0..WRITES);

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use kv_proto::{KeyValue, Range};
+use kv_testkit::Cluster;
 use kv_testkit::workload::{StopOnDrop, incompressible};
-use kv_testkit::{Cluster, wait_for_ok};
 
 const KEYS: u32 = 600;
 
@@ -126,9 +126,10 @@ fn a_single_node_that_finds_damaged_values_rebuilds_them_from_its_log() {
             file.write_all_at(&[!byte[0]], at).unwrap();
         }
     }
-    let mut client = cluster.client_with_timeout(Duration::from_millis(500));
+    // The node restarts when it finds the damage, and the client retries the read by itself.
+    let mut client = cluster.client();
     for number in 0..KEYS {
-        let answer = wait_for_ok("a value", || client.get(key(number).as_bytes()));
+        let answer = client.get(key(number).as_bytes()).unwrap();
         round_of(&answer.reply.expect("it is there"));
     }
     let said = cluster.log(1);
