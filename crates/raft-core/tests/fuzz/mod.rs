@@ -180,11 +180,12 @@ fn the_corpus_meets_every_input_and_every_message_and_says_every_message() {
     }
 }
 
-/// Lives changed lives and keeps those that reach something new; does nothing unless asked to.
+/// Checks mutations of the corpus. With `RAFT_GROW_CORPUS`, stores those that reach something new.
 #[test]
 fn grow_the_corpus() {
-    let setting = std::env::var("RAFT_GROW_CORPUS").ok();
-    let Some(tries) = setting.and_then(|tries| tries.parse::<u64>().ok()) else { return };
+    let requested = std::env::var("RAFT_GROW_CORPUS").ok().map(|tries| tries.parse().unwrap());
+    let tries = requested.unwrap_or(100);
+
     let mut rng = Rng::new(tries);
     let mut kept: Vec<(Vec<u8>, BTreeSet<String>)> = Vec::new();
     let mut known = BTreeSet::new();
@@ -202,7 +203,10 @@ fn grow_the_corpus() {
         let life = changed(&kept, &mut rng);
         keep(life, &mut kept);
     }
-    write_corpus(&fewest(kept));
+
+    if requested.is_some() {
+        write_corpus(&fewest(kept));
+    }
 }
 
 /// A new life, or a known one with a few changes.
