@@ -15,7 +15,7 @@ use clap::{Parser, ValueEnum};
 use xtask::failure::{self, Context, Failure};
 use xtask::workspace::{Profile, build_programs};
 
-use crate::released::{LATEST, RELEASES, Release};
+use crate::released::{RELEASES, Release};
 
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask")]
@@ -42,7 +42,7 @@ enum Task {
     },
 
     // The rest are steps of `cargo xtask ci`.
-    BuildLatestRelease,
+    BuildRecentReleases,
     Programs {
         releases: Releases,
     },
@@ -57,15 +57,16 @@ enum Task {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Releases {
-    Latest,
+    /// The last two. An upgrade from the latest alone may not raise the feature level.
+    Recent,
     Older,
 }
 
 impl Releases {
     fn check(self, check: fn(&Release) -> Result<(), Failure>) -> Result<(), Failure> {
-        let (older, latest) = RELEASES.split_at(RELEASES.len() - 1);
+        let (older, recent) = RELEASES.split_at(RELEASES.len() - 2);
         let releases = match self {
-            Self::Latest => latest,
+            Self::Recent => recent,
             Self::Older => older,
         };
         releases.iter().try_for_each(|it| check(it).context(|| format!("release {}", it.commit)))
@@ -86,7 +87,7 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
         Task::Soak(options) => soak::run(&options),
         Task::Etcd { arguments } => etcd::run(&arguments),
-        Task::BuildLatestRelease => released::programs(&LATEST).map(drop),
+        Task::BuildRecentReleases => Releases::Recent.check(|it| released::programs(it).map(drop)),
         Task::Programs { releases } => releases.check(released::check_programs),
         Task::Upgrades { releases } => releases.check(upgrade),
         Task::TortureBriefly => {

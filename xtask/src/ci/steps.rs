@@ -42,7 +42,7 @@ pub(super) const JOBS: &[Row] = &[
     ),
     // All other builds enable the optional features of these libraries.
     (Compiler, "features", "cargo clippy -p raft-core -p kv-client -- -Dwarnings"),
-    (Compiler, "programs", "system-tests programs latest"),
+    (Compiler, "programs", "system-tests programs recent"),
     (Compiler, "tools (launcher)", "cargo test --no-fail-fast -p xtask"),
     (
         Compiler,
@@ -54,7 +54,7 @@ pub(super) const JOBS: &[Row] = &[
         "system-tests (build)",
         "cargo build --profile test --workspace --bin kv-backup --test system",
     ),
-    (Compiler, "upgrade (build)", "system-tests build-latest-release"),
+    (Compiler, "upgrade (build)", "system-tests build-recent-releases"),
     (Analysis, "format", "cargo fmt --check --all"),
     (Analysis, "tidy", "xtask-tidy tidy"),
     (Analysis, "console (lints)", "system-tests lint-console"),
@@ -63,7 +63,7 @@ pub(super) const JOBS: &[Row] = &[
     // The tests of `raft-sim` run the first 80 seeds.
     (Analysis, "simulation (servers)", "raft-sim --server --from 80 --seeds 30"),
     (Clusters, "console", "system-tests console"),
-    (Clusters, "upgrade", "system-tests upgrades latest"),
+    (Clusters, "upgrade", "system-tests upgrades recent"),
     (Clusters, "torture", "system-tests torture-briefly"),
     (System, "system-tests", "cargo xtask system-tests"),
     (Release, "deny", "xtask-release deny bans licenses sources"),
