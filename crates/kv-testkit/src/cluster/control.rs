@@ -185,7 +185,8 @@ impl Cluster {
         self.is_started(node) && self.exit_status(node).is_none()
     }
 
-    /// Returns everything that a node has printed, across all of its starts.
+    /// Returns everything that a node has printed, across all of its starts. The lines of standard
+    /// output and standard error are mixed in no defined order.
     pub fn log(&self, node: usize) -> String {
         read_log(&self.log_file(node), 0)
     }

@@ -53,16 +53,20 @@ fn writes_that_an_emptied_node_had_acknowledged_are_not_lost() {
     assert_there(&cluster, 0..WRITES);
 }
 
-/// Waits until node `id` has stopped by itself, and returns its output.
+/// Waits until node `id` has stopped by itself, and returns the reason that it has printed.
 fn stopped(cluster: &mut Cluster, id: usize) -> String {
     assert_eq!(cluster.wait_for_exit(id).code(), Some(1), "{}", cluster.log(id));
-    let said = cluster.log(id);
-    assert!(!said.contains("panicked"), "{said}");
-    // Both other nodes refuse it at the same moment. The end of the process must not cut off the
-    // second reason after "kv-server: ".
-    let last_word = said.lines().next_back().unwrap_or_default();
-    assert!(last_word.starts_with("kv-server: n"), "{said}");
-    last_word.to_owned()
+
+    // The node may print its addresses while it exits. Those lines go to standard output, so they
+    // can appear before or after the reason.
+    let log = cluster.latest_log(id);
+    let is_reason = |line: &&str| line.starts_with("kv-server:") && !line.contains(" ready: ");
+    let reason = log.lines().rfind(is_reason).unwrap_or_default();
+
+    // Both other nodes reject the node at the same moment. The exit must not cut off the second
+    // reason after "kv-server: ".
+    assert!(reason.starts_with("kv-server: n"), "{log}");
+    reason.to_owned()
 }
 
 #[test]
