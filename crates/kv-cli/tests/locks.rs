@@ -255,7 +255,7 @@ fn a_watch_of_the_current_values_catches_up_after_a_compaction() {
     let mut watch = node.spawn(&["watch", "", "--prefix", "--current"]);
     (0..3).for_each(|_| drop(watch.line()));
     // A restart closes the connection, so the changes cannot be waiting in the socket.
-    signal(watch.id(), Signal::STOP);
+    kv_testkit::send_signal(watch.id().cast_unsigned(), Signal::STOP);
     node.server.stop(1);
     node.server.restart(1);
     let run = node.run_with(&[], b"put b 2\ndelete c\nput b 3\nput z 1\ncompact --keep 0\n");

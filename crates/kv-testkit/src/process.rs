@@ -8,7 +8,7 @@ use std::thread;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempPath};
 
-use crate::wait_for;
+use crate::{wait_for, wait_until};
 
 /// The number of lines that a failed test prints from the end of each log.
 const SHOWN_LINES: usize = 60;
@@ -133,9 +133,26 @@ pub fn rejected(command: &mut Command) -> (Option<i32>, String) {
     (status.code(), stderr)
 }
 
+/// Sends a signal. After SIGSTOP, waits until the process is paused.
 pub fn send_signal(pid: u32, signal: Signal) {
-    let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
-    kill_process(pid, signal).unwrap();
+    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
+
+    // The kernel hands the signal to one thread. The others keep serving until that one is
+    // scheduled, which on a busy machine is long enough to acknowledge a write.
+    if signal == Signal::STOP {
+        wait_until("the process to pause", || !has_active_thread(pid));
+    }
+}
+
+/// Returns whether any thread is running (R), sleeping (S) or waiting for a disk (D).
+fn has_active_thread(pid: u32) -> bool {
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+
+    threads.flatten().any(|thread| {
+        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        let state = status.lines().find_map(|line| line.strip_prefix("State:"));
+        state.is_some_and(|state| state.trim().starts_with(['R', 'S', 'D']))
+    })
 }
 
 /// Returns the maximum resident memory that a process has had.
