@@ -83,6 +83,7 @@ mod node;
 mod operator;
 pub mod parts;
 mod program;
+mod readability;
 mod snapshots;
 mod upgrade;
 
@@ -127,7 +128,10 @@ where
 /// [require](StateMachine::required_version) the new version are rejected, as by a real leader.
 ///
 /// It also checks that each version reads the snapshots of the other, and all of every command that
-/// is accepted, and that a node's state does not depend on when it was upgraded.
+/// is accepted, and that a node's state does not depend on when it was upgraded. For typed
+/// commands, that finds what a running node cannot: a wrong `required_version`, a new field in a
+/// flattened struct or a tagged or untagged enum, a zero that is not its field's default, and a
+/// variant that falls back to `#[serde(other)]`.
 ///
 /// # Panics
 ///

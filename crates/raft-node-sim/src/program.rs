@@ -32,7 +32,7 @@ impl<'a> Program<'a> {
             restore: |mut bytes| Ok(Box::new(S::restore(&mut bytes)?)),
             command,
             required_version: S::required_version,
-            check_readable: raft_node::simulation::check_readable::<S, Other>,
+            check_readable: crate::readability::check::<S, Other>,
         }
     }
 

@@ -3,8 +3,7 @@
 //! Maps, sets and the fields of a struct are hashed in any order, and integers at any width.
 //! Fingerprints of commands are saved, so the hash of a value must never change.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::Cell;
 use std::io::{self, Write};
 
 use rmp_serde::encode::Error;
@@ -64,7 +63,7 @@ impl Write for Checksum {
 }
 
 /// Hashes two numbers in order, with the finaliser of SplitMix64.
-pub(crate) fn combine(first: u64, second: u64) -> u64 {
+fn combine(first: u64, second: u64) -> u64 {
     let mix = |number: u64| {
         let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -85,60 +84,11 @@ fn of_bytes(bytes: &[u8]) -> u64 {
 pub(crate) struct Hasher {
     /// Whether blank struct fields are left out, so that a new field changes no hash.
     pub(crate) omits_blank_fields: bool,
-    /// If set, it receives the names that the types contribute.
-    pub(crate) names: Option<RefCell<BTreeSet<Name>>>,
     /// Whether a `Some` holds nothing. MessagePack cannot tell that from `None`.
     pub(crate) has_empty_some: Cell<bool>,
-    /// If set, the hash of a key, and the sum of the hashes of the values under it.
-    pub(crate) focus: Option<(u64, Cell<u64>)>,
-}
-
-/// A name that comes from a type, and not from data, as its [hash](digest_of_text).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Name {
-    /// A field, or a variant with contents.
-    Key(u64),
-    /// A field that was not serialised because of its value.
-    Skipped(u64),
-    UnitVariant(u64),
-    /// The field with which an enum is tagged, and the variant.
-    Tag(u64, u64),
-}
-
-/// Returns the same as [`digest_of`].
-pub(crate) fn digest_of_text(text: &str) -> u64 {
-    scalar(Kind::Bytes, of_bytes(text.as_bytes()), false).hash
-}
-
-/// Returns true for the type of names. Derived code passes no data with it.
-fn is_name<T: ?Sized>() -> bool {
-    std::any::type_name::<T>() == "str"
 }
 
 impl Hasher {
-    /// Returns a hash of the fields, variants and map entries with this key, anywhere in `value`.
-    pub(crate) fn hash_of_key(value: &impl Serialize, key: &str) -> Result<u64, Error> {
-        let hasher = Self { focus: Some((digest_of_text(key), Cell::new(0))), ..Self::default() };
-        hasher.hash(value)?;
-        Ok(hasher.focus.map_or(0, |(_, sum)| sum.get()))
-    }
-
-    fn note(&self, name: impl FnOnce() -> Name) {
-        if let Some(names) = &self.names {
-            names.borrow_mut().insert(name());
-        }
-    }
-
-    /// Notes an entry of a struct or a map, whose value has the type `T`.
-    fn note_entry<T: ?Sized>(&self, key: u64, value: u64) {
-        if is_name::<T>() {
-            self.note(|| Name::Tag(key, value));
-        }
-        if let Some((_, sum)) = self.focus.as_ref().filter(|(focus, _)| *focus == key) {
-            sum.update(|sum| sum.wrapping_add(value));
-        }
-    }
-
     pub(crate) fn hash(&self, value: &(impl Serialize + ?Sized)) -> Result<u64, Error> {
         value.serialize(self).map(|part| part.hash)
     }
@@ -182,9 +132,6 @@ pub(crate) struct Compound<'a> {
 
 impl<'a> Compound<'a> {
     fn new(hasher: &'a Hasher, kind: Kind, variant: Option<&'static str>) -> Self {
-        if let Some(variant) = variant.filter(|_| kind != Kind::Nothing) {
-            hasher.note(|| Name::Key(digest_of_text(variant)));
-        }
         Self { hasher, kind, variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
     }
 
@@ -214,9 +161,7 @@ impl<'a> Compound<'a> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        let (key, Part { hash, is_blank }) = (digest_of_text(name), value.serialize(self.hasher)?);
-        self.hasher.note(|| Name::Key(key));
-        self.hasher.note_entry::<T>(key, hash);
+        let Part { hash, is_blank } = value.serialize(self.hasher)?;
         if !(is_blank && self.hasher.omits_blank_fields) {
             self.add(combine(of_bytes(name.as_bytes()), hash), is_blank);
         }
@@ -224,9 +169,6 @@ impl<'a> Compound<'a> {
     }
 
     fn finish(self) -> Part {
-        if let Some(variant) = self.variant.filter(|_| self.hasher.focus.is_some()) {
-            self.hasher.note_entry::<()>(digest_of_text(variant), 1);
-        }
         let variant = self.variant.map_or(0, |name| of_bytes(name.as_bytes()));
         scalar(
             self.kind,
@@ -318,7 +260,6 @@ impl<'a> Serializer for &'a Hasher {
         index: u32,
         variant: &'static str,
     ) -> Result<Part, Error> {
-        self.note(|| Name::UnitVariant(digest_of_text(variant)));
         let part = Compound::new(self, Kind::Nothing, Some(variant)).finish();
         Ok(Part { is_blank: index == 0, ..part })
     }
@@ -409,11 +350,6 @@ macro_rules! compound {
                 self.$add($($name,)? value)
             }
 
-            $(fn skip_field(&mut self, $name: &'static str) -> Result<(), Error> {
-                self.hasher.note(|| Name::Skipped(digest_of_text($name)));
-                Ok(())
-            })?
-
             fn end(self) -> Result<Part, Error> {
                 Ok(self.finish())
             }
@@ -434,16 +370,11 @@ impl ser::SerializeMap for Compound<'_> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.hasher.hash(key)?;
-        // A flattened struct is serialised as a map.
-        if is_name::<T>() {
-            self.hasher.note(|| Name::Key(self.key));
-        }
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let hash = self.hasher.hash(value)?;
-        self.hasher.note_entry::<T>(self.key, hash);
         self.add(combine(self.key, hash), false);
         Ok(())
     }

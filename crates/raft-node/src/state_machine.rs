@@ -22,7 +22,7 @@ pub trait StateMachine: Sized + Send + 'static {
     const VERSION: u16 = 0;
 
     #[doc(hidden)]
-    const TYPED: Option<TypedHooks<Self>> = None;
+    const TYPED: Option<TypedHooks<Self, Self::Answer>> = None;
 
     /// Returns the first [version](Self::VERSION) that applies this command as this one does. The
     /// command is rejected while a member may run an earlier one. By default that holds for all

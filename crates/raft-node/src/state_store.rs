@@ -33,7 +33,7 @@ pub trait StateStore: Send + 'static {
     const VERSION: u16 = 0;
 
     #[doc(hidden)]
-    const TYPED: Option<TypedHooks<Self>> = None;
+    const TYPED: Option<TypedHooks<Self, Self::Output>> = None;
 
     /// See [`StateMachine::required_version`].
     fn required_version(_command: &[u8]) -> u16 {
@@ -125,7 +125,7 @@ impl<'a> Batch<'a> {
 impl<S: StateMachine> StateStore for S {
     type Output = S::Answer;
     const VERSION: u16 = <S as StateMachine>::VERSION;
-    const TYPED: Option<TypedHooks<Self>> = <S as StateMachine>::TYPED;
+    const TYPED: Option<TypedHooks<Self, Self::Output>> = <S as StateMachine>::TYPED;
 
     fn required_version(command: &[u8]) -> u16 {
         <S as StateMachine>::required_version(command)

@@ -12,16 +12,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use raft_core::{Command, Limits, NodeId, Rejection, Term};
+use raft_core::{Limits, NodeId, Rejection, Term};
 use raft_net_tcp::Requests;
 
 use super::changes::Published;
 use super::comparison::Report;
-use super::envelope::{Envelope, shortfall};
+use super::envelope::{Envelope, seal, shortfall};
 use super::forwarding::{Forwarding, Responder, Verdict};
 use super::in_loop::{InLoop, Query, Response};
 use super::job::{Job, Outcome, Route};
-use super::levels::Levels;
+use super::levels::{Levels, covers};
 use super::lock;
 use super::pending::Expiring;
 use super::submissions::Submissions;
@@ -246,14 +246,17 @@ impl<S: StateStore> Dispatcher<S> {
             return self.retry(job, NO_LEADER);
         };
         // A leader of an earlier release would not even reject an envelope.
-        if let Some(level) = envelope.as_ref().map(|it| it.level).filter(|_| leader != self.own) {
+        if envelope.is_some() && leader != self.own {
             let Some(has) = lock(&self.levels).of_peer(leader) else {
                 return self.retry(job, NO_LEADER);
             };
-            if has < level && envelope.take_if(|it| it.is_optional()).is_none() {
-                let reason = shortfall(has, level);
-                return self
-                    .fail_later(job, RequestError::UpgradePending { member: leader, reason });
+            while let Some(unreadable) = envelope.take_if(|it| !covers(has, it.level)) {
+                if !unreadable.can_be_downgraded() {
+                    let reason = shortfall(has, unreadable.level);
+                    let why = RequestError::UpgradePending { member: leader, reason };
+                    return self.fail_later(job, why);
+                }
+                envelope = unreadable.downgraded(command);
             }
         }
         let Some(tag) = lock(&self.submissions).begin(term, Arc::clone(job)) else {
@@ -471,13 +474,6 @@ impl<S: StateStore> Waiter<S> {
             }
             (Target::Nobody, _) => {}
         }
-    }
-}
-
-fn seal(envelope: Option<&Envelope>, command: Command) -> Result<Command, RequestError> {
-    match envelope {
-        Some(envelope) => envelope.seal(&command),
-        None => Ok(command),
     }
 }
 

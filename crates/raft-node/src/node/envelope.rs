@@ -4,18 +4,23 @@
 //! 3, feature level, purpose; then a `NodeCommand`
 //! ```
 //!
-//! A command that every release reads has no envelope.
+//! A command that every release reads has no envelope. A typed command begins with an envelope
+//! that records its writer, and is [downgraded](Envelope::downgraded) for older members.
 
 use raft_core::Command;
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
-use super::levels::{ENVELOPES, level_of, version_of};
+use super::levels::{ENVELOPES, covers, level_of, version_of, without_writers};
 use crate::replica::RequestError;
 use crate::state_store::StateStore;
+use crate::typed_hooks::Writer;
 
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
+
+/// Version 0.2.0 has one mark for a whole command, and one for each step of this size in it.
+const BYTES_PER_MARK: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
@@ -28,37 +33,75 @@ pub(crate) struct Envelope {
 pub(crate) enum Purpose {
     /// Nothing but the level is checked.
     Plain,
-    /// A typed command, of which a node may ignore only the fields with these marks.
-    Typed(Vec<u8>),
+    /// A typed command for version 0.2.0, which halts if it would ignore a field whose bit is not
+    /// set in these marks. This release does not read them.
+    Marked(Vec<u8>),
     /// A message of `comparison`, which the state does not see.
     Comparison,
+    /// A typed command.
+    Typed(Writer),
 }
 
 impl Envelope {
     /// Returns the envelope of a program's command, if it needs one.
     pub(crate) fn of<S: StateStore>(command: &[u8]) -> Result<Option<Self>, RequestError> {
-        let ignorable = S::TYPED.map(|typed| (typed.ignorable_fields)(command)).transpose();
-        let ignorable = ignorable.map_err(RequestError::InvalidCommand)?;
         // A node must not write what it cannot read itself.
-        let level = level_of(S::required_version(command).min(S::VERSION));
-        let purpose = ignorable.map_or(Purpose::Plain, Purpose::Typed);
-        Ok((level > ENVELOPES || purpose != Purpose::Plain).then_some(Self { level, purpose }))
+        let level_for = |required_version: u16| level_of(required_version.min(S::VERSION));
+
+        let Some(typed) = S::TYPED else {
+            let level = without_writers(level_for(S::required_version(command)));
+            return Ok((level > ENVELOPES).then_some(Self { level, purpose: Purpose::Plain }));
+        };
+
+        let inspection = (typed.inspect)(command).map_err(RequestError::InvalidCommand)?;
+        let level = level_for(inspection.required_version);
+        let writer = Writer::new(S::VERSION, &inspection.skipped);
+        Ok(Some(Self { level, purpose: Purpose::Typed(writer) }))
     }
 
-    /// Returns true if earlier releases apply the command correctly without its envelope.
-    pub(super) fn is_optional(&self) -> bool {
-        self.level == ENVELOPES && matches!(self.purpose, Purpose::Typed(_))
+    pub(super) fn is_typed(&self) -> bool {
+        matches!(self.purpose, Purpose::Typed(_) | Purpose::Marked(_))
     }
 
-    /// Checks that this program reads the command in this envelope completely.
-    pub(crate) fn verify<S: StateStore>(&self, command: &[u8]) -> Result<(), String> {
-        if self.level > level_of(S::VERSION) {
-            return Err(shortfall(level_of(S::VERSION), self.level));
+    pub(super) fn writer(&self) -> Option<Writer> {
+        match self.purpose {
+            Purpose::Typed(writer) => Some(writer),
+            _ => None,
         }
-        match (&self.purpose, S::TYPED) {
-            (Purpose::Typed(ignorable), Some(typed)) => (typed.verify)(command, ignorable),
-            _ => Ok(()),
+    }
+
+    /// Returns true if an earlier release applies the command correctly in another form.
+    pub(super) fn can_be_downgraded(&self) -> bool {
+        match self.purpose {
+            Purpose::Typed(_) => true,
+            Purpose::Marked(_) => self.level == ENVELOPES,
+            Purpose::Plain | Purpose::Comparison => false,
         }
+    }
+
+    /// Returns the envelope of that form: for version 0.2.0 one in which every mark is set, and
+    /// then none for version 0.1.2.
+    pub(super) fn downgraded(&self, command: &[u8]) -> Option<Self> {
+        let Purpose::Typed(_) = self.purpose else { return None };
+
+        let mark_count = 1 + command.len().div_ceil(BYTES_PER_MARK);
+        let marks = vec![u8::MAX; mark_count.div_ceil(8)];
+        Some(Self { level: without_writers(self.level), purpose: Purpose::Marked(marks) })
+    }
+
+    /// Checks that this program has the level that the command needs.
+    pub(super) fn check_level<S: StateStore>(&self) -> Result<(), String> {
+        let own = level_of(S::VERSION);
+        if covers(own, self.level) { Ok(()) } else { Err(shortfall(own, self.level)) }
+    }
+
+    /// Checks, without applying the command in this envelope, that it would not halt this program.
+    pub(super) fn verify<S: StateStore>(&self, command: &[u8]) -> Result<(), String> {
+        self.check_level::<S>()?;
+        let Some(typed) = S::TYPED.filter(|_| self.is_typed()) else { return Ok(()) };
+
+        let inspection = (typed.inspect)(command)?;
+        self.writer().map_or(Ok(()), |writer| writer.check(S::VERSION, &inspection.skipped))
     }
 
     /// Returns an encoded `NodeCommand` in this envelope.
@@ -84,6 +127,14 @@ impl Envelope {
     }
 }
 
+/// Returns an encoded `NodeCommand` in its envelope, if it has one.
+pub(super) fn seal(envelope: Option<&Envelope>, command: Command) -> Result<Command, RequestError> {
+    match envelope {
+        Some(envelope) => envelope.seal(&command),
+        None => Ok(command),
+    }
+}
+
 /// Explains that a node has a lower level than it needs.
 pub(super) fn shortfall(has: u32, needs: u32) -> String {
     match (version_of(has), version_of(needs)) {
@@ -92,7 +143,7 @@ pub(super) fn shortfall(has: u32, needs: u32) -> String {
     }
 }
 
-/// Checks that the version `R` of a program reads all of a command that the version `W` submits.
+/// Checks that the version `R` of a program accepts a command that the version `W` submits.
 ///
 /// # Errors
 ///

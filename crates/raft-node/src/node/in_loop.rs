@@ -8,7 +8,7 @@ use raft_core::{ClusterConfig, Command, NodeId, Rejection, RoleChange, RoleKind,
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
-use super::envelope::{Envelope, Purpose, shortfall};
+use super::envelope::{Envelope, Purpose, seal, shortfall};
 use super::forwarding::Verdict;
 use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
 use super::lock;
@@ -80,7 +80,7 @@ impl<S: StateStore> InLoop<S> {
         }
     }
 
-    /// Checks that every member can read a command, and takes it out of its envelope if that helps.
+    /// Checks that every member can read a command, and downgrades its envelope if that helps.
     fn check_members(
         &mut self,
         command: &mut Command,
@@ -104,14 +104,14 @@ impl<S: StateStore> InLoop<S> {
         drop(levels);
         let verdict = match (obstacle, envelope) {
             (None, envelope) => {
-                self.ticker.has_command |=
-                    envelope.is_some_and(|it| matches!(it.purpose, Purpose::Typed(_)));
+                self.ticker.has_command |= envelope.is_some_and(|it| it.is_typed());
                 return Ok(());
             }
             (Some(Obstacle::Outdated(..)), None) => Verdict::OldMember,
             (Some(Obstacle::Silent(_)), None) => Verdict::UnmetMember,
-            (Some(_), Some(envelope)) if envelope.is_optional() => {
-                *command = inner.into();
+            (Some(_), Some(envelope)) if envelope.can_be_downgraded() => {
+                let downgraded = envelope.downgraded(inner);
+                *command = seal(downgraded.as_ref(), inner.into()).map_err(Response::Failed)?;
                 return self.check_members(command, status);
             }
             (Some(Obstacle::Outdated(member, has)), Some(_)) => {

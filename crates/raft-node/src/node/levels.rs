@@ -4,6 +4,9 @@
 //! plus the level of this crate. A command names the level that it needs, and applying it raises
 //! the cluster's level to that. From then on, the network rejects nodes with a lower one. So a
 //! program can be rolled back until it has first used something new.
+//!
+//! A program and this crate are upgraded independently, so the two parts of a level are compared
+//! separately: a node of level 1002 cannot read a command of level 3.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +17,34 @@ use crate::replica::is_running;
 /// The level of version 0.1.2, which reads submitted commands.
 pub(crate) const SUBMISSIONS: u32 = 1;
 
-/// The level of this release, which reads envelopes.
+/// The level of version 0.2.0, which reads envelopes.
 pub(crate) const ENVELOPES: u32 = 2;
+
+/// The level of this release, which reads the writer of a typed command.
+pub(crate) const WRITERS: u32 = 3;
 
 const PER_VERSION: u32 = 1000;
 
 /// Returns the level of a node that runs this version of its program.
 pub(crate) fn level_of(version: u16) -> u32 {
-    PER_VERSION * u32::from(version) + ENVELOPES
+    PER_VERSION * u32::from(version) + WRITERS
+}
+
+/// Returns a level without what this crate has added since version 0.2.0.
+pub(super) fn without_writers(level: u32) -> u32 {
+    PER_VERSION * version_of(level) + ENVELOPES.min(level % PER_VERSION)
+}
+
+/// Returns the lowest level that covers both levels.
+pub(super) fn raised(level: u32, other: u32) -> u32 {
+    let of_program = version_of(level).max(version_of(other));
+    let of_crate = (level % PER_VERSION).max(other % PER_VERSION);
+    PER_VERSION * of_program + of_crate
+}
+
+/// Returns true if a node that has one level reads a command that needs the other.
+pub(super) fn covers(has: u32, needs: u32) -> bool {
+    raised(has, needs) == has
 }
 
 /// Returns the version of the program in a level.
@@ -56,28 +79,29 @@ impl Levels {
     }
 
     pub(super) fn on_raised(&mut self, level: u32) {
-        self.cluster = self.cluster.max(level);
+        self.cluster = raised(self.cluster, level);
     }
 
     /// Returns true if every member is known to have this level.
     pub(super) fn has_reached(&self, level: u32) -> bool {
-        level <= self.cluster
+        covers(self.cluster, level)
     }
 
     pub(super) fn of_peer(&self, peer: NodeId) -> Option<u32> {
         self.peers.get(&peer).copied()
     }
 
-    /// Returns the level with which a new cluster begins. It does not wait for unmet founders.
+    /// Returns the level with which a new cluster begins. It does not wait for unmet founders,
+    /// which may run version 0.2.0 of this crate.
     pub(super) fn of_founders(&self, own: u32) -> u32 {
-        self.peers.values().copied().fold(own, u32::min)
+        without_writers(self.peers.values().copied().fold(own, u32::min))
     }
 
     /// Returns why the leader with this status must not propose a command of this level.
     pub(super) fn obstacle(&self, level: u32, raft: &Status) -> Option<Obstacle> {
         let others = || raft.cluster.members().filter(|id| *id != raft.id);
         let outdated = others().find_map(|id| {
-            self.of_peer(id).filter(|it| *it < level).map(|it| Obstacle::Outdated(id, it))
+            self.of_peer(id).filter(|it| !covers(*it, level)).map(|it| Obstacle::Outdated(id, it))
         });
         let responds = |id: NodeId| {
             let has_matched = |it: &PeerStatus| it.id == id && it.matched > Index::ZERO;

@@ -7,11 +7,12 @@ use raft_core::{Entry, Index, Payload};
 use super::comparison::Message;
 use super::envelope::{Envelope, Purpose, shortfall};
 use super::first_state::FirstState;
-use super::levels::{SUBMISSIONS, level_of};
+use super::levels::{SUBMISSIONS, covers, level_of, raised};
 use crate::member::{NodeCommand, TIMELINE, Tag};
 use crate::problem::Problem;
 use crate::saved_state::{Checkpoint, StateFile, StateReader};
 use crate::state_store::{Batch, StateStore};
+use crate::typed_hooks::Writer;
 
 pub(super) struct Replicated<S> {
     pub(super) state: S,
@@ -62,7 +63,7 @@ impl<S: StateStore> Replicated<S> {
 
     fn check_level(Checkpoint { feature_level, .. }: &Checkpoint) -> io::Result<()> {
         let own = level_of(S::VERSION);
-        if *feature_level > own {
+        if !covers(own, *feature_level) {
             let why = shortfall(own, *feature_level);
             return Err(io::Error::other(format!("this node must be upgraded: {why}")));
         }
@@ -83,6 +84,7 @@ impl<S: StateStore> Replicated<S> {
     /// Applies entries. After an error the state may be half changed.
     pub(super) fn apply(&mut self, entries: &[Entry]) -> Result<Applied<S::Output>, Problem> {
         let (mut indexes, mut tags, mut commands) = (Vec::new(), Vec::new(), Vec::new());
+        let mut writers = Vec::new();
         let (mut changes_members, mut comparisons, mut warning) = (false, Vec::new(), None);
         let failed = |error: io::Error| Problem::StateFailed(error.to_string());
         let Checkpoint { at, records, feature_level, is_first_state_logged, .. } =
@@ -99,16 +101,15 @@ impl<S: StateStore> Replicated<S> {
                 }
             };
             let index = entry.at.index;
-            let unreadable =
-                |why| Problem::Incompatible(format!("the command at index {index}: {why}"));
+            let unreadable = |why: String| incompatible(index, &why);
             let command = NodeCommand::decode(command).map_err(unreadable)?;
             // Its node may have sent it again, to the leader of a later term.
             if matches!(command, NodeCommand::Submitted(tag, _) if tag.term != entry.at.term) {
                 continue;
             }
             if let Some(envelope) = &envelope {
-                envelope.verify::<S>(command.payload()).map_err(unreadable)?;
-                *feature_level = envelope.level.max(*feature_level);
+                envelope.check_level::<S>().map_err(unreadable)?;
+                *feature_level = raised(*feature_level, envelope.level);
             }
             let (tag, command) = match command {
                 NodeCommand::ForState(command) => (None, command),
@@ -131,7 +132,7 @@ impl<S: StateStore> Replicated<S> {
                     continue;
                 }
             };
-            if envelope.is_some_and(|it| it.purpose == Purpose::Comparison) {
+            if envelope.as_ref().is_some_and(|it| it.purpose == Purpose::Comparison) {
                 let message = wire::codec::decode_all(command);
                 comparisons.push((tag, message.map_err(|why| unreadable(why.to_string()))?));
                 continue;
@@ -139,14 +140,34 @@ impl<S: StateStore> Replicated<S> {
             indexes.push(index);
             tags.push(tag);
             commands.push(command);
+            writers.push(envelope.and_then(|it| it.writer()));
         }
         let checkpoint = if S::IS_DURABLE { self.checkpoint.encode() } else { Ok(Vec::new()) };
         let checkpoint = &checkpoint.map_err(failed)?;
         let batch = Batch { indexes: &indexes, commands: &commands, checkpoint };
-        let outputs = self.state.apply_committed(&batch).map_err(failed)?;
+        let outputs = self.apply_commands(&batch, &writers)?;
         let outputs = indexes.into_iter().zip(tags).zip(outputs);
         let outputs = outputs.map(|((index, tag), output)| (index, tag, output)).collect();
         Ok(Applied { outputs, changes_members, comparisons, warning })
+    }
+
+    /// Passes commands to the state. A typed state checks each one in the pass that decodes it.
+    fn apply_commands(
+        &mut self,
+        batch: &Batch<'_>,
+        writers: &[Option<Writer>],
+    ) -> Result<Vec<S::Output>, Problem> {
+        let Some(typed) = S::TYPED else {
+            let outputs = self.state.apply_committed(batch);
+            return outputs.map_err(|error| Problem::StateFailed(error.to_string()));
+        };
+
+        let mut outputs = Vec::with_capacity(writers.len());
+        for ((index, command), writer) in batch.commands().zip(writers) {
+            let output = (typed.apply)(&mut self.state, command, *writer);
+            outputs.push(output.map_err(|why| incompatible(index, &why))?);
+        }
+        Ok(outputs)
     }
 
     /// Writes the state to `file` on this thread, and returns its size.
@@ -161,12 +182,21 @@ impl<S: StateStore> Replicated<S> {
     }
 }
 
+fn incompatible(index: Index, why: &str) -> Problem {
+    Problem::Incompatible(format!("the command at index {index}: {why}"))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::marker::PhantomData;
+
     use raft_core::{ClusterConfig, Position, Term};
+    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
 
     use super::*;
     use crate::state_machine::View;
+    use crate::{Typed, TypedState};
 
     struct Indexes;
 
@@ -198,5 +228,104 @@ mod tests {
         let applied = replicated.apply(&[entry(1, 1), entry(2, 3), entry(3, 2)]).unwrap();
         assert_eq!(applied.outputs.iter().map(|(.., index)| *index).collect::<Vec<_>>(), [2]);
         assert_eq!(replicated.checkpoint.index(), Index::new(3));
+    }
+
+    trait Command: Serialize + DeserializeOwned + Send + 'static {}
+    impl<C: Serialize + DeserializeOwned + Send + 'static> Command for C {}
+
+    /// Version `V` of a program that declares none of its commands `C` as new.
+    #[derive(Serialize, Deserialize)]
+    struct Program<C, const V: u16>(PhantomData<C>);
+
+    impl<C: Command, const V: u16> TypedState for Program<C, V> {
+        type Command = C;
+        type Output = ();
+        const VERSION: u16 = V;
+
+        fn required_version(_: &C) -> u16 {
+            0
+        }
+
+        fn apply(&mut self, _: C) {}
+    }
+
+    /// Returns a command as version 1 of a program writes it.
+    fn written<C: Command>(command: &C) -> (Envelope, Vec<u8>) {
+        let bytes = Typed::<Program<C, 1>>::encode(None, command).unwrap();
+        let envelope = Envelope::of::<Typed<Program<C, 1>>>(&bytes).unwrap();
+        (envelope.unwrap(), bytes)
+    }
+
+    /// Returns true if the command halts version `V` of a program with the commands `C`.
+    fn halts<C: Command, const V: u16>((envelope, bytes): &(Envelope, Vec<u8>)) -> bool {
+        let payload = Payload::Command(envelope.seal(&NodeCommand::for_state(bytes)).unwrap());
+        let entry = Entry { at: Position::new(Term::new(1), Index::new(1)), payload };
+
+        let checkpoint = Checkpoint::at_the_beginning(1, ClusterConfig::default());
+        let mut replicated = Replicated::new(Typed::new(Program::<C, V>(PhantomData)), checkpoint);
+        let halts = replicated.apply(&[entry]).is_err();
+
+        let is_rejected = envelope.verify::<Typed<Program<C, V>>>(bytes).is_err();
+        assert_eq!(is_rejected, halts, "a leader rejects exactly what would halt it");
+        halts
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Pay {
+        amount: u8,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct PayWithFee {
+        amount: u8,
+        fee: u8,
+    }
+
+    #[test]
+    fn a_skipped_value_halts_only_the_version_that_wrote_it() {
+        let with_fee = written(&PayWithFee { amount: 1, fee: 1 });
+        assert!(halts::<Pay, 1>(&with_fee));
+        assert!(!halts::<Pay, 0>(&with_fee));
+        assert!(!halts::<Pay, 2>(&with_fee));
+
+        assert!(!halts::<Pay, 1>(&written(&PayWithFee { amount: 1, fee: 0 })));
+    }
+
+    #[test]
+    fn an_entry_without_a_writer_halts_only_a_node_that_cannot_decode_it() {
+        let (_, bytes) = written(&PayWithFee { amount: 1, fee: 1 });
+        let unmarked = (Envelope { level: 2, purpose: Purpose::Marked(Vec::new()) }, bytes);
+
+        assert!(!halts::<Pay, 0>(&unmarked));
+        assert!(!halts::<Pay, 1>(&unmarked));
+        assert!(halts::<String, 1>(&unmarked));
+    }
+
+    #[test]
+    fn a_field_that_the_writer_skips_too_halts_no_node() {
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type")]
+        struct Traced<T> {
+            #[serde(skip_deserializing)]
+            trace: u8,
+            order: T,
+        }
+
+        let traced = written(&Traced { trace: 7, order: PayWithFee { amount: 1, fee: 1 } });
+        assert!(!halts::<Traced<PayWithFee>, 1>(&traced));
+        assert!(halts::<Traced<Pay>, 1>(&traced));
+    }
+
+    #[test]
+    fn another_encoding_of_the_same_values_halts_no_node() {
+        #[derive(Serialize, Deserialize)]
+        struct Renamed {
+            #[serde(alias = "amount")]
+            cents: u8,
+        }
+        assert!(!halts::<Renamed, 1>(&written(&Pay { amount: 1 })));
+
+        // Like `serde_bytes`, a `CString` reads a list and writes bytes.
+        assert!(!halts::<std::ffi::CString, 1>(&written(&vec![1_u8, 2, 3])));
     }
 }

@@ -3,8 +3,7 @@
 //! Values are MessagePack with named fields. Unlike a positional format, it lets the next version
 //! of a program add a field with `#[serde(default)]`, and still read its log.
 
-mod commands;
-mod parts;
+mod decoding;
 mod results;
 
 use std::fmt;
@@ -16,7 +15,7 @@ use log::warn;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::commands::Decoded;
+use self::decoding::decode;
 use self::results::{Identity, Limits, Results, Saved, Tick};
 use crate::digest::{digest_of, length_of};
 use crate::node::{Node, Pending};
@@ -24,7 +23,7 @@ use crate::replica::RequestError;
 use crate::settings::Settings;
 use crate::start_error::StartError;
 use crate::state_machine::{StateMachine, View};
-use crate::typed_hooks::{TICK_INTERVAL, TypedHooks};
+use crate::typed_hooks::{Inspection, TICK_INTERVAL, TypedHooks, Writer};
 
 /// The first byte of a command. It begins neither MessagePack nor UTF-8.
 const MARK: u8 = 0xc1;
@@ -35,10 +34,11 @@ const TICK: [u8; 3] = [MARK, 0, MARK];
 /// An in-memory state whose commands, results and snapshots are Rust values. Start its node with
 /// [`Node::start_typed`].
 ///
-/// A node never applies a command of which it would ignore a part. Before you change these types,
+/// The log and the other nodes keep values of these types. Before you change the types,
 /// read [Changing commands and states](crate#changing-commands-and-states).
 pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
-    /// A change of the state.
+    /// A change of the state. Large data belongs in a string or in `serde_bytes`, because serde
+    /// encodes a plain `Vec<u8>` one byte at a time.
     type Command: Serialize + DeserializeOwned;
     /// The result of a command.
     type Output: Serialize + DeserializeOwned + Clone + Send + 'static;
@@ -55,10 +55,15 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     /// is a member, it must be the same on every node.
     const REMEMBERED_KEYS: usize = 100_000;
 
-    /// The space for keys and their results, in memory and in snapshots. Each takes 128 bytes more
-    /// than its encoded size. Beyond it, older keys give up their results. If the keys of the last
-    /// [`REMEMBERED_FOR`](Self::REMEMBERED_FOR) exceed it, new ones are rejected.
+    /// The space for results, in memory and in snapshots. Each result takes its encoded size, the
+    /// size of its key, and 128 bytes. Beyond this space, the oldest results are dropped. Their
+    /// keys remain, so a retry fails with [`RequestError::ResultLost`] and is not applied again.
     const REMEMBERED_BYTES: usize = 64 << 20;
+
+    /// Whether to reject new keys with [`RequestError::TooManyKeys`] rather than drop the results
+    /// of the last [`REMEMBERED_FOR`](Self::REMEMBERED_FOR). This also limits the memory for recent
+    /// keys, which otherwise grows with their rate.
+    const REJECTS_KEYS_WHEN_FULL: bool = false;
 
     /// Returns the first [version](Self::VERSION) that applies this command as this one does. The
     /// command is rejected while a member may run an earlier one. By default that holds for all
@@ -108,42 +113,91 @@ impl<T: TypedState> Typed<T> {
     /// [`RequestError::InvalidCommand`] if the key is empty or longer than 255 bytes, or the
     /// command cannot be encoded and decoded again.
     pub fn encode(key: Option<&str>, command: &T::Command) -> Result<Vec<u8>, RequestError> {
+        let bytes = Self::encode_unchecked(key, command)?;
+        // In the log, a command that cannot be decoded would stop every node.
+        Self::inspect(&bytes).map_err(invalid)?;
+        Ok(bytes)
+    }
+
+    /// Encodes a command for a node, which inspects every command that it is given.
+    fn encode_unchecked(key: Option<&str>, command: &T::Command) -> Result<Vec<u8>, RequestError> {
         let key_bytes = key.unwrap_or_default().as_bytes();
         let Some(length) = u8::try_from(key_bytes.len()).ok().filter(|_| key != Some("")) else {
             let why = format!("its key has {} bytes, but must have 1 to 255", key_bytes.len());
             return Err(RequestError::InvalidCommand(why));
         };
+
         let mut bytes = [&[MARK, length], key_bytes].concat();
-        let start = bytes.len();
         rmp_serde::encode::write_named(&mut bytes, command).map_err(invalid)?;
-        // In the log, a command that cannot be decoded would stop every node.
-        rmp_serde::from_slice::<T::Command>(&bytes[start..]).map_err(invalid)?;
         Ok(bytes)
     }
 
-    fn decode(command: &[u8]) -> Result<Decoded<'_, T::Command>, String> {
-        Decoded::new(split(command).ok_or(NOT_TYPED)?.1)
+    fn inspect(command: &[u8]) -> Result<Inspection<'_>, String> {
+        let (_, value) = split(command).ok_or(NOT_TYPED)?;
+        let (command, skipped) = decode(value)?;
+        Ok(Inspection { value, required_version: T::required_version(&command), skipped })
+    }
+
+    fn reencode(value: &[u8]) -> Result<Vec<u8>, String> {
+        let (command, _) = decode::<T::Command>(value)?;
+        rmp_serde::to_vec_named(&command).map_err(|error| error.to_string())
     }
 
     fn limits() -> Limits {
         // A key has the time of the last tick before it.
         let min_millis = millis(T::REMEMBERED_FOR.saturating_add(TICK_INTERVAL));
-        Limits { min_millis, keys: T::REMEMBERED_KEYS, bytes: T::REMEMBERED_BYTES }
+        Limits {
+            min_millis,
+            keys: T::REMEMBERED_KEYS,
+            bytes: T::REMEMBERED_BYTES,
+            rejects_keys: T::REJECTS_KEYS_WHEN_FULL,
+        }
     }
 
     fn tick(elapsed: Duration, is_full: bool) -> Option<Vec<u8>> {
-        let tick = Tick { elapsed_millis: millis(elapsed), limits: Self::limits(), is_full };
+        let tick = Tick::new(millis(elapsed), Self::limits(), is_full);
         let mut bytes = TICK.to_vec();
         wire::codec::encode(&mut bytes, &tick).ok().map(|()| bytes)
+    }
+
+    /// Applies a command and returns its result, or returns why this program cannot read it.
+    fn try_apply(
+        &mut self,
+        command: &[u8],
+        writer: Option<Writer>,
+    ) -> Result<Result<T::Output, RequestError>, String> {
+        if let Some(tick) = command.strip_prefix(&TICK) {
+            return Ok(self.apply_tick(tick));
+        }
+        let Some((key, value)) = split(command) else {
+            return Ok(Err(invalid(NOT_TYPED)));
+        };
+
+        let (command, skipped) = decode(value)?;
+        if let Some(writer) = writer {
+            writer.check(T::VERSION, &skipped)?;
+        }
+
+        if key.is_empty() {
+            return Ok(Ok(self.state.apply(command)));
+        }
+        Ok(self.apply_once(key, Identity::of(value, &command), command))
+    }
+
+    fn apply_tick(&mut self, tick: &[u8]) -> Result<T::Output, RequestError> {
+        let tick = wire::codec::decode_all(tick).map_err(invalid)?;
+        self.results.tick(tick, Self::limits());
+
+        // Nobody waits for a tick.
+        Err(RequestError::Interrupted)
     }
 
     fn apply_once(
         &mut self,
         key: &str,
-        checksum: u32,
-        decoded: Decoded<'_, T::Command>,
+        identity: Identity,
+        command: T::Command,
     ) -> Result<T::Output, RequestError> {
-        let identity = Identity { checksum, fingerprint: decoded.fingerprint() };
         match self.results.get(key) {
             Some(row) if row.identity.matches(identity) => {
                 return row.output().map_err(RequestError::ResultLost);
@@ -152,7 +206,8 @@ impl<T: TypedState> Typed<T> {
             None if self.results.is_closed() => return Err(RequestError::TooManyKeys),
             None => {}
         }
-        let output = self.state.apply(decoded.command);
+
+        let output = self.state.apply(command);
         self.results.add(key, identity, &output, Self::limits());
         Ok(output)
     }
@@ -187,33 +242,22 @@ impl<T: TypedState> StateMachine for Typed<T> {
     type Answer = Result<T::Output, RequestError>;
 
     const VERSION: u16 = T::VERSION;
-    const TYPED: Option<TypedHooks<Self>> = Some(TypedHooks {
-        ignorable_fields: |command| Self::decode(command)?.ignorable_fields(),
-        verify: |command, ignorable| Self::decode(command)?.verify(ignorable),
+    const TYPED: Option<TypedHooks<Self, Self::Answer>> = Some(TypedHooks {
+        inspect: Self::inspect,
+        apply: Self::try_apply,
+        reencode: Self::reencode,
         is_full: |typed| typed.results.is_full(Self::limits()),
         tick: Self::tick,
     });
 
     fn required_version(command: &[u8]) -> u16 {
-        // An unversioned program is spared the decoding.
-        let decoded = (T::VERSION > 0).then(|| Self::decode(command).ok()).flatten();
-        decoded.map_or(T::VERSION, |it| T::required_version(&it.command))
+        Self::inspect(command).map_or(T::VERSION, |it| it.required_version)
     }
 
     fn apply(&mut self, command: &[u8]) -> Self::Answer {
-        if let Some(tick) = command.strip_prefix(&TICK) {
-            self.results.tick(wire::codec::decode_all(tick).map_err(invalid)?);
-            // Nobody waits for a tick.
-            return Err(RequestError::Interrupted);
-        }
-        let (key, value) = split(command).ok_or_else(|| invalid(NOT_TYPED))?;
-        let decoded = Decoded::new(value).unwrap_or_else(|error| {
+        self.try_apply(command, None).unwrap_or_else(|error| {
             panic!("another version of this program wrote a command that this one lacks: {error}")
-        });
-        if key.is_empty() {
-            return Ok(self.state.apply(decoded.command));
-        }
-        self.apply_once(key, wire::checksum(value), decoded)
+        })
     }
 
     fn save(&self, file: &mut impl Write) -> io::Result<()> {
@@ -278,7 +322,7 @@ impl<T: TypedState> Node<Typed<T>> {
 
     /// [Submits](Self::submit) a command, on any node.
     pub fn execute(&self, command: &T::Command) -> Pending<T::Output> {
-        self.execute_encoded(Typed::<T>::encode(None, command))
+        self.execute_encoded(Typed::<T>::encode_unchecked(None, command))
     }
 
     /// Like [`execute`](Self::execute), but with an idempotency key of 1 to 255 bytes. If a command
@@ -286,9 +330,10 @@ impl<T: TypedState> Node<Typed<T>> {
     /// may retry after any error, on any node, for at least [`TypedState::REMEMBERED_FOR`].
     ///
     /// It fails with [`RequestError::KeyReused`] if the earlier command is not recognised as this
-    /// one, and with [`RequestError::TooManyKeys`] if there is no space for a new key.
+    /// one, and with [`RequestError::ResultLost`] if the earlier result no longer fits into
+    /// [`TypedState::REMEMBERED_BYTES`].
     pub fn execute_once(&self, key: &str, command: &T::Command) -> Pending<T::Output> {
-        self.execute_encoded(Typed::<T>::encode(Some(key), command))
+        self.execute_encoded(Typed::<T>::encode_unchecked(Some(key), command))
     }
 
     fn execute_encoded(&self, command: Result<Vec<u8>, RequestError>) -> Pending<T::Output> {

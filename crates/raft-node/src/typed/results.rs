@@ -6,7 +6,9 @@
 //! from a monotonic clock and stands still without a leader, so no key is forgotten early.
 //!
 //! To stay within its size, each node drops the oldest results by itself. Their keys remain, so a
-//! retry gets an error, and is not applied again.
+//! retry gets an error, and is not applied again. A program can choose to keep recent results
+//! instead. Only then does its leader decide to reject new keys, which in version 0.2.0 was
+//! not a choice.
 //!
 //! Until its first tick, a table behaves and is saved as in version 0.1.2, whose nodes may be
 //! members: it keeps a fixed number of keys.
@@ -24,7 +26,7 @@ use crate::digest::{Hasher, length_of};
 const ROW_BYTES: usize = 128;
 
 /// The limits of a table.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// Younger keys are never forgotten.
     pub(super) min_millis: u64,
@@ -32,15 +34,28 @@ pub(super) struct Limits {
     pub(super) keys: usize,
     /// The space for the rows that have their result.
     pub(super) bytes: usize,
+    /// Whether young rows keep their results, so that the table can become full.
+    pub(super) rejects_keys: bool,
 }
 
 /// A command of the leader for the table.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Tick {
-    pub(super) elapsed_millis: u64,
-    pub(super) limits: Limits,
+    elapsed_millis: u64,
+    /// The leader's limits, by which every node forgets keys.
+    min_millis: u64,
+    keys: usize,
+    /// Only nodes of version 0.2.0 use this limit.
+    bytes: usize,
     /// Whether new keys are rejected.
-    pub(super) is_full: bool,
+    is_full: bool,
+}
+
+impl Tick {
+    pub(super) fn new(elapsed_millis: u64, limits: Limits, is_full: bool) -> Self {
+        let Limits { min_millis, keys, bytes, .. } = limits;
+        Self { elapsed_millis, min_millis, keys, bytes, is_full }
+    }
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -53,11 +68,17 @@ struct Clock {
 #[derive(Clone, Copy)]
 pub(super) struct Identity {
     /// The checksum of the command's bytes, which is all that version 0.1.2 has saved.
-    pub(super) checksum: u32,
-    pub(super) fingerprint: Option<u64>,
+    checksum: u32,
+    /// A hash that is equal for equal commands, also after one has gained a blank field.
+    fingerprint: Option<u64>,
 }
 
 impl Identity {
+    pub(super) fn of(bytes: &[u8], command: &impl Serialize) -> Self {
+        let hasher = Hasher { omits_blank_fields: true, ..Hasher::default() };
+        Self { checksum: wire::checksum(bytes), fingerprint: hasher.hash(command).ok() }
+    }
+
     pub(super) fn matches(self, other: Self) -> bool {
         self.checksum == other.checksum
             || self.fingerprint.is_some() && self.fingerprint == other.fingerprint
@@ -137,21 +158,31 @@ impl<O: Clone + Serialize> Results<O> {
         self.clock.is_some_and(|clock| clock.is_full)
     }
 
-    /// Returns true if the recent rows of this node exceed their space.
+    /// Returns true if the recent rows of this node exceed their space, which they only do with
+    /// [`Limits::rejects_keys`].
     pub(super) fn is_full(&self, limits: Limits) -> bool {
         self.clock.is_some() && self.size_bytes > limits.bytes
     }
 
     pub(super) fn add(&mut self, key: &str, identity: Identity, value: &O, limits: Limits) {
-        let (hasher, length) = (Hasher::default(), length_of(|file| super::write(file, value)));
+        let hasher = Hasher::default();
+        let length = length_of(|file| super::write(file, value));
         let is_exact = length.is_ok() && hasher.hash(value).is_ok() && !hasher.has_empty_some.get();
         let length = length.map_or(0, |it| it.try_into().unwrap_or(usize::MAX));
-        // The commands that were in flight when the table became full may have results of any size.
+
+        let has_space = if limits.rejects_keys {
+            // The commands that were in flight when the table became full may exceed its limit.
+            self.size_bytes / 2 < limits.bytes
+        } else {
+            // A result that can never fit must not displace all others.
+            length.saturating_add(ROW_BYTES + key.len()) <= limits.bytes
+        };
         let (output, output_bytes) = match self.clock {
-            Some(_) if self.size_bytes / 2 >= limits.bytes => (Output::Lost, 0),
+            Some(_) if !has_space => (Output::Lost, 0),
             _ if is_exact => (Output::Value(value.clone()), length),
             _ => (Output::Volatile(value.clone()), length),
         };
+
         let added_millis = self.clock.map(|clock| clock.now_millis);
         self.push(Row { key: key.into(), identity, added_millis, output, output_bytes });
         match self.clock {
@@ -160,22 +191,31 @@ impl<O: Clone + Serialize> Results<O> {
         }
     }
 
-    pub(super) fn tick(&mut self, Tick { elapsed_millis, limits, is_full }: Tick) {
-        let now_millis = self.clock.unwrap_or_default().now_millis.saturating_add(elapsed_millis);
-        let clock = *self.clock.insert(Clock { now_millis, is_full });
+    /// Forgets keys as the leader has decided, and drops results by this node's own `limits`.
+    pub(super) fn tick(&mut self, tick: Tick, limits: Limits) {
+        let before_millis = self.clock.unwrap_or_default().now_millis;
+        let now_millis = before_millis.saturating_add(tick.elapsed_millis);
+        let clock = Clock { now_millis, is_full: tick.is_full };
+        self.clock = Some(clock);
+
         let has_expired =
-            |row: &&Row<O>| now_millis - row.added_millis.unwrap_or(0) > limits.min_millis;
-        let surplus = self.rows.len().saturating_sub(limits.keys);
+            |row: &&Row<O>| now_millis - row.added_millis.unwrap_or(0) > tick.min_millis;
+        let surplus = self.rows.len().saturating_sub(tick.keys);
         self.forget(self.rows.iter().take(surplus).take_while(has_expired).count());
+
         self.drop_old_results(clock, limits);
     }
 
     fn drop_old_results(&mut self, Clock { now_millis, .. }: Clock, limits: Limits) {
         while self.size_bytes > limits.bytes
             && let Some(row) = self.rows.get_mut(self.bare_rows)
-            // A large table of version 0.1.2 must not block new keys after an upgrade.
-            && row.added_millis.is_none_or(|at| now_millis - at > limits.min_millis)
         {
+            // The rows of version 0.1.2 have no time, and must not block new keys after an upgrade.
+            let is_young = row.added_millis.is_some_and(|at| now_millis - at <= limits.min_millis);
+            if is_young && limits.rejects_keys {
+                break;
+            }
+
             self.size_bytes -= row.size_bytes();
             self.bare_rows += 1;
             row.output = Output::Lost;
@@ -296,7 +336,8 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { min_millis: 100, keys: 20, bytes: 4000 };
+    const LIMITS: Limits = Limits { min_millis: 100, keys: 20, bytes: 4000, rejects_keys: true };
+    const DROPPING: Limits = Limits { rejects_keys: false, ..LIMITS };
     const ANY: Identity = Identity { checksum: 0, fingerprint: None };
 
     fn restored<O: Clone + Serialize>(results: &Results<O>) -> Results<O> {
@@ -305,7 +346,7 @@ mod tests {
     }
 
     fn tick(elapsed_millis: u64) -> Tick {
-        Tick { elapsed_millis, limits: LIMITS, is_full: false }
+        Tick::new(elapsed_millis, LIMITS, false)
     }
 
     proptest! {
@@ -319,8 +360,8 @@ mod tests {
             for (elapsed_millis, size, in_flight) in steps {
                 now += elapsed_millis;
                 let tick = Tick { is_full: leader.is_full(LIMITS), ..tick(elapsed_millis) };
-                leader.tick(tick);
-                other.tick(tick);
+                leader.tick(tick, LIMITS);
+                other.tick(tick, LIMITS);
                 for _ in 0..if leader.is_closed() { 0 } else { in_flight } {
                     let key = added.len().to_string();
                     leader.add(&key, ANY, &"x".repeat(size), LIMITS);
@@ -341,16 +382,79 @@ mod tests {
                 prop_assert!(bytes(&other) <= 2 * LIMITS.bytes + 9 * 600);
             }
         }
+
+        /// The follower's program has chosen rejection, but the leader's has not.
+        #[test]
+        fn without_rejection_all_young_keys_and_the_newest_results_are_kept(
+            steps in prop::collection::vec((0..8_u64, 0..600_usize), 0..100),
+        ) {
+            let mut leader = Results::new();
+            let mut follower = Results::new();
+            let mut now = 0;
+            let mut added = Vec::new();
+
+            for (elapsed_millis, size) in steps {
+                now += elapsed_millis;
+                let key = added.len().to_string();
+                let result = "x".repeat(size);
+                for (table, limits) in [(&mut leader, DROPPING), (&mut follower, LIMITS)] {
+                    table.tick(tick(elapsed_millis), limits);
+                    table.add(&key, ANY, &result, limits);
+                }
+                let row_bytes = ROW_BYTES + key.len() + rmp_serde::to_vec(&result).unwrap().len();
+                added.push((key, now, row_bytes));
+
+                prop_assert!(!leader.is_full(DROPPING));
+                prop_assert!(leader.keys().eq(follower.keys()));
+
+                let mut total_bytes = 0;
+                for (rank, (key, at, row_bytes)) in added.iter().rev().enumerate() {
+                    total_bytes += row_bytes;
+                    if rank < LIMITS.keys || now - at <= LIMITS.min_millis {
+                        let has_result = leader.get(key).map(|row| row.output().is_ok());
+                        prop_assert_eq!(has_result, Some(total_bytes <= LIMITS.bytes));
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_result_that_exceeds_the_whole_space_displaces_no_other() {
+        let mut results = Results::new();
+        results.tick(tick(0), DROPPING);
+        results.add("small", ANY, &String::new(), DROPPING);
+        results.add("huge", ANY, &"x".repeat(DROPPING.bytes), DROPPING);
+
+        let has_result = |key| results.get(key).unwrap().output().is_ok();
+        assert_eq!(["small", "huge"].map(has_result), [true, false]);
+    }
+
+    #[test]
+    fn a_fingerprint_survives_a_new_field_while_that_is_blank() {
+        #[derive(Serialize)]
+        struct Old {
+            amount: u32,
+        }
+        #[derive(Serialize)]
+        struct New {
+            amount: u64,
+            fee: u64,
+        }
+
+        let old = Identity::of(b"old", &Old { amount: 5 });
+        assert!(old.matches(Identity::of(b"new", &New { amount: 5, fee: 0 })));
+        assert!(!old.matches(Identity::of(b"new", &New { amount: 5, fee: 1 })));
     }
 
     #[test]
     fn old_keys_are_kept_up_to_their_number() {
         let mut results = Results::new();
-        results.tick(tick(0));
+        results.tick(tick(0), LIMITS);
         (0..25).for_each(|key| results.add(&key.to_string(), ANY, &(), LIMITS));
-        results.tick(tick(100));
+        results.tick(tick(100), LIMITS);
         assert_eq!(results.keys().count(), 25);
-        results.tick(tick(1_000_000));
+        results.tick(tick(1_000_000), LIMITS);
         assert_eq!(results.keys().next(), Some("5"));
     }
 
@@ -359,7 +463,7 @@ mod tests {
         let mut results = Results::new();
         (0..10).for_each(|key| results.add(&key.to_string(), ANY, &"x".repeat(1000), LIMITS));
         for elapsed_millis in [0, 1_000_000] {
-            results.tick(tick(elapsed_millis));
+            results.tick(tick(elapsed_millis), LIMITS);
             assert!(!results.is_full(LIMITS));
             let has_result = |key| results.get(key).unwrap().output().is_ok();
             assert_eq!(["0", "9"].map(has_result), [false, true]);
@@ -369,7 +473,7 @@ mod tests {
     #[test]
     fn a_result_that_a_snapshot_would_change_is_exact_or_lost() {
         let mut results = Results::new();
-        results.tick(tick(0));
+        results.tick(tick(0), LIMITS);
         results.add("some", ANY, &Some(()), LIMITS);
         results.add("none", ANY, &None, LIMITS);
         let outputs = |it: &Results<_>| ["some", "none"].map(|key| it.get(key)?.output().ok());

@@ -17,14 +17,15 @@ fn start<T: TypedState + Default>(dir: &TempDir) -> Node<Typed<T>> {
 
 /// Counts its commands, and returns that number with as many bytes as a command has tags.
 #[derive(Default, Serialize, Deserialize)]
-struct Orders<const SECONDS: u64>(u64);
+struct Orders<const SECONDS: u64, const REJECTS: bool = true>(u64);
 
-impl<const SECONDS: u64> TypedState for Orders<SECONDS> {
+impl<const SECONDS: u64, const REJECTS: bool> TypedState for Orders<SECONDS, REJECTS> {
     type Command = HashMap<u64, HashSet<u64>>;
     type Output = (u64, String);
     const REMEMBERED_FOR: Duration = Duration::from_secs(SECONDS);
     const REMEMBERED_KEYS: usize = 10;
     const REMEMBERED_BYTES: usize = 20_000;
+    const REJECTS_KEYS_WHEN_FULL: bool = REJECTS;
 
     fn apply(&mut self, order: Self::Command) -> Self::Output {
         self.0 += 1;
@@ -32,8 +33,8 @@ impl<const SECONDS: u64> TypedState for Orders<SECONDS> {
     }
 }
 
-fn order<const SECONDS: u64>(
-    node: &Node<Typed<Orders<SECONDS>>>,
+fn order<const SECONDS: u64, const REJECTS: bool>(
+    node: &Node<Typed<Orders<SECONDS, REJECTS>>>,
     key: u64,
     size: u64,
 ) -> Result<u64, RequestError> {
@@ -52,7 +53,23 @@ fn an_equal_retry_gets_the_first_result_whatever_its_bytes() {
 }
 
 #[test]
-fn recent_keys_are_never_forgotten_and_new_ones_are_rejected_when_they_fill_their_space() {
+fn recent_keys_give_up_their_results_and_are_still_applied_once() {
+    let dir = TempDir::new().unwrap();
+    let node = start::<Orders<3600, false>>(&dir);
+    for key in 0..50 {
+        assert_eq!(order(&node, key, 30), Ok(key + 1));
+    }
+    node.stop();
+
+    let node = start::<Orders<3600, false>>(&dir);
+    assert!(matches!(order(&node, 0, 30), Err(RequestError::ResultLost(_))));
+    for key in 40..=50 {
+        assert_eq!(order(&node, key, 30), Ok(key + 1));
+    }
+}
+
+#[test]
+fn a_program_can_choose_to_reject_new_keys_when_recent_results_fill_their_space() {
     let dir = TempDir::new().unwrap();
     let node = start::<Orders<3600>>(&dir);
     let accepted = (0..100).take_while(|key| order(&node, *key, 30).is_ok()).count() as u64;

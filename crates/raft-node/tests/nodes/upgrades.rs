@@ -1,10 +1,12 @@
 //! Clusters whose nodes run different versions of a program.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use raft_node::replica::LogRetention;
 use raft_node::{
     Node, NodeId, Problem, ProblemHandler, RequestError, Settings, StartError, Typed, TypedState,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{Cluster, TIMEOUT, Text, settings, wait_until};
 
@@ -200,6 +202,9 @@ fn without_a_version_an_old_leader_rejects_what_it_cannot_read() {
 fn without_a_version_an_old_follower_halts_until_it_is_upgraded() {
     let mut site = Site::new();
     let (old, new) = site.half_upgraded::<0>(true);
+    wait_until("the leader knows that all members read a command's writer", || {
+        new.status().unwrap().node.raft.peers.iter().all(|peer| peer.matched.get() > 0)
+    });
     assert_eq!(new.execute(&PLAIN).wait(), Ok(110));
     assert!(old.iter().all(|node| node.read(|it| it.0) == Ok(110)));
     assert_eq!(new.execute(&WITH_FEE).wait(), Ok(117));
@@ -227,6 +232,42 @@ fn a_backup_keeps_the_version_that_it_needs() {
     assert!(error.to_string().contains("needs version 1"), "{error}");
     let node = Node::start_typed(settings(), New::<1>::default()).unwrap();
     assert_eq!(node.read_local(|it| it.0), Ok(7));
+}
+
+#[test]
+fn a_command_is_decoded_once_by_its_writer_and_once_by_each_node() {
+    static DECODINGS: AtomicUsize = AtomicUsize::new(0);
+
+    fn count<'de, D: Deserializer<'de>>(from: D) -> Result<NewCommand, D::Error> {
+        DECODINGS.fetch_add(1, Ordering::Relaxed);
+        NewCommand::deserialize(from)
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Counted(#[serde(deserialize_with = "count")] NewCommand);
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Sink;
+
+    impl TypedState for Sink {
+        type Command = Counted;
+        type Output = ();
+        const VERSION: u16 = 1;
+
+        fn apply(&mut self, _: Counted) {}
+    }
+
+    let mut site = Site::new();
+    let nodes = [1, 2, 3].map(|id| site.start::<Sink>(id, id == 1));
+    for node in &nodes {
+        node.read(|_| ()).unwrap();
+    }
+
+    nodes[0].execute(&Counted(PLAIN)).wait().unwrap();
+    for node in &nodes {
+        node.read(|_| ()).unwrap();
+    }
+    assert_eq!(DECODINGS.load(Ordering::Relaxed), 4);
 }
 
 /// Depends on its node, as an `apply` that reads a clock does.
