@@ -170,6 +170,10 @@ fn describe(Message { from, to, term, body }: &Message) -> Value {
         Body::Appended { matched } => {
             json!({ "kind": "append-reply", "ok": true, "index": matched.get() })
         }
+        // The follower is still receiving a large append, and rejects nothing.
+        Body::AppendRejected { prev, .. } if prev.get() == 0 => {
+            json!({ "kind": "heartbeat-reply" })
+        }
         Body::AppendRejected { prev, .. } => {
             json!({ "kind": "append-reply", "ok": false, "index": prev.get() })
         }

@@ -175,6 +175,7 @@ mod readme {}
 
 mod api;
 mod apply;
+mod arriving;
 mod chunk;
 mod command;
 mod config;

@@ -62,7 +62,8 @@ pub enum Body {
         matched: Index,
     },
     /// The reply to [`Body::Append`] when the receiver's log has no entry at `prev`, or one of
-    /// another term.
+    /// another term. With a `prev` of 0, it only shows that the sender is alive: see
+    /// [`Raft::note_arriving`](crate::Raft::note_arriving).
     AppendRejected {
         /// The index of the `prev` that did not match.
         prev: Index,

@@ -12,6 +12,10 @@ use crate::config::Limits;
 use crate::invariants::rule;
 use crate::types::{Index, NodeId, Time};
 
+/// From this size on, sending an append twice costs more than the round trip that shows whether the
+/// first one was lost.
+const LARGE_APPEND_BYTES: usize = 64 << 10;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
     pub(crate) id: NodeId,
@@ -49,6 +53,8 @@ pub(crate) enum Mode {
     Probe {
         /// One is on its way.
         is_waiting: bool,
+        /// The last index and the size of that append, if it is large.
+        large: Option<(Index, usize)>,
     },
     /// The logs agree up to `next`: appends follow each other without waiting.
     Replicate(Inflight),
@@ -93,7 +99,7 @@ impl Progress {
             id,
             matched: Index::ZERO,
             next: last.next(),
-            mode: Mode::Probe { is_waiting: false },
+            mode: Mode::Probe { is_waiting: false, large: None },
             heard_at: now,
             round: 0,
             bound_since: Time::ZERO,
@@ -109,7 +115,7 @@ impl Progress {
     /// Whether entries may be sent now.
     pub(crate) fn may_send(&self, limits: &Limits) -> bool {
         match &self.mode {
-            Mode::Probe { is_waiting } => !is_waiting,
+            Mode::Probe { is_waiting, .. } => !is_waiting,
             Mode::Replicate(inflight) => inflight.has_room(limits),
             Mode::Snapshot => false,
         }
@@ -119,7 +125,10 @@ impl Progress {
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, round: u64, now: Time) {
         (self.sent_in_round, self.sent_at) = (round, now);
         match &mut self.mode {
-            Mode::Probe { is_waiting } => *is_waiting = true,
+            Mode::Probe { is_waiting, large } => {
+                *is_waiting = true;
+                *large = (bytes >= LARGE_APPEND_BYTES).then_some((last, bytes));
+            }
             Mode::Replicate(inflight) => {
                 inflight.sent(last, bytes);
                 self.next = last.next();
@@ -135,8 +144,7 @@ impl Progress {
         self.missing = self.missing.filter(|missing| *missing > matched);
         match &mut self.mode {
             Mode::Probe { .. } | Mode::Snapshot if matched.next() >= self.next => {
-                self.next = matched.next();
-                self.mode = Mode::Replicate(Inflight::default());
+                self.start_replicating(matched);
             }
             Mode::Probe { .. } | Mode::Snapshot => {}
             Mode::Replicate(inflight) => {
@@ -145,6 +153,22 @@ impl Progress {
             }
         }
         is_news
+    }
+
+    /// Stops probing, because the logs agree up to `matched`.
+    #[cold]
+    fn start_replicating(&mut self, matched: Index) {
+        let mut inflight = Inflight::default();
+        self.next = matched.next();
+
+        // The response to an empty probe needs no sync, so it can overtake the one to the entries.
+        if let Mode::Probe { large: Some((last, bytes)), .. } = self.mode
+            && last > matched
+        {
+            inflight.sent(last, bytes);
+            self.next = last.next();
+        }
+        self.mode = Mode::Replicate(inflight);
     }
 
     /// Whether a rejection of an append after `prev` says something new; a late one does not. One
@@ -175,7 +199,7 @@ impl Progress {
     /// Goes back to probing, with `next` as the guess; what was in flight counts as lost.
     pub(crate) fn probe_at(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
-        self.mode = Mode::Probe { is_waiting: false };
+        self.mode = Mode::Probe { is_waiting: false, large: None };
     }
 
     /// Sends nothing more until a snapshot has arrived, or the follower has caught up by itself.
@@ -208,7 +232,7 @@ impl Progress {
 
     /// Whether it is not known where the logs agree, and no question about it is on its way.
     pub(crate) fn needs_probe(&self) -> bool {
-        matches!(self.mode, Mode::Probe { is_waiting: false })
+        matches!(self.mode, Mode::Probe { is_waiting: false, .. })
     }
 
     /// Whether the follower answered a heartbeat that left after the latest append, but not the
@@ -225,7 +249,7 @@ impl Progress {
 
     pub(crate) fn inflight_messages(&self) -> usize {
         match &self.mode {
-            Mode::Probe { is_waiting } => usize::from(*is_waiting),
+            Mode::Probe { is_waiting, .. } => usize::from(*is_waiting),
             Mode::Replicate(inflight) => inflight.len(),
             Mode::Snapshot => 0,
         }
@@ -290,6 +314,21 @@ mod tests {
         assert_eq!(progress.inflight_messages(), 0, "one acknowledgement covers both");
         assert!(progress.may_send(&limits));
         progress.check().unwrap();
+    }
+
+    #[test]
+    fn a_large_probe_is_sent_again_only_after_a_rejection() {
+        let mut progress = Progress::new(NodeId::new(2), index(10), Time::ZERO);
+        progress.sent(index(11), LARGE_APPEND_BYTES, 0, Time::ZERO);
+
+        progress.acknowledged(index(10));
+        assert_eq!(progress.next, index(12));
+        assert_eq!(progress.inflight_messages(), 1);
+        progress.check().unwrap();
+
+        assert!(progress.is_rejection_current(index(11)));
+        progress.rejected(index(11), index(10));
+        assert_eq!(progress.next, index(11));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The tests of the crate, all through its public API, as one program.
 
+mod arriving;
 mod batches;
 mod bounds;
 mod cache;
