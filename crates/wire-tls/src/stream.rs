@@ -30,6 +30,13 @@ use crate::{Error, Summary, explain, lock};
 /// The maximum number of bytes that are read from the socket, or encrypted, in one call.
 const CHUNK_BYTES: usize = 32 << 10;
 
+/// A write above this size begins with a record of [`FIRST_RECORD_BYTES`]. Only complete records
+/// can be decrypted, so on a slow link the reader would otherwise see nothing for a long time.
+const LARGE_WRITE_BYTES: usize = 4 << 10;
+
+/// Small enough for one packet.
+const FIRST_RECORD_BYTES: usize = 1 << 10;
+
 /// An empty buffer keeps at most this much memory, because most connections are idle.
 const KEPT_BYTES: usize = 4 << 10;
 
@@ -159,7 +166,12 @@ impl Stream {
         let mut taken = 1;
         if output.ciphertext.is_empty() {
             let mut session = lock(&self.session);
-            taken = session.writer().write(&bytes[..bytes.len().min(CHUNK_BYTES)])?;
+            let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+            taken = 0;
+            if chunk.len() > LARGE_WRITE_BYTES {
+                taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;
+            }
+            taken += session.writer().write(&chunk[taken..])?;
             while session.wants_write() {
                 session.write_tls(&mut output.ciphertext)?;
             }

@@ -79,3 +79,14 @@ fn a_server_that_closes_before_the_handshake_may_be_at_its_connection_limit() {
         closed.join().unwrap();
     }
 }
+
+#[test]
+fn a_large_write_begins_with_a_record_that_fits_into_one_packet() {
+    let [sender, receiver] = ends();
+    sender.send(&vec![7; 20_000]).unwrap();
+
+    let mut header = [0; 5];
+    receiver.socket().read_exact(&mut header).unwrap();
+    let record_bytes = u16::from_be_bytes([header[3], header[4]]);
+    assert!((1000..1200).contains(&record_bytes), "{record_bytes}");
+}
