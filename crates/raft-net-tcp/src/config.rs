@@ -108,7 +108,8 @@ pub struct Timing {
     pub keepalive_interval: Duration,
     /// A connection that is silent for this long is closed. At least twice the interval.
     pub silence_timeout: Duration,
-    /// The timeout for a connection attempt. If a host name has several addresses, they share it.
+    /// The timeout for a connection attempt. If a host name has several addresses, they share it,
+    /// but a share is not cut below two seconds.
     pub connect_timeout: Duration,
     /// The timeout for the handshake, on either side.
     pub handshake_timeout: Duration,
@@ -122,25 +123,26 @@ impl Timing {
     /// The limit for durations that grow with the heartbeat: a person may be watching.
     const MAX_DERIVED_WAIT: Duration = Duration::from_secs(5);
 
-    /// Returns the timing for a cluster with this heartbeat interval. A dead connection is detected
-    /// within two to two and a half heartbeats. For heartbeats every 50 ms, connection attempts are
-    /// 20 ms to 1 s apart.
+    /// Covers a pause of a healthy peer, or a slow sync during its handshake. etcd's limit for a
+    /// silent peer connection is the same.
+    const MIN_SILENCE: Duration = Duration::from_secs(5);
+
+    /// Covers a long round trip, or one lost packet.
+    pub(crate) const MIN_CONNECT: Duration = Duration::from_secs(2);
+
+    /// Returns the timing for a cluster with this heartbeat interval. A connection may be silent
+    /// for ten heartbeats, and for at least five seconds: elections do not wait for it to close.
+    /// For heartbeats every 50 ms, connection attempts are 20 ms to 1 s apart.
     pub fn for_heartbeat(heartbeat_interval: Duration) -> Self {
         let heartbeat = heartbeat_interval.clamp(Duration::from_millis(2), MAX_WAIT / 2);
         Self {
             keepalive_interval: heartbeat / 2,
-            silence_timeout: 2 * heartbeat,
-            connect_timeout: (10 * heartbeat).min(Self::MAX_DERIVED_WAIT),
-            handshake_timeout: (10 * heartbeat).min(Self::MAX_DERIVED_WAIT),
+            silence_timeout: (10 * heartbeat).clamp(Self::MIN_SILENCE, MAX_WAIT),
+            connect_timeout: (20 * heartbeat).clamp(Self::MIN_CONNECT, Self::MAX_DERIVED_WAIT),
+            handshake_timeout: Self::MIN_SILENCE,
             backoff_min: (2 * heartbeat / 5).min(Self::MAX_DERIVED_WAIT),
             backoff_max: (20 * heartbeat).min(Self::MAX_DERIVED_WAIT),
         }
-    }
-
-    /// Returns how many pings in a row may stay unanswered before a connection is closed.
-    pub(crate) fn pings_in_silence(&self) -> u32 {
-        let interval = self.keepalive_interval.as_nanos().max(1);
-        u32::try_from(self.silence_timeout.as_nanos().div_ceil(interval)).unwrap_or(u32::MAX)
     }
 
     fn validate(&self) -> Result<(), StartError> {
@@ -220,8 +222,7 @@ pub struct Snapshots {
     /// node. The default is 16 MiB.
     pub max_piece_bytes: usize,
     /// The timeout for progress. A transfer whose connection breaks resumes within this time; after
-    /// it, the transfer is abandoned. The default is 10 seconds. The receiver must also read a
-    /// slice within this time: 64 KiB, or less if the rate is below 1.25 MiB per second.
+    /// it, the transfer is abandoned. The default is 10 seconds.
     pub patience: Duration,
 }
 
@@ -274,7 +275,8 @@ mod tests {
             config.validate().expect("a heartbeat is enough to go by");
         }
         let fast = Timing::for_heartbeat(Duration::from_millis(50));
-        assert_eq!(fast.pings_in_silence(), 4);
+        assert_eq!(fast.silence_timeout, Duration::from_secs(5));
+        assert_eq!(fast.connect_timeout, Duration::from_secs(2));
         assert_eq!(fast.backoff_min, Duration::from_millis(20));
         assert_eq!(fast.backoff_max, Duration::from_secs(1));
     }

@@ -12,7 +12,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use crate::link::{BlockingCall, SocketShutdown};
 
 /// How many addresses of a host name are tried.
-const MAX_ADDRESSES: usize = 4;
+pub(crate) const MAX_ADDRESSES: usize = 4;
 
 /// The result of a look-up.
 pub(crate) type Addresses = io::Result<Vec<SocketAddr>>;
@@ -54,6 +54,20 @@ pub(crate) fn connect(
     SockRef::from(&*stream).connect_timeout(&SockAddr::from(address), timeout)?;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// Returns true if packets do not reach the host of `address`. The kernel of a paused or busy peer
+/// still accepts or refuses a connection.
+pub(crate) fn is_unreachable(
+    address: SocketAddr,
+    timeout: Duration,
+    socket_shutdown: &SocketShutdown,
+) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+
+    let outcome = connect(address, timeout, socket_shutdown);
+    socket_shutdown.clear();
+    outcome.is_err_and(|it| matches!(it.kind(), TimedOut | HostUnreachable | NetworkUnreachable))
 }
 
 /// The error of an attempt that this node cut short.

@@ -485,11 +485,21 @@ impl Discoverer {
         let invitation = is_successor(&state).then(|| {
             shared.me.hello(protocol, nobody, shared.known_peers.profile(), shared.details(nobody))
         });
-        let (security, timeout) = (&shared.security, shared.timing.handshake_timeout);
+        let security = &shared.security;
+        let timeout = shared.timing.connect_timeout;
+        let shutdown = &self.socket_shutdown;
+        let links = shared.links.all();
         let ask = |address: &String| {
             let hello = invitation.clone().filter(|_| !state.initial_peers.contains(address));
             let hello = hello.unwrap_or_else(roster::anonymous_inquiry);
-            let response = roster::ask(address, security, &hello, timeout, &self.socket_shutdown);
+
+            // An inquiry checks no identity, so only an open connection can vouch for an address.
+            let mut connected = links.iter().filter(|link| link.is_connected());
+            let response = match connected.find_map(|link| link.resolver.last_good(address)) {
+                Some(at) => roster::exchange_at(address, at, security, &hello, timeout, shutdown)
+                    .and_then(|(_, body)| roster::read_response(address, &body)),
+                None => roster::ask(address, security, &hello, timeout, shutdown),
+            };
             (address.clone(), response.unwrap_or(Response::Silence))
         };
         let responses = addresses.into_iter().map(ask).collect();
@@ -533,11 +543,17 @@ impl Discoverer {
     fn drop_guests(&self, shared: &Shared) {
         let applied = lock(&self.state).applied;
         for link in shared.links.all() {
+            // On a slow link, the first connection alone takes longer than the grace period.
+            let mut grace = GUEST_GRACE;
+            if link.counters.connects.get() == 0 {
+                grace += shared.timing.connect_timeout + shared.timing.handshake_timeout;
+            }
+
             let is_expired = lock(&link.guest).as_mut().is_some_and(|guest| {
                 if link.is_connected() && is_ahead(guest.last, applied) {
                     guest.needed_at = Instant::now();
                 }
-                guest.needed_at.elapsed() >= GUEST_GRACE
+                guest.needed_at.elapsed() >= grace
             });
             if is_expired {
                 shared.remove_link(link.peer, Link::is_guest);

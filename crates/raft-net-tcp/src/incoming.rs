@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raft_core::{Message, NodeId};
 use wire::frame::{FrameError, FrameReader};
@@ -20,6 +20,7 @@ use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
 use crate::link::{Link, Shared, lock};
 use crate::problem::Problem;
+use crate::read_progress::{ReadProgress, Received};
 use crate::security::MAX_TLS_TIMEOUT;
 use crate::{requests, roster, snapshot};
 
@@ -169,6 +170,11 @@ fn serve(
 
 fn report_stranger(shared: &Shared, remote: SocketAddr, error: &HandshakeError) {
     shared.connections_refused.add(1);
+    // Peers and load balancers connect only to check that this host is reachable.
+    if matches!(error, HandshakeError::Closed) {
+        return log::debug!("closed a connection from {remote}: {error}");
+    }
+
     // A port scan must not hide a certificate that needs attention.
     let is_tls = matches!(error, HandshakeError::Tls(_));
     if shared.may_log(None, if is_tls { Problem::Tls } else { Problem::Stranger }) {
@@ -368,30 +374,50 @@ fn read_messages(
     mut stream: &dyn Transport,
     frames: &mut FrameReader,
 ) -> CloseReason {
-    let interval = shared.timing.silence_timeout;
+    // Longer than the pause between two keepalives, so that a healthy connection has no timeouts.
+    let interval = 2 * shared.timing.keepalive_interval;
     let socket = stream.socket();
     let set_up = socket
         .set_read_timeout(Some(interval))
-        .and_then(|()| socket.set_write_timeout(Some(interval)));
+        .and_then(|()| socket.set_write_timeout(Some(shared.timing.silence_timeout)));
     if let Err(error) = set_up {
         return CloseReason::Io(error);
     }
     let mut silence = Duration::ZERO;
     frames.set_max_body_bytes(shared.limits.max_frame_bytes);
     let mut pong = Vec::new();
+    if let Err(error) = format::encode_pong(&mut pong) {
+        return error.into();
+    }
+
+    let mut progress = ReadProgress::new(Instant::now(), shared.timing.keepalive_interval);
     loop {
-        // Deliver before reading: the first messages may have arrived together with the hello.
-        let answered = deliver_all(shared, link, frames).and_then(|pinged| {
-            if pinged {
-                pong.clear();
-                format::encode_pong(&mut pong)?;
-                stream.write_all(&pong)?;
-            }
-            Ok(())
-        });
-        if let Err(reason) = answered {
-            return reason;
+        // The writer thread may have measured a longer round trip meanwhile.
+        let timeout = link.distance.silence_timeout(&shared.timing);
+        if silence >= timeout {
+            return CloseReason::Silent(silence);
         }
+
+        // Deliver before reading: the first messages may have arrived together with the hello.
+        let received = match deliver_all(shared, link, frames) {
+            Ok(received) => Received { silence, ..received },
+            Err(reason) => return reason,
+        };
+
+        // Without this node's back-off, of which the peer does not know.
+        let configured = shared.timing.silence_timeout;
+        let now = Instant::now();
+        if progress.is_pong_due(now, received, configured)
+            && let Err(error) = stream.write_all(&pong)
+        {
+            return error.into();
+        }
+        if progress.is_report_due(now, received, configured)
+            && let Some(tell) = shared.on_arriving.get()
+        {
+            tell(link.peer);
+        }
+
         match frames.fill(&mut stream) {
             Ok(0) => return CloseReason::Closed,
             Ok(count) => {
@@ -399,40 +425,36 @@ fn read_messages(
                 silence = Duration::ZERO;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if handshake::is_interruption(&error) => {
-                silence += interval;
-                // The writer thread may have measured a longer round trip meanwhile.
-                if silence >= link.distance.silence_timeout(&shared.timing) {
-                    return CloseReason::Silent(silence);
-                }
-            }
+            Err(error) if handshake::is_interruption(&error) => silence += interval,
             Err(error) => return CloseReason::Io(error),
         }
     }
 }
 
-/// Delivers every complete message; returns whether there was a ping as well.
+/// Delivers every complete message.
 fn deliver_all(
     shared: &Shared,
     link: &Link,
     frames: &mut FrameReader,
-) -> Result<bool, CloseReason> {
-    let mut pinged = false;
+) -> Result<Received, CloseReason> {
+    let mut received = Received::default();
     while let Some(body) = frames.next_frame()? {
         let body = compression::decompress(body, shared.limits.max_frame_bytes)?;
         match format::decode(&body)? {
             Packet::Messages(messages) => {
+                received.message |= !messages.is_empty();
                 for message in messages {
                     deliver(shared, link, message);
                 }
             }
-            Packet::Ping => pinged = true,
+            Packet::Ping => received.ping = true,
             Packet::Pong => {
                 return Err(CloseReason::Garbage("an unsolicited reply".into()));
             }
         }
     }
-    Ok(pinged)
+    received.partial_frame = frames.has_partial();
+    Ok(received)
 }
 
 fn deliver(shared: &Shared, link: &Link, message: Message) {

@@ -30,17 +30,21 @@
 //! 9. With [discovery](Network::start_discovering), nodes find each other after any change of
 //!    members and addresses, as long as each knows one running member or is known by one.
 //!
-//! Host names are resolved again for every new connection.
+//! Host names are resolved again for every new connection. If the lookup fails or is slow, the
+//! address at which the peer was last reached is used.
 //!
 //! # Detecting dead peers
 //!
 //! A connection whose other end has lost power looks idle. The writer therefore sends a keepalive
 //! every [`Timing::keepalive_interval`], even between messages: a ping, or an empty frame while a
-//! ping is outstanding. The reader replies to each ping.
+//! ping is outstanding. The reader replies to each ping, and also without one while it is busy
+//! receiving, because the ping may be waiting behind a large message.
 //!
 //! The reader closes a connection on which nothing has arrived for [`Timing::silence_timeout`]. The
 //! writer closes it after as many intervals without a reply as fit into that time. Both allow a
-//! distant peer two extra round trips, because a slow link is not a dead one.
+//! distant peer two extra round trips, because a slow link is not a dead one. The writer closes
+//! a connection sooner only if the peer's host is unreachable, and it doubles its limits when it
+//! has to close one connection after another.
 //!
 //! Pings are used instead of `TCP_USER_TIMEOUT` because the kernel keeps acknowledging bytes for a
 //! stopped or hung process that will never read them. The writer counts intervals rather than time,
@@ -54,8 +58,10 @@
 //!   `compression` compresses large frames.
 //! - `outbox` queues the messages for one peer; `direct_write` bypasses the queue when it is empty.
 //! - `outgoing` is the writer thread, with `dial` to connect and `pings` to detect a dead peer.
+//!   `resolver` remembers the last good address.
 //! - `incoming` is the reader thread. `inbound_connections` limits how many there are, and
-//!   `duplicates` detects two processes that run as the same peer.
+//!   `duplicates` detects two processes that run as the same peer. `read_progress` reports
+//!   messages that arrive slowly.
 //! - `known_peers` checks that a peer still has the data directory it had, and `peers_file` is the
 //!   file in which that is stored.
 //! - `snapshot` sends and receives snapshots, and `requests` has connections for the application's
@@ -97,8 +103,10 @@ mod outgoing;
 pub mod peers_file;
 mod pings;
 mod problem;
+mod read_progress;
 mod reception;
 mod requests;
+mod resolver;
 mod roster;
 mod security;
 mod snapshot;

@@ -28,6 +28,7 @@ use crate::outbox::Outbox;
 use crate::pings::Distance;
 use crate::problem::{LOG_INTERVAL, Problem};
 use crate::requests::Acceptor;
+use crate::resolver::Resolver;
 use crate::security::Security;
 use crate::snapshot::{InboundSnapshot, OutboundSnapshot, SnapshotReceiver};
 use crate::stats::{Counter, Counters};
@@ -49,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) distant: OnceLock<Distant>,
     /// Reports peers whose process is gone, once the owner has set it.
     pub(crate) on_dead_peer: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
+    /// Reports peers whose message is arriving slowly, once the owner has set it.
+    pub(crate) on_arriving: OnceLock<Box<dyn Fn(NodeId) + Send + Sync>>,
     /// Takes the connections for requests, once the owner has set it.
     pub(crate) acceptor: OnceLock<Box<Acceptor>>,
     pub(crate) discoverer: Option<Discoverer>,
@@ -96,6 +99,7 @@ impl Shared {
             receiver: OnceLock::new(),
             distant: OnceLock::new(),
             on_dead_peer: OnceLock::new(),
+            on_arriving: OnceLock::new(),
             acceptor: OnceLock::new(),
             discoverer,
             links: Links::default(),
@@ -233,6 +237,9 @@ pub(crate) struct Link {
     pub(crate) client_address: Mutex<Option<String>>,
     /// Ends the connection to the peer, or the attempt to open one.
     pub(crate) socket_shutdown: SocketShutdown,
+    /// Ends the check whether the peer's host is reachable.
+    pub(crate) host_check_shutdown: SocketShutdown,
+    pub(crate) resolver: Resolver,
     /// This node has closed the current connection to repeat the handshake.
     pub(crate) is_renewing: AtomicBool,
     pub(crate) distance: Distance,
@@ -257,6 +264,8 @@ impl Link {
             counters: Counters::default(),
             client_address: Mutex::default(),
             socket_shutdown: SocketShutdown::default(),
+            host_check_shutdown: SocketShutdown::default(),
+            resolver: Resolver::default(),
             is_renewing: AtomicBool::new(false),
             distance: Distance::default(),
             outbound_snapshot: OutboundSnapshot::default(),
@@ -348,6 +357,7 @@ impl Link {
     fn stop(&self) {
         self.outbox.stop();
         self.socket_shutdown.trigger();
+        self.host_check_shutdown.trigger();
         self.outbound_snapshot.stop();
         self.inbound_snapshot.stop();
     }

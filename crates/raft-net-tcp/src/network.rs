@@ -343,6 +343,16 @@ impl Network {
         let _ = self.shared.on_dead_peer.set(Box::new(tell));
     }
 
+    /// Sets a callback for peers whose next message is arriving slowly, such as a large entry on a
+    /// slow link. It is called every one to three
+    /// [`keepalive_interval`](crate::Timing::keepalive_interval)s until the message is complete or
+    /// has stalled, and is meant for [`Raft::note_arriving`](raft_core::Raft::note_arriving). Only
+    /// the first call has an effect.
+    pub fn on_arriving(&self, tell: impl Fn(NodeId) + Send + Sync + 'static) {
+        // A second one is dropped.
+        let _ = self.shared.on_arriving.set(Box::new(tell));
+    }
+
     /// Returns the peer's client address as of its latest connection, or `None` if it has never
     /// connected or has no such address.
     pub fn client_address(&self, peer: NodeId) -> Option<String> {

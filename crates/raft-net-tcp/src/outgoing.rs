@@ -13,6 +13,7 @@ use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
 
 use crate::compression::Compressor;
+use crate::config::Timing;
 use crate::dial;
 use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
@@ -116,6 +117,9 @@ fn attempt(shared: &Shared, link: &Link, address: &str) -> AttemptEnd {
             link.outbox.open(Arc::clone(&stream));
             let mut writer = Writer::new(shared, link, &*stream, frames, reads_compressed);
             let why = writer.run();
+            if matches!(why, CloseReason::Silent(_) | CloseReason::HostUnreachable) {
+                link.distance.back_off();
+            }
             let was_well = writer.was_answered;
             AttemptEnd::Lost { why, was_well }
         }
@@ -172,9 +176,12 @@ pub(crate) fn open_connection(
     purpose: Purpose,
     socket_shutdown: &SocketShutdown,
 ) -> Result<OpenConnection, ConnectError> {
-    let addresses = dial::look_up(host_port, socket_shutdown).map_err(HandshakeError::Io)?;
+    let addresses =
+        link.resolver.resolve(host_port, socket_shutdown).map_err(HandshakeError::Io)?;
     let attempts = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
-    let connect_timeout = shared.timing.connect_timeout / attempts;
+    let total = shared.timing.connect_timeout;
+    let connect_timeout = (total / attempts).max(Timing::MIN_CONNECT).min(total);
+
     let mut refused = None;
     let mut not_reached = HandshakeError::Closed;
     for address in addresses {
@@ -214,6 +221,7 @@ fn open_at(
                 let met =
                     shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
                 drop(met.map_err(ConnectError::NotWanted)?);
+                link.resolver.confirm(host_port, address);
                 link.note_release(details.as_ref());
                 if purpose == Purpose::Messages {
                     *lock(&link.process) =
@@ -224,7 +232,15 @@ fn open_at(
                 let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
                 return Ok(OpenConnection { stream, frames, client_address, reads_compressed });
             }
-            Answer::Refused(refusal) => return Err(ConnectError::Refused(refusal)),
+            Answer::Refused(refusal) => {
+                // A peer that is starting rejects connections for requests with the same code.
+                let is_other_node =
+                    matches!(refusal.code, RefusalCode::Cluster | RefusalCode::Receiver);
+                if is_other_node && purpose == Purpose::Messages {
+                    link.resolver.forget(address);
+                }
+                return Err(ConnectError::Refused(refusal));
+            }
             // This loop ends: each version is older than the one before.
             Answer::CallAgainIn(version) => protocol.version = version,
         }
@@ -247,9 +263,7 @@ fn shake_hands(
     stream.write_all(&hello)?;
     let body = handshake::read_frame(stream, frames, timeout)?;
     link.distance.guess(greeted_at.elapsed(), &shared.timing);
-    let answer = handshake::read_answer(protocol, &body)?;
-    stream.socket().set_write_timeout(Some(link.distance.silence_timeout(&shared.timing)))?;
-    Ok(answer)
+    handshake::read_answer(protocol, &body)
 }
 
 fn on_connected(shared: &Shared, link: &Link, address: &str, client_address: Option<String>) {
@@ -325,8 +339,8 @@ enum CloseReason {
     Io(io::Error),
     /// The peer closed it.
     Closed,
-    /// The peer read nothing for this long.
-    NotReading(Duration),
+    /// The peer is silent, and its host does not respond to a new connection.
+    HostUnreachable,
     /// The peer answered no ping for this long.
     Silent(Duration),
     /// The peer sent something else than an answer to a ping.
@@ -350,6 +364,8 @@ struct Writer<'a> {
     next_ping: Instant,
     pings: Pings,
     was_answered: bool,
+    /// The bytes received on the peer's own connections, as of the last interval.
+    received_bytes: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -372,11 +388,18 @@ impl<'a> Writer<'a> {
             next_ping: Instant::now(),
             pings: Pings::default(),
             was_answered: false,
+            received_bytes: 0,
         }
     }
 
     /// Writes until the connection breaks.
     fn run(&mut self) -> CloseReason {
+        // A blocked write must return in time for the next look at the replies.
+        let interval = self.shared.timing.keepalive_interval;
+        if let Err(error) = self.stream.socket().set_write_timeout(Some(interval)) {
+            return error.into();
+        }
+
         loop {
             match self.link.outbox.take(self.next_ping, &mut self.buffer, &mut self.batch) {
                 Woken::Stopped => return CloseReason::Stopped,
@@ -436,24 +459,47 @@ impl<'a> Writer<'a> {
             Due::Ping => format::encode_ping(&mut self.buffer)?,
             // With a second ping in flight, an answer would not show which ping it belongs to.
             Due::Keepalive => format::encode_messages(&mut self.buffer, &[])?,
+            Due::CheckHost => self.check_host()?,
             Due::End => return Err(CloseReason::Silent(distance.silence_timeout(timing))),
         }
         self.next_ping = now + timing.keepalive_interval;
         Ok(())
     }
 
-    /// Writes the whole buffer. This may take long, as long as the peer continues to read.
+    /// Closes the connection early during a partition. TCP doubles its pause after each lost
+    /// packet, so this connection would stay silent for seconds after the partition has healed.
+    fn check_host(&mut self) -> Result<(), CloseReason> {
+        let address = self.stream.socket().peer_addr()?;
+        let timeout = self.link.distance.host_timeout(&self.shared.timing);
+        let is_unreachable = dial::is_unreachable(address, timeout, &self.link.host_check_shutdown);
+
+        // A congested link may have dropped only the packet of the check.
+        if is_unreachable && !self.listen_for_answers()? {
+            return Err(CloseReason::HostUnreachable);
+        }
+        Ok(())
+    }
+
+    /// Writes the whole buffer. This may take long, as long as the peer continues to reply.
     fn write_buffer(&mut self) -> Result<(), CloseReason> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        self.stream.write_all(&self.buffer).map_err(|error| {
-            if handshake::is_interruption(&error) {
-                CloseReason::NotReading(self.link.distance.silence_timeout(&self.shared.timing))
-            } else {
-                CloseReason::Io(error)
+
+        let mut written = 0;
+        loop {
+            match self.stream.send(&self.buffer[written..]) {
+                Ok(0) => return Err(CloseReason::Closed),
+                Ok(count) => written += count,
+                Err(error) if handshake::is_interruption(&error) => {}
+                Err(error) => return Err(error.into()),
             }
-        })?;
+            if written == self.buffer.len() {
+                break;
+            }
+            self.ping_if_due()?;
+        }
+
         self.link.counters.sent_bytes.add(self.buffer.len());
         self.link.counters.sent_writes.add(1);
         self.buffer.clear();
@@ -461,19 +507,28 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Reads the answer to the ping in flight, if it has arrived.
-    fn listen_for_answers(&mut self) -> Result<(), CloseReason> {
+    /// Reads the answer to the ping in flight, if it has arrived. Returns true if anything has
+    /// come from the peer since the last call, on any connection.
+    fn listen_for_answers(&mut self) -> Result<bool, CloseReason> {
         self.stream.socket().set_nonblocking(true)?;
         let answered = self.read_answers();
         self.stream.socket().set_nonblocking(false)?;
-        if answered? {
+        let answered = answered?;
+        if answered {
             self.was_answered = true;
             if let Some(intervals) = self.pings.answered(&self.link.distance) {
                 let interval = self.shared.timing.keepalive_interval;
                 self.shared.note_round_trip(self.link.peer, interval.saturating_mul(intervals));
             }
         }
-        Ok(())
+
+        let received_bytes = self.link.counters.received_bytes.get();
+        let has_received = received_bytes > self.received_bytes;
+        self.received_bytes = received_bytes;
+        if has_received {
+            self.pings.heard();
+        }
+        Ok(answered || has_received)
     }
 
     fn read_answers(&mut self) -> Result<bool, CloseReason> {
@@ -529,7 +584,7 @@ impl fmt::Display for CloseReason {
         match self {
             Self::Io(error) => error.fmt(f),
             Self::Closed => write!(f, "the peer closed it"),
-            Self::NotReading(wait) => write!(f, "the peer read nothing for {wait:?}"),
+            Self::HostUnreachable => write!(f, "its host is unreachable"),
             Self::Silent(wait) => write!(f, "no reply to a ping for {wait:?}"),
             Self::Garbage(what) => write!(f, "the peer sent an invalid reply to a ping: {what}"),
             Self::Stopped => write!(f, "this node is shutting down"),

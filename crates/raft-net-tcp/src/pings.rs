@@ -4,7 +4,8 @@
 //! is not mistaken for the silence of the peer. Only one ping is in flight at a time, so that each
 //! answer belongs to a known ping.
 //!
-//! A distant peer answers late and is not dead: the allowed silence grows with the distance.
+//! A distant peer answers late and is not dead: the allowed silence grows with the distance. It
+//! also doubles whenever it was exceeded, until the peer responds steadily again.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -19,25 +20,45 @@ const ANSWERS_PER_FIGURE: u32 = 8;
 /// packet and send it again.
 const ROUND_TRIPS_OF_SILENCE: u32 = 2;
 
-/// The round trip to a peer: how many intervals an answer takes beyond the first one.
+/// How often the limits are doubled, at most.
+const MAX_DOUBLINGS: u32 = 3;
+
+/// How slowly a peer responds. It outlives a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Distance(AtomicU32);
+pub(crate) struct Distance {
+    /// The round trip: how many intervals an answer takes beyond the first one.
+    intervals: AtomicU32,
+    doublings: AtomicU32,
+}
 
 impl Distance {
     /// Uses the duration of the handshake as an estimate, until there are answers to pings.
     pub(crate) fn guess(&self, handshake_took: Duration, timing: &Timing) {
         let intervals = handshake_took.as_nanos() / timing.keepalive_interval.as_nanos().max(1);
-        self.0.store(u32::try_from(intervals).unwrap_or(u32::MAX), Ordering::Relaxed);
+        self.intervals.store(u32::try_from(intervals).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
     /// Returns how long the peer may be silent before its connection is closed.
     pub(crate) fn silence_timeout(&self, timing: &Timing) -> Duration {
-        let more = timing.keepalive_interval.saturating_mul(self.allowance());
-        timing.silence_timeout.saturating_add(more).min(MAX_WAIT)
+        self.extend(timing.silence_timeout, timing)
     }
 
-    fn allowance(&self) -> u32 {
-        self.0.load(Ordering::Relaxed).saturating_mul(ROUND_TRIPS_OF_SILENCE)
+    /// Returns how long the peer's host may take to respond to [`Due::CheckHost`].
+    pub(crate) fn host_timeout(&self, timing: &Timing) -> Duration {
+        self.extend(timing.connect_timeout / 2, timing)
+    }
+
+    /// Doubles the limits, because the peer has exceeded one and may only be slow.
+    pub(crate) fn back_off(&self) {
+        let doublings = self.doublings.load(Ordering::Relaxed) + 1;
+        self.doublings.store(doublings.min(MAX_DOUBLINGS), Ordering::Relaxed);
+    }
+
+    fn extend(&self, limit: Duration, timing: &Timing) -> Duration {
+        let intervals = self.intervals.load(Ordering::Relaxed);
+        let round_trip = timing.keepalive_interval.saturating_mul(intervals);
+        let factor = 1 << self.doublings.load(Ordering::Relaxed);
+        (limit * factor + round_trip * ROUND_TRIPS_OF_SILENCE).min(MAX_WAIT)
     }
 }
 
@@ -46,6 +67,9 @@ impl Distance {
 pub(crate) struct Pings {
     /// Intervals since the ping in flight; 0 if there is none.
     waited: u32,
+    /// How many of the latest of these intervals had no bytes from the peer on any connection.
+    quiet: u32,
+    has_checked_host: bool,
     answers: u32,
     /// The fewest intervals that one of these answers took.
     fastest: Option<u32>,
@@ -58,6 +82,8 @@ pub(crate) enum Due {
     Ping,
     /// Send an empty frame: a ping is still in flight.
     Keepalive,
+    /// Check that the peer's host is reachable: nothing has come from there for a while.
+    CheckHost,
     /// Close the connection: the peer was silent for too long.
     End,
 }
@@ -66,6 +92,7 @@ impl Pings {
     /// Records the answer to the ping in flight. Returns a new measurement of the round trip, in
     /// intervals, rounded up, if it is complete.
     pub(crate) fn answered(&mut self, distance: &Distance) -> Option<u32> {
+        self.heard();
         let took = std::mem::take(&mut self.waited);
         let fastest = self.fastest.map_or(took, |fastest| fastest.min(took));
         self.answers += 1;
@@ -74,16 +101,31 @@ impl Pings {
             return None;
         }
         *self = Self::default();
-        distance.0.store(fastest.saturating_sub(1), Ordering::Relaxed);
+        distance.doublings.store(0, Ordering::Relaxed);
+        distance.intervals.store(fastest.saturating_sub(1), Ordering::Relaxed);
         Some(fastest)
+    }
+
+    /// Records that bytes have come from the peer. That shows nothing about this connection, which
+    /// a firewall may have dropped, but the host is reachable.
+    pub(crate) fn heard(&mut self) {
+        self.quiet = 0;
+        self.has_checked_host = false;
     }
 
     /// Ends an interval, and returns what to do now.
     pub(crate) fn next(&mut self, distance: &Distance, timing: &Timing) -> Due {
-        if self.waited >= timing.pings_in_silence().saturating_add(distance.allowance()) {
+        let interval = timing.keepalive_interval;
+        if interval * self.waited >= distance.silence_timeout(timing) {
             return Due::End;
         }
+        if !self.has_checked_host && interval * self.quiet > distance.host_timeout(timing) / 2 {
+            self.has_checked_host = true;
+            return Due::CheckHost;
+        }
+
         self.waited += 1;
+        self.quiet += 1;
         if self.waited == 1 { Due::Ping } else { Due::Keepalive }
     }
 }
@@ -107,9 +149,27 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_next_door_is_given_up_after_as_many_pings_as_fit_into_the_silence() {
-        let (dues, _) = talk(&Distance::default(), 5, 1);
-        assert_eq!(dues, [Due::Ping, Due::Keepalive, Due::Keepalive, Due::Keepalive, Due::End]);
+    fn a_silent_peer_has_its_host_checked_once_and_is_given_up_after_five_seconds() {
+        let (dues, _) = talk(&Distance::default(), 202, 1);
+        let steps = dues.into_iter().enumerate().filter(|(_, due)| *due != Due::Keepalive);
+        assert_eq!(
+            steps.collect::<Vec<_>>(),
+            [(0, Due::Ping), (21, Due::CheckHost), (201, Due::End)]
+        );
+    }
+
+    #[test]
+    fn the_limit_doubles_up_to_a_cap_until_the_peer_responds_steadily() {
+        let timing = Timing::for_heartbeat(Duration::from_millis(50));
+        let distance = Distance::default();
+        for seconds in [10, 20, 40, 40] {
+            distance.back_off();
+            talk(&distance, 1, 1);
+            assert_eq!(distance.silence_timeout(&timing), Duration::from_secs(seconds));
+        }
+
+        talk(&distance, 1, ANSWERS_PER_FIGURE);
+        assert_eq!(distance.silence_timeout(&timing), timing.silence_timeout);
     }
 
     #[test]
@@ -117,12 +177,12 @@ mod tests {
         let timing = Timing::for_heartbeat(Duration::from_millis(50));
         let distance = Distance::default();
         distance.guess(Duration::from_millis(160), &timing);
-        assert_eq!(distance.silence_timeout(&timing), Duration::from_millis(100 + 2 * 150));
+        assert_eq!(distance.silence_timeout(&timing), Duration::from_millis(5000 + 2 * 150));
         let (dues, figure) = talk(&distance, 7, ANSWERS_PER_FIGURE);
         assert!(!dues.contains(&Due::End), "{dues:?}");
         assert_eq!(figure, Some(7));
-        let (dues, _) = talk(&distance, 17, 1);
-        assert_eq!(dues.iter().position(|due| *due == Due::End), Some(4 + 2 * 6));
+        let (dues, _) = talk(&distance, 300, 1);
+        assert_eq!(dues.iter().position(|due| *due == Due::End), Some(201 + 2 * 6));
     }
 
     #[test]

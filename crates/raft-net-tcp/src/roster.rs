@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -155,7 +156,12 @@ pub(crate) fn ask(
     socket_shutdown: &SocketShutdown,
 ) -> Result<Response, HandshakeError> {
     let (_, body) = exchange(address, security, hello, timeout, socket_shutdown)?;
-    let (wire, rest): (WireRoster, _) = handshake::read_message(Purpose::Inquiry, &body)?;
+    read_response(address, &body)
+}
+
+/// Decodes the response of the node at `address` to an inquiry.
+pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, HandshakeError> {
+    let (wire, rest): (WireRoster, _) = handshake::read_message(Purpose::Inquiry, body)?;
     let mut roster = Roster::new(NodeId::new(wire.node_id), address, wire.cluster_id);
     roster.timeline = wire.timeline;
     roster.applied = wire.applied.into();
@@ -203,20 +209,30 @@ pub(crate) fn exchange(
 ) -> Result<(Arc<dyn Transport>, Vec<u8>), HandshakeError> {
     let mut outcome = Err(HandshakeError::Closed);
     for resolved in dial::look_up_within(address, timeout, socket_shutdown)? {
-        outcome = dial::connect(resolved, timeout, socket_shutdown).map_err(Into::into).and_then(
-            |socket| {
-                let stream = security.connect(socket, address, timeout)?;
-                (&*stream).write_all(hello)?;
-                let mut frames = FrameReader::new(MAX_ROSTER_BYTES);
-                let body = handshake::read_frame(&*stream, &mut frames, timeout)?;
-                Ok((stream, body))
-            },
-        );
+        outcome = exchange_at(address, resolved, security, hello, timeout, socket_shutdown);
         if outcome.is_ok() {
             break;
         }
     }
     outcome
+}
+
+/// Like [`exchange`], for one of the socket addresses of `address`.
+pub(crate) fn exchange_at(
+    address: &str,
+    resolved: SocketAddr,
+    security: &Security,
+    hello: &[u8],
+    timeout: Duration,
+    socket_shutdown: &SocketShutdown,
+) -> Result<(Arc<dyn Transport>, Vec<u8>), HandshakeError> {
+    let socket = dial::connect(resolved, timeout, socket_shutdown)?;
+    let stream = security.connect(socket, address, timeout)?;
+    (&*stream).write_all(hello)?;
+
+    let mut frames = FrameReader::new(MAX_ROSTER_BYTES);
+    let body = handshake::read_frame(&*stream, &mut frames, timeout)?;
+    Ok((stream, body))
 }
 
 /// Responds to an inquiry at a running network.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
-use crate::common::{Node, PATIENCE, config, listener};
+use crate::common::{Node, PATIENCE, Stranger, config, heartbeat, id, listener};
 
 /// Delay of every byte, in each direction.
 const ONE_WAY: Duration = Duration::from_millis(150);
@@ -86,6 +86,39 @@ fn a_network_that_connects_to_a_silent_host_shuts_down_at_once() {
     let begun = Instant::now();
     one.network.shutdown();
     assert!(begun.elapsed() < PATIENCE, "it waited for {:?}", begun.elapsed());
+}
+
+/// Starts a node that soon checks the host of its silent peer, and never gives up otherwise.
+fn checking_soon(peer: SocketAddr) -> Node {
+    let mut config = config(1, &[(2, peer)]);
+    config.timing.connect_timeout = Duration::from_secs(2);
+    config.timing.silence_timeout = Duration::from_hours(1);
+    Node::start(config)
+}
+
+#[test]
+fn a_paused_peer_keeps_its_connection_because_its_host_responds() {
+    let (played, address) = listener();
+    let one = checking_soon(address);
+    let mut paused = Stranger::accept(&played);
+
+    let (check, _) = played.accept().expect("the check of the host");
+    Stranger::new(check).wait_closed();
+
+    one.network.send(heartbeat(1, 2, 1));
+    while paused.read_messages().is_empty() {}
+}
+
+#[test]
+fn the_connection_to_an_unreachable_host_is_closed_before_the_silence_timeout() {
+    let (played, address) = listener();
+    let one = checking_soon(address);
+    let (mut cut_off, _) = Stranger::answer(&played);
+    let _queue = fill_queue(&played, address);
+    cut_off.write(&crate::common::acceptance("played:1"));
+
+    one.wait_connected(id(2));
+    one.wait_unreachable(id(2));
 }
 
 /// Fills the queue of a listener, so that the next connection gets no answer.

@@ -1,5 +1,6 @@
 //! Tests that both sides notice a connection whose other end has disappeared silently.
 
+use std::io::Read;
 use std::time::Duration;
 
 use raft_net_tcp::format::{self, Packet};
@@ -122,4 +123,45 @@ fn a_peer_whose_port_is_closed_is_reported_as_dead_once_it_stops_sending() {
     assert_eq!(reports.try_recv().ok(), None);
     drop(calling);
     assert_eq!(reports.recv_timeout(PATIENCE), Ok(id(2)));
+}
+
+#[test]
+fn a_message_that_arrives_slowly_is_reported_and_confirmed_without_a_ping() {
+    let (_nobody, address) = listener();
+    let mut config = config(1, &[(2, address)]);
+    config.timing.silence_timeout = Duration::from_secs(3);
+    let one = Node::start(config);
+    let (arriving, reports) = std::sync::mpsc::channel();
+    one.network.on_arriving(move |peer| _ = arriving.send(peer));
+    let message = append(2, 1, 1, vec![7; 1000]);
+    let mut frame = Vec::new();
+    format::encode_messages(&mut frame, std::slice::from_ref(&message)).expect("a message");
+
+    let mut caller = Stranger::call_as(2, &one);
+    let (reply, rest) = caller.trickle_until_reply(&frame);
+    assert_eq!(format::decode(&reply), Ok(Packet::Pong));
+    assert_eq!(reports.recv_timeout(PATIENCE), Ok(id(2)));
+
+    caller.write(rest);
+    assert_eq!(one.wait_message(), message);
+}
+
+#[test]
+fn a_blocked_write_continues_while_the_peer_replies() {
+    let (played, address) = listener();
+    let mut config = config(1, &[(2, address)]);
+    config.timing.silence_timeout = Duration::from_secs(1);
+    let one = Node::start(config);
+    let mut pong = Vec::new();
+    format::encode_pong(&mut pong).expect("a pong");
+    let mut slow = Stranger::accept(&played);
+    one.wait_connected(id(2));
+
+    one.network.send(append(1, 2, 1, vec![0; 7 << 20]));
+    for _ in 0..80 {
+        slow.write(&pong);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+
+    slow.stream.read_exact(&mut vec![0; 7 << 20]).expect("the entry, on the first connection");
 }

@@ -563,3 +563,30 @@ fn snapshots_from_and_to_a_removed_peer_end_at_once() {
     one.network.snapshots().send(snapshot(1, 2), numbers(1, 1));
     assert_eq!(outcome(&one), None);
 }
+
+#[test]
+fn a_piece_that_arrives_slowly_is_requested_again_as_a_keepalive() {
+    let (one, _played) = node_one(|config| config.snapshots.patience = Duration::from_secs(4));
+    let _collected = collect(&one, || Ok(()));
+    let mut caller = call(&one);
+    caller.write(&offer(7));
+    assert_eq!(caller.read_frame(), Some(next(0)));
+
+    let (reply, _) = caller.trickle_until_reply(&piece(0, &[7; 1000]));
+    assert_eq!(reply, next(0));
+}
+
+#[test]
+fn a_blocked_sender_waits_while_the_receiver_sends_keepalives() {
+    let (one, played) = node_one(|config| config.snapshots.patience = Duration::from_secs(1));
+    one.network.snapshots().send(snapshot(1, 2), numbers(1, 8 << 20));
+    let mut receiver = accept_snapshot(&played);
+    receiver.read_frame().expect("an offer");
+
+    for _ in 0..90 {
+        receiver.write(&frame(&next(0)));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+
+    receiver.read_frame().expect("the piece, on the first connection");
+}

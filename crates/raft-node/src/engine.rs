@@ -18,7 +18,7 @@ use raft_storage::{FileDisk, Log};
 use crate::apply::{Applier, Surroundings};
 use crate::backend::Backend;
 use crate::clock::Clock;
-use crate::event_loop::{EventLoop, EventSenders, Inbox};
+use crate::event_loop::{EventLoop, EventSenders, Inbox, PeerHint};
 use crate::histogram::Histogram;
 use crate::log_reader::WaitingReads;
 use crate::peers::{self, PeerSettings};
@@ -243,8 +243,10 @@ impl<B: Backend> Engine<B> {
             Arc::clone(&known),
             &problems,
         )?;
-        let dead_peers = inbox.dead_peers();
-        network.on_dead_peer(move |peer| _ = dead_peers.send(peer));
+        let hints = inbox.hints();
+        network.on_dead_peer(move |peer| _ = hints.send(PeerHint::Dead(peer)));
+        let hints = inbox.hints();
+        network.on_arriving(move |peer| _ = hints.send(PeerHint::Arriving(peer)));
         let to_loop = inside.clone();
         // An error means that the loop has stopped; then the event is not needed.
         let notify = move |event| _ = to_loop.send(event);

@@ -61,6 +61,15 @@ pub struct EventSenders<A: Application> {
     pub peers: Sender<Event<A>>,
 }
 
+/// What the network has noticed about a peer. [`Event`] is exhaustive and has no variants for this.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PeerHint {
+    /// See [`Replica::suspect`].
+    Dead(NodeId),
+    /// See [`Replica::note_arriving`].
+    Arriving(NodeId),
+}
+
 /// The receiving ends of the queues, owned by the event loop thread.
 #[derive(Debug)]
 pub struct Inbox<A: Application> {
@@ -68,8 +77,7 @@ pub struct Inbox<A: Application> {
     inside: Receiver<Event<A>>,
     clients: Receiver<Event<A>>,
     peers: Receiver<Event<A>>,
-    /// Peers whose process has probably died. [`Event`] is exhaustive and has no variant for them.
-    dead_peers: (Sender<NodeId>, Receiver<NodeId>),
+    hints: (Sender<PeerHint>, Receiver<PeerHint>),
     idle_wait: Duration,
     /// In a paced loop: the time between two iterations that handle messages of peers.
     pace: Option<Duration>,
@@ -97,7 +105,7 @@ fn queues_with<A: Application>(
         if do_clients_wait { parker.bounded(MAX_WAITING) } else { parker.unbounded() };
     let (peers_in, peers) = parker.bounded(MAX_WAITING);
     let inbox = Inbox {
-        dead_peers: parker.unbounded(),
+        hints: parker.unbounded(),
         parker,
         inside,
         clients,
@@ -116,9 +124,8 @@ impl<A: Application> Inbox<A> {
         self.observer = Some(Box::new(observer));
     }
 
-    /// Returns the queue for [`Replica::suspect`].
-    pub(crate) fn dead_peers(&self) -> Sender<NodeId> {
-        self.dead_peers.0.clone()
+    pub(crate) fn hints(&self) -> Sender<PeerHint> {
+        self.hints.0.clone()
     }
 
     /// Moves waiting events to `events`.
@@ -139,7 +146,7 @@ impl<A: Application> Inbox<A> {
 
     /// Sleeps until an event arrives, or until `deadline`.
     fn wait(&self, deadline: Instant) {
-        if !(self.inside.is_empty() && self.clients.is_empty() && self.dead_peers.1.is_empty()) {
+        if !(self.inside.is_empty() && self.clients.is_empty() && self.hints.1.is_empty()) {
             return;
         }
         let mut until = deadline.min(Instant::now() + self.idle_wait);
@@ -211,8 +218,13 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 self.replica.handle(now, event, &mut self.effects);
             }
             // After the messages, because the last ones from a leader would cancel the suspicion.
-            for peer in self.inbox.dead_peers.1.try_iter() {
-                self.replica.suspect(now, peer);
+            for hint in self.inbox.hints.1.try_iter() {
+                match hint {
+                    PeerHint::Dead(peer) => self.replica.suspect(now, peer),
+                    PeerHint::Arriving(peer) => {
+                        self.replica.note_arriving(now, peer, &mut self.effects);
+                    }
+                }
             }
             if let Some(applied_bytes) = self.runtime.applied_bytes() {
                 self.replica.note_applied(now, applied_bytes, &mut self.effects);

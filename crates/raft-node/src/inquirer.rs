@@ -27,14 +27,12 @@ const REDIALS_BEFORE_FOUNDING: u32 = 3;
 /// The minimum time between two rounds of inquiries.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// The minimum time for each step of an inquiry. A name server may be slow.
-const MIN_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Returns the network timing for this heartbeat interval. A peer that is down is redialled often
 /// enough to notice that when it starts on an empty data directory.
 pub fn network_timing(heartbeat_interval: Duration) -> Timing {
     let timing = Timing::for_heartbeat(heartbeat_interval);
-    let backoff_max = timing.silence_timeout.min(MAX_REDIAL);
+    let two_heartbeats = 4 * timing.keepalive_interval;
+    let backoff_max = two_heartbeats.min(MAX_REDIAL);
     Timing { backoff_min: timing.backoff_min.min(backoff_max), backoff_max, ..timing }
 }
 
@@ -74,7 +72,7 @@ impl Inquirer {
             security: security.clone(),
             survey: Survey::default(),
             marks: None,
-            timeout: timing.handshake_timeout.max(MIN_TIMEOUT),
+            timeout: timing.connect_timeout,
             listening: REDIALS_BEFORE_FOUNDING * timing.backoff_max,
             listens_since: Instant::now(),
             next_round_at: Instant::now(),

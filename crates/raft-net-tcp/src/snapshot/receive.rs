@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
+use std::time::Instant;
 
 use raft_core::Message;
 use wire::frame::{FrameError, FrameReader};
@@ -16,6 +17,9 @@ use crate::format::FormatError;
 use crate::handshake;
 use crate::link::{Link, Shared};
 use crate::problem::Problem;
+
+/// How often a busy receiver repeats its answer within the time that the sender waits for one.
+const KEEPALIVES_PER_PATIENCE: u32 = 4;
 
 /// Receives the snapshot that the peer offers on this connection, after the handshake.
 pub(crate) fn receive(
@@ -88,7 +92,7 @@ impl ReceiveSession<'_> {
 
     fn read_offer(&mut self) -> Result<(u64, Message), CloseReason> {
         self.frames.set_max_body_bytes(frames::MAX_OFFER_BYTES);
-        match frames::decode_sender_frame(&self.next_body()?)? {
+        match frames::decode_sender_frame(&self.next_body(None)?)? {
             SenderFrame::Offer { id, message }
                 if message.from == self.link.peer && message.to == self.shared.me.node_id =>
             {
@@ -113,7 +117,7 @@ impl ReceiveSession<'_> {
         loop {
             let due = sink.next_piece();
             self.answer(&ReceiverFrame::Next { piece: due })?;
-            match frames::decode_sender_frame(&self.next_body()?)? {
+            match frames::decode_sender_frame(&self.next_body(Some(due))?)? {
                 SenderFrame::Piece { number, bytes } if number == due => {
                     self.link.counters.received_bytes.add(bytes.len());
                     sink.take(bytes).map_err(CloseReason::NotTaken)?;
@@ -138,7 +142,7 @@ impl ReceiveSession<'_> {
         id: u64,
         sink: Box<dyn SnapshotSink>,
     ) -> Result<(), CloseReason> {
-        let asks_again = self.shared.snapshots.patience / 4;
+        let asks_again = self.shared.snapshots.patience / KEEPALIVES_PER_PATIENCE;
         let patience = ReceiverFrame::Next { piece: sink.next_piece() };
         let shared = self.shared;
         let outcome = thread::scope(|scope| {
@@ -186,13 +190,24 @@ impl ReceiveSession<'_> {
         Ok(stream.write_all(&frame)?)
     }
 
-    /// Waits for a complete frame, and returns its body.
-    fn next_body(&mut self) -> Result<Vec<u8>, CloseReason> {
+    /// Waits for a complete frame, and returns its body. While the piece `due` arrives slowly, it
+    /// is requested again, which shows the sender that the transfer makes progress.
+    fn next_body(&mut self, due: Option<u64>) -> Result<Vec<u8>, CloseReason> {
         let mut stream = self.stream;
+        let interval = self.shared.snapshots.patience / KEEPALIVES_PER_PATIENCE;
+        let mut answered_at = Instant::now();
         loop {
             if let Some(body) = self.frames.next_frame()? {
                 return Ok(body.to_vec());
             }
+            if let Some(piece) = due
+                && self.frames.has_partial()
+                && answered_at.elapsed() >= interval
+            {
+                self.answer(&ReceiverFrame::Next { piece })?;
+                answered_at = Instant::now();
+            }
+
             match self.frames.fill(&mut stream) {
                 Ok(0) => return Err(CloseReason::Broken("it was closed".to_owned())),
                 Ok(_) => {}

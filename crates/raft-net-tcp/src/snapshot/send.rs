@@ -1,7 +1,7 @@
 //! Sends one snapshot: connects, sends the pieces, resumes after a broken connection.
 
 use std::fmt;
-use std::io::Write;
+use std::io::ErrorKind;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -20,6 +20,9 @@ use crate::link::{Link, Shared};
 use crate::outgoing::{ConnectError, OpenConnection, open_connection};
 use crate::problem::Problem;
 use pacing::Backoff;
+
+/// The limit for answers that are read during a write: the keepalives of more than an hour.
+const MAX_BUFFERED_BYTES: usize = 64 << 10;
 
 /// Sends one snapshot, and delivers the outcome to the owner.
 pub(super) fn send_snapshot(
@@ -210,8 +213,11 @@ impl<'a> SendSession<'a> {
     }
 
     /// Writes `bytes` in small slices, no faster than the rate limit allows.
-    fn write(&mut self, connection: &SnapshotConnection<'_>, bytes: &[u8]) -> Result<(), Failure> {
-        let mut stream = connection.stream;
+    fn write(
+        &mut self,
+        connection: &mut SnapshotConnection<'_>,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
         self.rate.set(NonZeroU64::new(self.shared.snapshot_rate.load(Ordering::Relaxed)));
         for slice in bytes.chunks(self.rate.slice_bytes()) {
             let exempted_bytes = self.exempted_bytes + slice.len() as u64;
@@ -220,7 +226,7 @@ impl<'a> SendSession<'a> {
             if !self.transfer.pause(wait) {
                 return Err(Failure::Cancelled);
             }
-            stream.write_all(slice).map_err(|error| connection.broke(&error))?;
+            connection.write_all(slice)?;
             if is_exempt {
                 self.exempted_bytes = exempted_bytes;
             } else {
@@ -288,6 +294,33 @@ impl SnapshotConnection<'_> {
         broken(error)
     }
 
+    /// Writes `bytes`, for as long as the receiver reads or answers. On a slow link, a large socket
+    /// buffer can stay full for longer than the timeout.
+    fn write_all(&mut self, mut bytes: &[u8]) -> Result<(), Failure> {
+        while !bytes.is_empty() {
+            match self.stream.send(bytes) {
+                Ok(0) => return Err(broken("it closed the connection")),
+                Ok(count) => bytes = &bytes[count..],
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if handshake::is_interruption(&error) && self.buffer_answers()? => {}
+                Err(error) => return Err(self.broke(&error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads without blocking, and returns true if the receiver has sent anything.
+    fn buffer_answers(&mut self) -> Result<bool, Failure> {
+        if self.frames.unread().len() >= MAX_BUFFERED_BYTES {
+            return Ok(false);
+        }
+
+        self.stream.socket().set_nonblocking(true).map_err(broken)?;
+        let read = self.frames.fill(&mut self.stream);
+        self.stream.socket().set_nonblocking(false).map_err(broken)?;
+        Ok(matches!(read, Ok(1..)))
+    }
+
     fn answer(&mut self) -> Result<ReceiverFrame, Failure> {
         loop {
             if let Some(body) = self.frames.next_frame().map_err(broken)? {
@@ -296,6 +329,8 @@ impl SnapshotConnection<'_> {
             match self.frames.fill(&mut self.stream) {
                 Ok(0) => return Err(broken("it closed the connection")),
                 Ok(_) => {}
+                // A read with a timeout is interrupted when this process resumes after a pause.
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.broke(&error)),
             }
         }

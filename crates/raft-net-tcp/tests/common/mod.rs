@@ -218,6 +218,20 @@ impl Stranger {
         self.stream.write_all(bytes).expect("an open connection");
     }
 
+    /// Writes `frame` slowly, byte by byte, until the other side replies. Returns the body of the
+    /// reply, and the rest of the frame.
+    pub(crate) fn trickle_until_reply<'a>(&mut self, frame: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
+        self.stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a socket");
+        for sent in 1..frame.len() {
+            self.write(&frame[sent - 1..sent]);
+            if self.stream.peek(&mut [0]).is_ok() {
+                self.stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+                return (self.read_frame().expect("an open connection"), &frame[sent..]);
+            }
+        }
+        panic!("no reply while the frame was arriving");
+    }
+
     pub(crate) fn send(&mut self, messages: &[Message]) {
         let mut frame = Vec::new();
         format::encode_messages(&mut frame, messages).expect("messages that can be written");

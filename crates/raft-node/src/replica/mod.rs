@@ -337,6 +337,11 @@ impl<A: Application> Replica<A> {
         self.raft.suspect(now, peer);
     }
 
+    /// Reports that a message from `peer` is still arriving: see [`Raft::note_arriving`].
+    pub fn note_arriving(&mut self, now: Time, peer: NodeId, effects: &mut Vec<Effect<A>>) {
+        effects.extend(self.raft.note_arriving(now, peer).map(Effect::Send));
+    }
+
     /// Ends an iteration: proposes the collected writes, transfers leadership if this node should
     /// not lead, and checks whether a stopping server is done.
     pub fn end_iteration(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
