@@ -1,6 +1,6 @@
 //! [`Client`]: a blocking client of etcd's gRPC API. It has one connection, and never retries.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use h2::client::{ResponseFuture, SendRequest};
@@ -70,6 +70,29 @@ impl Client {
         // The status comes after it.
         let end = stream.receive::<A>()?;
         match (response, end) {
+            (Some(response), None) => Ok(response),
+            _ => Err(broken("another number of responses than one")),
+        }
+    }
+
+    /// As [`call`](Self::call), but with a deadline, which is also sent to the server.
+    pub fn call_within<A: Message + Default>(
+        &mut self,
+        method: &str,
+        request: &impl Message,
+        time: Duration,
+    ) -> Result<A, Failure> {
+        let started = Instant::now();
+        let mut stream =
+            self.open(method, &[("grpc-timeout", &format!("{}m", time.as_millis()))])?;
+        stream.send(request);
+        stream.finish();
+
+        let mut receive = || {
+            let received = stream.receive_within(time.saturating_sub(started.elapsed()));
+            received.ok_or_else(|| Failure { code: 4, message: "deadline exceeded".into() })?
+        };
+        match (receive()?, receive()?) {
             (Some(response), None) => Ok(response),
             _ => Err(broken("another number of responses than one")),
         }

@@ -1,19 +1,26 @@
-//! Faults of networks and disks.
+//! Faults of networks, disks and CPUs.
 //!
-//! Network faults use relays inside the test, and need no privilege. Disk faults
+//! Most network faults use relays inside the test, and need no privilege. [`SlowNetwork`] and
+//! [`NameServer`] are for a process with its own namespaces. Disk faults
 //! [`require`](crate::require()) their tools and privileges themselves.
 
 mod log_damage;
+mod name_server;
 mod peers;
 mod relay;
+mod slow_network;
 mod small_disk;
+mod throttle;
 mod tracer;
 mod uplink;
 
 pub use log_damage::{Damage, damage_log, flip_log_bit};
+pub use name_server::NameServer;
 pub(crate) use peers::PeerRelays;
+pub use slow_network::{Link, SlowNetwork};
 pub use small_disk::SmallDisk;
-pub use tracer::Tracer;
+pub use throttle::Throttle;
+pub use tracer::{Tracer, with_slow_syncs};
 pub use uplink::Uplink;
 
 /// A way in which a node or a client fails.

@@ -1,6 +1,9 @@
-//! Makes the system calls of a running process fail or stall.
+//! Makes the system calls of a process fail or stall.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 use crate::{Need, Process, Signal, programs, require, wait_until};
 
@@ -40,6 +43,24 @@ impl Drop for Tracer {
             self.0.terminate(Signal::TERM);
         }
     }
+}
+
+/// Returns a command that runs `inner` with every sync delayed, and lists the syncs in `trace`.
+///
+/// Unlike a [`Tracer`], this does not stop the program at its other system calls. The program is
+/// the direct child of the caller, so signals reach it.
+pub fn with_slow_syncs(inner: &Command, delay: Duration, trace: &Path) -> Command {
+    require(Need::Tracing);
+
+    let mut strace = programs::command("strace");
+    strace.args(["--daemonize", "--follow-forks", "--seccomp-bpf", "--signal=none", "-tt"]);
+    strace.arg("--output").arg(trace);
+
+    // strace stops a new thread at every call until the filter has matched once. The threads of
+    // glibc and of Go make one of the last two calls when they start.
+    strace.arg("--trace=fsync,fdatasync,set_robust_list,sigaltstack");
+    strace.arg(format!("--inject=fsync,fdatasync:delay_enter={}", delay.as_micros()));
+    programs::wrap(strace, inner)
 }
 
 fn are_all_threads_traced(pid: u32) -> bool {
