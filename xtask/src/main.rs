@@ -27,7 +27,7 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 17] = [
+const COMMANDS: [(&str, Handler, &str); 18] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
@@ -41,6 +41,7 @@ const COMMANDS: [(&str, Handler, &str); 17] = [
     ("secure", Tool("system-tests"), "Upgrade a cluster, secure it and rotate its CA, under load"),
     ("soak", Tool("system-tests"), "Run a secure cluster for hours under random faults"),
     ("etcd", Tool("system-tests"), "Run etcd's own clients and tools against real nodes"),
+    ("parity", Tool("system-tests"), "Compare with etcd on slow disks, links and CPUs"),
     ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),
     ("deploy", Tool("xtask-release"), "Test the packages, Compose file, chart and alerts"),
     ("kubeadm", Tool("xtask-release"), "Let a real kubeadm build a control plane"),

@@ -3,15 +3,20 @@
 //! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
 //! xtask ci`, because they need Go and `protoc`, and take minutes.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use kv_testkit::{Need, require};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile, source_path, succeed};
 
-/// Each tool with the folder of the module that pins it, and its package.
-const TOOLS: [(&str, &str, &str); 8] = [
-    ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3"),
+/// The name of a tool, the directory of the module that pins it, and its package.
+type Tool = (&'static str, &'static str, &'static str);
+
+const LATEST_SERVER: Tool = ("etcd-3.7", ".", "go.etcd.io/etcd/server/v3");
+
+const TOOLS: [Tool; 8] = [
+    LATEST_SERVER,
     // Later patch releases demand less of a snapshot.
     ("etcd-3.6", "v3.6", "go.etcd.io/etcd/server/v3"),
     // Up to 3.5.19, the database misses changes of the members.
@@ -25,9 +30,9 @@ const TOOLS: [(&str, &str, &str); 8] = [
 
 /// Builds the programs, and runs `go test` with these arguments.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
-    let tools = workspace::target_directory()?.join("etcd");
-    for (name, module, package) in TOOLS {
-        succeed(go(module).args(["build", "-o"]).arg(tools.join(name)).arg(package))?;
+    let tools = tools_directory()?;
+    for tool in TOOLS {
+        build(tool)?;
     }
 
     let mut client = workspace::cargo(&["build", "--locked", "--target-dir"]);
@@ -41,6 +46,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     tests.arg("-parallel=6").args(arguments);
     tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
     succeed(tests.env("TEST_TOOLS", tools))
+}
+
+pub(crate) fn build_latest_server() -> Result<PathBuf, Failure> {
+    build(LATEST_SERVER)
+}
+
+fn build((name, module, package): Tool) -> Result<PathBuf, Failure> {
+    let binary = tools_directory()?.join(name);
+    succeed(go(module).args(["build", "-o"]).arg(&binary).arg(package))?;
+    Ok(binary)
+}
+
+fn tools_directory() -> Result<PathBuf, Failure> {
+    Ok(workspace::target_directory()?.join("etcd"))
 }
 
 /// Returns a Go command for a module in `xtask/etcd`.

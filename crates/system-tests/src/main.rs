@@ -4,6 +4,7 @@
 mod cli;
 mod console;
 mod etcd;
+mod parity;
 mod released;
 mod soak;
 mod torture;
@@ -39,6 +40,13 @@ enum Task {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
+    },
+    /// Check that Quorate serves on poor hardware wherever etcd does (needs root, strace and Go)
+    Parity(parity::Options),
+    /// The child process of `parity`
+    #[command(hide = true)]
+    ParityTrial {
+        trial: String,
     },
 
     // The rest are steps of `cargo xtask ci`.
@@ -87,6 +95,8 @@ fn run(task: Task) -> Result<(), Failure> {
         Task::Secure => torture::secure::run(&build_programs(Profile::Test)?),
         Task::Soak(options) => soak::run(&options),
         Task::Etcd { arguments } => etcd::run(&arguments),
+        Task::Parity(options) => parity::run(&options),
+        Task::ParityTrial { trial } => parity::trial::run_in_namespaces(&trial),
         Task::BuildRecentReleases => Releases::Recent.check(|it| released::programs(it).map(drop)),
         Task::Programs { releases } => releases.check(released::check_programs),
         Task::Upgrades { releases } => releases.check(upgrade),

@@ -146,7 +146,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raft-model", &["raft-core", "flags", "mutations"]),
     // The product may use the kit only as a dev-dependency.
     ("kv-testkit", &["wire", "kv-proto", "kv-client", "kv-gateway", "kv-server"]),
-    ("system-tests", &["xtask", "kv-testkit", "kv-client", "flags"]),
+    ("system-tests", &["xtask", "kv-testkit", "kv-client", "kv-gateway", "flags"]),
     ("xtask", &[]),
     ("xtask-bench", &["xtask", "kv-testkit", "kv-client", "flags"]),
     ("xtask-cluster", &["xtask", "kv-testkit", "flags"]),
