@@ -1,12 +1,13 @@
 //! A client of gRPC that writes the frames of HTTP/2 itself.
 //!
 //! The load shares the processors with the servers. A stock client takes more time for a request
-//! than three fast nodes together, and so measures itself. This client decodes no header fields: a
-//! call has succeeded if its stream ends after a message.
+//! than three fast nodes together, and so measures itself. For this client, a call has succeeded
+//! if its stream ends after a message. It reads the status only to explain a failure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
+use httlib_hpack::Decoder;
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -55,7 +56,7 @@ struct Call {
 
 /// Takes responses, with their prefix.
 enum Caller {
-    Unary(oneshot::Sender<Vec<u8>>),
+    Unary(oneshot::Sender<Result<Vec<u8>>>),
     Stream(mpsc::UnboundedSender<Vec<u8>>),
 }
 
@@ -90,8 +91,10 @@ impl Client {
     ) -> Result<A> {
         let (caller, response) = oneshot::channel();
         self.send(path, request, Caller::Unary(caller));
-        let failed = || format!("{path} has failed: --client go shows the reason").into();
-        decode(response.await.ok()).ok_or_else(failed)
+
+        let response = response.await.unwrap_or_else(|_| Err("the connection was closed".into()));
+        let response = response.map_err(|why| format!("{path} has failed: {why}"))?;
+        decode(Some(response)).ok_or_else(|| format!("{path} has an invalid response").into())
     }
 
     /// Opens a stream with one request, and leaves it open.
@@ -123,6 +126,16 @@ fn decode<A: Message + Default>(response: Option<Vec<u8>>) -> Option<A> {
 }
 
 impl Call {
+    /// Passes the response to the caller, or `reason` if there is none.
+    fn finish(self, reason: impl FnOnce() -> String) {
+        let Caller::Unary(caller) = self.caller else { return };
+        let result =
+            if self.response.is_empty() { Err(reason().into()) } else { Ok(self.response) };
+
+        // The caller may have left.
+        let _ = caller.send(result);
+    }
+
     fn receive(&mut self, mut content: &[u8]) {
         while !content.is_empty() {
             let length = self.response.get(1..PREFIX_BYTES).or_else(|| {
@@ -146,6 +159,7 @@ impl Call {
 
 struct Connection {
     output: Vec<u8>,
+    decoder: Decoder<'static>,
     calls: BTreeMap<usize, Call>,
     /// Streams whose requests are not sent completely.
     unsent: VecDeque<usize>,
@@ -165,6 +179,7 @@ impl Connection {
         put(&mut output, WINDOW_UPDATE, 0, 0, &window);
         Self {
             output,
+            decoder: Decoder::default(),
             calls: BTreeMap::new(),
             unsent: VecDeque::new(),
             next_stream: 1,
@@ -253,6 +268,34 @@ impl Connection {
         });
     }
 
+    fn on_headers(&mut self, flags: u8, stream: usize, block: &[u8]) {
+        // The usual block only refers to rows of the decoder's table, and can be skipped. Any
+        // other block may add a row (RFC 7541, section 6).
+        let may_add_row = block.iter().any(|byte| byte & 0x80 == 0);
+        let status = may_add_row.then(|| self.decode_status(block));
+
+        if flags & END_STREAM != 0
+            && let Some(call) = self.calls.remove(&stream)
+        {
+            call.finish(|| status.unwrap_or_else(|| self.decode_status(block)));
+        }
+    }
+
+    /// Returns the gRPC fields of a header block as text.
+    fn decode_status(&mut self, block: &[u8]) -> String {
+        let mut fields = Vec::new();
+        if let Err(error) = self.decoder.decode(&mut block.to_vec(), &mut fields) {
+            return format!("its status cannot be decoded: {error}");
+        }
+
+        let status: Vec<_> = fields
+            .iter()
+            .filter(|(name, ..)| name.starts_with(b"grpc-"))
+            .map(|(name, value, _)| format!("{}: {}", name.escape_ascii(), value.escape_ascii()))
+            .collect();
+        status.join(", ")
+    }
+
     fn on_frame(&mut self, kind: u8, flags: u8, stream: usize, payload: &[u8]) {
         match (kind, self.calls.get_mut(&stream)) {
             (DATA, Some(call)) => {
@@ -267,15 +310,12 @@ impl Connection {
                     }
                 }
             }
-            (HEADERS, _) if flags & END_STREAM != 0 => {
-                if let Some(Call { caller: Caller::Unary(caller), response, .. }) =
-                    self.calls.remove(&stream)
-                {
-                    // The caller may have left.
-                    let _ = caller.send(response);
+            (HEADERS, _) => self.on_headers(flags, stream, payload),
+            (RST_STREAM, _) => {
+                if let Some(call) = self.calls.remove(&stream) {
+                    call.finish(|| format!("the stream was reset with code {}", number(payload)));
                 }
             }
-            (RST_STREAM, _) => drop(self.calls.remove(&stream)),
             (SETTINGS, _) if flags & ACK == 0 => {
                 let window = payload.chunks(6).find_map(|it| it.strip_prefix(&INITIAL_WINDOW_SIZE));
                 self.initial_window_bytes = window.map_or(self.initial_window_bytes, number);
