@@ -6,7 +6,7 @@ use kv_proto::retry::Attempt;
 use crate::error::{ConnectionError, waiting_reason, with_hint};
 use crate::pin::{Mismatch, OpenError};
 
-/// An attempt gets at most this fraction of the remaining time, so that a hanging node leaves time
+/// A node may be silent for this fraction of the remaining time, so that one that hangs leaves time
 /// for the others.
 pub(crate) const ATTEMPT_PARTS: u32 = 3;
 

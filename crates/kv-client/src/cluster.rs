@@ -22,7 +22,7 @@ use crate::error::{Error, waiting_reason, with_hint};
 use crate::pin::{Mismatch, Pin};
 use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
 
-/// A node that does not answer within this time counts as unreachable.
+/// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// First protocol version with requests for digests.
@@ -333,7 +333,7 @@ fn ask_all(
     addresses: &[String],
     deadline: &Deadline,
 ) -> Vec<Result<NodeAnswer, ConnectionError>> {
-    let node_deadline = Deadline::after(deadline.remaining().unwrap_or_default().min(NODE_TIMEOUT));
+    let node_deadline = deadline.with_max_silence(NODE_TIMEOUT);
     thread::scope(|scope| {
         let askers: Vec<_> = addresses
             .iter()

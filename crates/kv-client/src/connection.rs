@@ -131,10 +131,8 @@ impl Connection {
         config: &Config,
         deadline: &Deadline,
     ) -> Result<Self, ConnectionError> {
-        let left = deadline.remaining().unwrap_or_default();
-        let left = config.connect_timeout.map_or(left, |timeout| timeout.min(left));
-        let deadline = Deadline::after(left);
-        let resolved = addresses::resolve(address, left)
+        let deadline = deadline.at_most(config.connect_timeout.unwrap_or(Duration::MAX));
+        let resolved = addresses::resolve(address, deadline.next_wait().unwrap_or_default())
             .map_err(|error| ConnectionError::Unreachable(error.to_string()))?;
         Self::open_first(address, &resolved, config, &deadline)
     }
@@ -444,7 +442,7 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_interval(Duration::from_secs(10)).with_retries(3);
 
 fn connect(address: SocketAddr, deadline: &Deadline) -> Result<TcpStream, ConnectionError> {
-    let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
+    let left = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
     TcpStream::connect_timeout(&address, left).map_err(|error| match error.kind() {
         io::ErrorKind::TimedOut => ConnectionError::TimedOut,
         _ => ConnectionError::Unreachable(plain(&error)),
@@ -465,7 +463,7 @@ fn secure(
             log::warn!("{warning}");
         }
         socket.set_nodelay(true)?;
-        let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
+        let left = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
         return Ok(tls.connect(Arc::new(socket), address, left)?);
     }
     Ok(Arc::new(socket))
@@ -482,7 +480,7 @@ fn write_all(
         if written == out.len() {
             break Ok(());
         }
-        let Some(left) = deadline.remaining() else { break Err(ConnectionError::TimedOut) };
+        let Some(left) = deadline.next_wait() else { break Err(ConnectionError::TimedOut) };
         match stream
             .socket()
             .set_write_timeout(Some(left))
@@ -526,7 +524,7 @@ fn read_frame<T, E: Display>(
         if let Some(decoded) = next_frame(frames, decode)? {
             return Ok(decoded);
         }
-        let left = deadline.remaining().ok_or(ConnectionError::TimedOut)?;
+        let left = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
         stream.socket().set_read_timeout(Some(left))?;
         match frames.fill(&mut Interruptible(stream)) {
             Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),

@@ -13,12 +13,32 @@ const SHORTEST_PART: Duration = Duration::from_millis(100);
 pub struct Deadline {
     began: Instant,
     allowed: Duration,
+    /// How long a connection may make no progress.
+    max_silence: Duration,
 }
 
 impl Deadline {
     /// Creates a deadline `allowed` from now, capped at one year.
     pub fn after(allowed: Duration) -> Self {
-        Self { began: Instant::now(), allowed: allowed.min(LONGEST) }
+        Self { began: Instant::now(), allowed: allowed.min(LONGEST), max_silence: LONGEST }
+    }
+
+    /// Returns the same deadline for I/O that also times out after `max_silence` without progress.
+    /// A node that hangs is then left early, while a slow one gets all of the time.
+    pub(crate) fn with_max_silence(&self, max_silence: Duration) -> Self {
+        // A socket rejects a timeout of zero.
+        Self { max_silence: max_silence.max(Duration::from_millis(1)), ..*self }
+    }
+
+    /// Returns a deadline that is at most `timeout` from now.
+    pub(crate) fn at_most(&self, timeout: Duration) -> Self {
+        let left = self.remaining().unwrap_or_default();
+        Self::after(left.min(timeout)).with_max_silence(self.max_silence)
+    }
+
+    /// Returns how long the next step of I/O may block, or `None` after the deadline.
+    pub(crate) fn next_wait(&self) -> Option<Duration> {
+        self.remaining().map(|left| left.min(self.max_silence))
     }
 
     /// Returns the remaining time, or `None` after the deadline. Never returns zero.
@@ -37,7 +57,9 @@ impl Deadline {
     #[must_use]
     pub fn part(&self, parts: u32) -> Self {
         let left = self.remaining().unwrap_or_default();
-        Self::after((left / parts.max(1)).max(SHORTEST_PART).min(left))
+        let part_of = |whole: Duration| (whole / parts.max(1)).max(SHORTEST_PART).min(whole);
+
+        Self::after(part_of(left)).with_max_silence(part_of(self.max_silence))
     }
 
     /// Returns the total duration, from start to end.

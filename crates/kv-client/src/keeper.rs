@@ -26,7 +26,7 @@ use crate::link::Priority;
 use crate::session::Session;
 use crate::shared::Shared;
 
-/// A lease is renewed after a third of its time to live: two renewals may fail before it ends.
+/// A lease is renewed after a third of its time to live, which leaves time for retries.
 const RENEWALS_PER_LIFE: u32 = 3;
 
 /// After a failed renewal, the next attempt comes after this part of the time to live.
@@ -78,8 +78,9 @@ impl State {
     /// Creates the state of a lease whose grant was sent at this time. A renewal may take up to
     /// `timeout`.
     pub(crate) fn new(id: LeaseId, ttl: Duration, sent: Duration, timeout: Duration) -> Self {
-        // A node that hangs must leave time for another attempt.
-        let timeout = timeout.min(ttl / RENEWALS_PER_LIFE);
+        // A slower renewal is useless: the next one could not be confirmed before the lease ends.
+        // A node that hangs is left after a part of this time.
+        let timeout = timeout.min(ttl / 2);
         let state = Self { id, ttl, timeout, times: Mutex::default(), ended: Event::new() };
         state.confirm(sent);
         state

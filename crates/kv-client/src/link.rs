@@ -29,7 +29,7 @@ use kv_proto::{Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, Welcome};
 use wire::transport::Transport;
 
 use crate::answer::Answer;
-use crate::attempt::Failure;
+use crate::attempt::{ATTEMPT_PARTS, Failure};
 use crate::background::{locked, sleep, within};
 use crate::connection::{ConnectionError, Connector, Receiver, queue_request};
 use crate::deadline::Deadline;
@@ -76,6 +76,8 @@ pub(crate) struct Link(Arc<Inner>);
 struct Inner {
     address: String,
     connector: Connector,
+    /// How long each step of the handshake may take.
+    step_timeout: Duration,
     opened: OnceLock<Result<Socket, OpenError>>,
     state: Mutex<State>,
     /// Wakes the writing thread.
@@ -168,6 +170,7 @@ impl Link {
         let inner = Arc::new(Inner {
             address: address.into(),
             connector: connector.clone(),
+            step_timeout: timeout,
             opened: OnceLock::new(),
             state: Mutex::new(state),
             has_output: Condvar::new(),
@@ -175,7 +178,8 @@ impl Link {
         });
         let endpoints = Arc::clone(endpoints);
         let started = inner.spawn("kv-client read", move |inner| {
-            if let Some(receiver) = inner.connect(&Deadline::after(timeout)) {
+            let deadline = Deadline::after(timeout.saturating_mul(ATTEMPT_PARTS));
+            if let Some(receiver) = inner.connect(&deadline.with_max_silence(timeout)) {
                 inner.close(inner.receive_all(receiver, &endpoints));
             }
         });
@@ -222,7 +226,11 @@ impl Link {
     /// Waits for the handshake. Fails if the node is silent for too long, even since earlier.
     pub(crate) async fn ready(&self, limits: SilenceLimits) -> Result<&Welcome, OpenError> {
         let (limit, _) = limits;
-        if self.0.opened.get().is_none() {
+        let is_opening = self.0.opened.get().is_none();
+        if is_opening && limit >= self.0.step_timeout / 4 * 3 {
+            // The handshake fails by itself after about as much silence, and it sees the progress.
+            self.until(|_| self.0.opened.get()).await;
+        } else if is_opening {
             let waited = locked(&self.0.state).silent_since.elapsed();
             within(limit.saturating_sub(waited), self.until(|_| self.0.opened.get())).await;
         }

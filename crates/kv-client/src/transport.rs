@@ -140,8 +140,13 @@ async fn exchange_on(
     result.unwrap_or_else(|| Err(response.time_out()))
 }
 
+/// Returns after how much silence a call leaves a node.
+fn max_silence(deadline: &Deadline) -> Duration {
+    deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE)
+}
+
 fn silence_limits(shared: &Shared, deadline: &Deadline) -> SilenceLimits {
-    let to_leave = deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE);
+    let to_leave = max_silence(deadline);
     (to_leave, to_leave.max(shared.patience()))
 }
 
@@ -177,7 +182,9 @@ impl Own {
             }
             return Ok(own);
         }
-        let mut connection = connector.open_pinned(address, &deadline.part(ATTEMPT_PARTS))?;
+
+        let while_responsive = deadline.with_max_silence(max_silence(deadline));
+        let mut connection = connector.open_pinned(address, &while_responsive)?;
         connection.queue(Rpc::Status, deadline)?;
         Ok(Box::new(Self { connection, awaits_members: true, members_asked: Instant::now() }))
     }
@@ -191,18 +198,20 @@ impl Own {
     ) -> Result<Answer<RpcReply>, Failure> {
         let Request { call, deadline, may_resend, .. } = request;
         let mut own = slot.take().ok_or(Failure::TimedOut)?;
-        let mut wait_until = if may_resend { deadline.part(ATTEMPT_PARTS) } else { deadline };
+        let mut silence = may_resend.then(|| max_silence(&deadline));
+        let while_responsive = deadline.with_max_silence(silence.unwrap_or(Duration::MAX));
+
         let id = own.connection.queue(call, &deadline)?;
-        own.connection.flush(&wait_until)?;
+        own.connection.flush(&while_responsive)?;
         loop {
-            let response = own.connection.next_response(&wait_until);
+            let response = own.next_response(&deadline, silence);
             match response.map_err(|error| Failure::NoResponse(error.to_string()))? {
                 RpcResponse::Done { id: done, header, reply } if done == id => {
                     *slot = Some(own);
                     return Ok(Answer { header, reply });
                 }
                 RpcResponse::Failed { id: failed, error } if failed == id => {
-                    let error = own.log_in_again(config, error, &wait_until);
+                    let error = own.log_in_again(config, error, &while_responsive);
                     if error.is_temporary() && endpoints.all().len() == 1 {
                         own.await_members(endpoints, &members_deadline(&deadline));
                     }
@@ -220,7 +229,7 @@ impl Own {
                     // The node is alive. If it is merely slow, the others are probably slow too. If
                     // it is partitioned, it will return an error. Both are reasons to keep waiting.
                     if own.awaits_members {
-                        wait_until = deadline;
+                        silence = None;
                     }
                     own.learn(endpoints, &status);
                 }
@@ -229,6 +238,28 @@ impl Own {
                 _ => {}
             }
         }
+    }
+
+    /// Waits for any response. A quiet node is asked for its status, so that only one that hangs
+    /// exceeds `max_silence`, and not one that waits for a disk.
+    fn next_response(
+        &mut self,
+        deadline: &Deadline,
+        max_silence: Option<Duration>,
+    ) -> Result<RpcResponse, ConnectionError> {
+        let Some(max_silence) = max_silence else { return self.connection.next_response(deadline) };
+
+        // Most of the time is for the probe, which needs a round trip.
+        let quarter = max_silence / 4;
+        match self.connection.next_response(&deadline.with_max_silence(quarter)) {
+            Err(ConnectionError::TimedOut) => {}
+            result => return result,
+        }
+
+        let for_probe = deadline.with_max_silence(3 * quarter);
+        self.connection.queue(Rpc::Status, deadline)?;
+        self.connection.flush(&for_probe)?;
+        self.connection.next_response(&for_probe)
     }
 
     /// Logs in if `error` asks for that: authentication was enabled, or the password was set again,

@@ -1,4 +1,4 @@
-//! Tests shared connections on a network that is slow, or that loses a connection without notice.
+//! Tests connections on a network that is slow, or that loses a connection without notice.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use kv_client::kv_proto::{PutReply, RangeReply, RpcReply};
-use kv_client::{Deadline, Error, Kv, Options};
+use kv_client::kv_proto::{PutReply, RangeReply, Role, Rpc, RpcReply};
+use kv_client::{Client, Deadline, Error, Kv, Options};
 
-use crate::fake::{Fake, Greeting, Play, Store};
+use crate::fake::{Fake, Greeting, Play, Store, status};
 
 const LONG: Duration = Duration::from_mins(1);
 
@@ -105,4 +105,63 @@ fn rare_calls_with_a_short_timeout_leave_a_node_that_never_completes_a_handshake
     hasty.get("k").expect_err("the first node hangs");
     assert_eq!(kv.with(|client| client.endpoints().current().to_owned()), server.address);
     Ok(())
+}
+
+/// The node responds to nothing but probes, like one whose disk is slow.
+#[test]
+fn a_write_is_not_sent_again_to_a_node_that_shows_signs_of_life() {
+    let is_sent_once = || {
+        let server = Fake::single(|_| Play::Hang).with_time(5);
+        let mut client = Client::new([&server.address], OPTIONS).expect("an address");
+        client.put(b"k", b"v").expect_err("it is never committed");
+        server.identities().len() == 1
+    };
+
+    // On a loaded machine, the response to a probe may be late.
+    assert!((0..5).any(|_| is_sent_once()));
+}
+
+/// Delivers each handshake of `server` in ten pieces, over 1.7 seconds.
+fn relay_with_slow_handshake(listener: TcpListener, server: &Fake) {
+    let relay = |mut client: TcpStream, mut server: TcpStream| {
+        let mut requests = client.try_clone()?;
+        let mut to_server = server.try_clone()?;
+        thread::spawn(move || std::io::copy(&mut requests, &mut to_server));
+
+        client.set_nodelay(true)?;
+        for _ in 0..10 {
+            let mut byte = [0];
+            server.read_exact(&mut byte)?;
+            client.write_all(&byte)?;
+            thread::sleep(Duration::from_millis(170));
+        }
+        std::io::copy(&mut server, &mut client)
+    };
+
+    let address = server.address.clone();
+    thread::spawn(move || {
+        while let Ok((client, _)) = listener.accept()
+            && let Ok(server) = TcpStream::connect(&address)
+        {
+            thread::spawn(move || relay(client, server));
+        }
+    });
+}
+
+#[test]
+fn a_handshake_that_makes_progress_may_take_most_of_the_timeout() {
+    let server = Fake::start(|call| match call {
+        Rpc::Status => Play::Reply(status(1, Role::Leader, &[(1, None)])),
+        _ => Play::Reply(RpcReply::Range(RangeReply::default())),
+    });
+    let (listener, shared) = client();
+    let address = listener.local_addr().expect("a bound socket").to_string();
+    relay_with_slow_handshake(listener, &server);
+
+    let own = || Client::new([&address], OPTIONS);
+    thread::scope(|scope| {
+        scope.spawn(|| eventually(|| shared.get("k")).expect("a shared connection opens"));
+        scope.spawn(|| eventually(|| own()?.get(b"k")).expect("a client's own connection opens"));
+        scope.spawn(|| eventually(|| own()?.cluster_status()).expect("the node is reachable"));
+    });
 }
