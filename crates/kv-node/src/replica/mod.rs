@@ -7,9 +7,9 @@
 //! Reading order: this file connects the parts; `request` has the requests; `answers` has the
 //! responses that are not results; `divergence` restricts a node with a corrupt state;
 //! `cluster_commands` raises the feature level; `members` changes the members, and
-//! `member_addresses` knows where they are; `ticks` counts the time that ends leases, and
-//! `lease_commands` completes their grants; `full_disk` says which commands a full disk accepts,
-//! and `flows` which writes share a turn.
+//! `member_addresses` knows where they are; `ticks` counts the time that ends leases,
+//! `pending_renewals` limits it, and `lease_commands` completes their grants; `full_disk` says
+//! which commands a full disk accepts, and `flows` which writes share a turn.
 
 mod answers;
 mod cluster_commands;
@@ -19,6 +19,7 @@ mod full_disk;
 mod lease_commands;
 mod member_addresses;
 mod members;
+mod pending_renewals;
 mod request;
 mod ticks;
 
@@ -348,6 +349,9 @@ impl KvApplication {
             if !matches!(lease, LeaseCommand::Revoke { .. }) {
                 self.ticks.note_lease();
             }
+            if let LeaseCommand::Grant { ttl_millis, .. } = lease {
+                self.ticks.note_grant(ttl_millis);
+            }
             let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
             write.encode(&mut bytes)?;
             Origin::split(command).0.enclose(&mut enclosed);
@@ -576,6 +580,15 @@ impl Application for KvApplication {
     fn writes_proposed(&mut self, last: Index, stored: Index) {
         self.last_index = last.get();
         self.changes.follow_log(last, stored);
+    }
+
+    fn writes_committed(&mut self, last: Index, has_queued_writes: bool) {
+        self.ticks.follow_log(Index::new(self.last_index), last, has_queued_writes);
+    }
+
+    fn may_redirect(&self, query: &Query) -> bool {
+        // An inspection, such as a readiness probe, is about this node's own state.
+        !matches!(query, Query::Inspect(..))
     }
 
     fn due_change(&mut self, now: Time, members: &ClusterConfig) -> Option<ConfigChange> {

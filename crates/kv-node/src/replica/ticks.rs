@@ -9,13 +9,15 @@
 //! 3. in front of a batch, if much time has passed since the last tick, and at long intervals,
 //!    while anything waits for time to pass;
 //! 4. at a tenth of the shortest TTL, and before it transfers leadership. The next leader does not
-//!    know the time since the last tick, so frequent leader changes would keep leases alive.
+//!    know the time since the last tick, so frequent leader changes would keep leases alive. On
+//!    slow disks these ticks are rarer, because a renewal would wait for their sync and its own.
 //!
 //! A tick adds the time that this leader has counted since its last one, or since its term began. A
 //! pause of the process counts for little, because clients could renew nothing meanwhile. A full
 //! disk and a backlog of entries to apply stop the count for the same reason. So the clock never
 //! runs ahead of real time, under any leaders, and no lease ends early. A tick that a change of
-//! leader loses only makes leases live longer.
+//! leader loses only makes leases live longer. [`PendingRenewals`] limits the count during a slow
+//! commit.
 //!
 //! On full disks the leader freezes the leases, and it thaws them when space has lasted for a
 //! moment. A read that still sees the freeze renews a lease, so time counts again only from when
@@ -25,7 +27,9 @@ use std::time::Duration;
 
 use kv_proto::ClusterCommand;
 use kv_store::Clock;
-use raft_core::Time;
+use raft_core::{Index, Time};
+
+use super::pending_renewals::PendingRenewals;
 
 /// The longest time between a write and the tick before it.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,8 +37,11 @@ const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two ticks when nothing else causes one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The minimum number of ticks within the shortest TTL.
+/// The usual number of ticks within the shortest TTL.
 const TICKS_PER_TTL: u64 = 10;
+
+/// Those ticks are at least this many commit times apart, so that the disks are mostly idle.
+const COMMITS_PER_TICK: u32 = 10;
 
 /// How long to wait for the effect of a tick before the next one, if no lease needs it.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -54,6 +61,9 @@ pub(super) struct Ticks {
     counted: Duration,
     /// The last tick, until its effect is reported.
     in_flight: Option<InFlight>,
+    /// How long the last tick took to have its effect.
+    commit_time: Duration,
+    renewals: PendingRenewals,
     has_write: bool,
     /// This iteration grants or renews a lease.
     starts_lease: bool,
@@ -76,6 +86,8 @@ impl Ticks {
             last_iteration: None,
             counted: Duration::ZERO,
             in_flight: None,
+            commit_time: Duration::ZERO,
+            renewals: PendingRenewals::default(),
             has_write: false,
             starts_lease: false,
             next_freeze_at: Time::ZERO,
@@ -85,6 +97,10 @@ impl Ticks {
 
     /// Notes the clock of the store after the last applied entry.
     pub(super) fn learn(&mut self, clock: Clock) {
+        if let Some((tick, now)) = self.in_flight.zip(self.last_iteration) {
+            self.commit_time = now.since(tick.proposed_at);
+        }
+
         if clock.is_frozen || self.clock.is_frozen {
             (self.last_iteration, self.counted) = (None, Duration::ZERO);
             self.next_freeze_at = Time::ZERO;
@@ -119,6 +135,8 @@ impl Ticks {
     /// Notes that this node has become the leader, and counts from now on.
     pub(super) fn lead(&mut self) {
         (self.last_iteration, self.counted, self.in_flight) = (None, Duration::ZERO, None);
+        self.commit_time = Duration::ZERO;
+        self.renewals = PendingRenewals::default();
     }
 
     #[inline]
@@ -129,6 +147,27 @@ impl Ticks {
     /// Notes a write of this iteration that grants or renews a lease.
     pub(super) fn note_lease(&mut self) {
         self.starts_lease = true;
+    }
+
+    /// Notes the TTL of a grant, which the store's clock does not know yet.
+    pub(super) fn note_grant(&mut self, ttl_millis: u64) {
+        self.renewals.add(ttl_millis);
+    }
+
+    /// Ends an iteration, after which the log ends at `last`.
+    pub(super) fn follow_log(&mut self, last: Index, committed: Index, has_queued_writes: bool) {
+        // A renewal may be among the writes that wait for the log to advance.
+        if has_queued_writes && self.renewals.is_empty() {
+            self.add_renewal();
+        }
+        self.renewals.follow_log(last, committed);
+    }
+
+    /// Only the store knows the TTL of each lease, so a renewal counts as one of the shortest.
+    fn add_renewal(&mut self) {
+        if let Some(ttl_millis) = self.clock.shortest_ttl {
+            self.renewals.add(ttl_millis);
+        }
     }
 
     /// Returns the time of the store's clock with everything that this leader has counted.
@@ -147,13 +186,18 @@ impl Ticks {
             self.counted = Duration::ZERO;
             return None;
         }
-        self.counted += gap.min(self.longest_gap);
+
+        self.counted += self.renewals.count(gap.min(self.longest_gap));
+        if starts_lease {
+            self.add_renewal();
+        }
+
         let millis = self.counted_millis();
         let is_due = || {
             let time = self.clock.now.saturating_add(millis);
             self.clock.next_end.is_some_and(|end| end <= time)
                 || (has_write && self.counted >= BATCH_INTERVAL)
-                || self.clock.shortest_ttl.is_some_and(|ttl| millis >= ttl.div_ceil(TICKS_PER_TTL))
+                || self.regular_interval().is_some_and(|interval| self.counted >= interval)
                 || self.counted >= IDLE_INTERVAL
         };
         let is_in_flight = self.in_flight.is_some_and(|tick| now < tick.proposed_at + PAUSE);
@@ -161,6 +205,12 @@ impl Ticks {
             return None;
         }
         Some(self.take(now))
+    }
+
+    /// Returns the time between the ticks that only inform the next leader (rule 4).
+    fn regular_interval(&self) -> Option<Duration> {
+        let usual = Duration::from_millis(self.clock.shortest_ttl?.div_ceil(TICKS_PER_TTL));
+        Some(usual.max(self.commit_time * COMMITS_PER_TICK))
     }
 
     /// Notes an iteration in which renewals are rejected or held up. The time around it does not

@@ -247,6 +247,22 @@ impl Cluster {
         self.event(node, Event::Requests(vec![Request { waiter: request_id, timeout, call }]));
     }
 
+    /// Lets time pass until a request has its response, and returns how much.
+    pub(crate) fn wait_for_answer(&mut self, node: u64, request: u64) -> Duration {
+        let began = self.now;
+        self.turn(node);
+
+        while !self.has_answered(node, request) {
+            assert!(self.now.since(began) < 2 * TIMEOUT, "request {request} was not answered");
+            self.pass(Duration::from_millis(1));
+        }
+        self.now.since(began)
+    }
+
+    pub(crate) fn has_answered(&self, node: u64, request: u64) -> bool {
+        self.nodes[&node].answers.contains_key(&request)
+    }
+
     /// Returns the response to a request, which must exist.
     pub(crate) fn answer(&self, node: u64, request: u64) -> Result<Answer, RpcError> {
         let answer = self.nodes[&node].answers.get(&request);
@@ -539,8 +555,7 @@ impl Node {
                     let applied = self.store.apply(at, command).expect("it has no disk");
                     let waiter = waiters.remove(&entry.at.index);
                     self.applied_requests.extend(waiter.map(|it| it.request));
-                    let is_lease = matches!(applied.result, Ok(RpcReply::Lease(_)));
-                    if let Some(request_id) = waiter.filter(|_| !is_lease) {
+                    if let Some(request_id) = waiter {
                         let header = Header { revision: applied.revision, ..Header::default() };
                         let answer = applied.result.map(|reply| Answer { header, reply });
                         self.answered(request_id, answer);

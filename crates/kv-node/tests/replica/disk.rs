@@ -267,6 +267,20 @@ fn nodes_with_little_space_accept_the_first_entry_of_a_leader_before_a_refused_c
 /// A follower with a full disk stays behind until it has space. A read there must not wait for its
 /// whole timeout, because the leader can answer it.
 #[test]
+fn a_probe_of_a_follower_that_is_behind_waits_until_its_deadline() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.hold_disk(2);
+    cluster.put(1, 1, "key", "value");
+
+    let (sender, events) = handoff::unbounded();
+    let timeout = Duration::from_secs(7);
+    kv_node::admission::inspect(kv_proto::Caller::Local, &sender, true, timeout, |_| ());
+    cluster.event(2, events.recv().expect("it is admitted"));
+
+    assert!(cluster.wait_for_answer(2, 0) >= timeout);
+}
+
+#[test]
 fn a_read_on_a_follower_that_cannot_catch_up_is_redirected() {
     let mut cluster = Cluster::with_leader(1);
     cluster.set_room(2, Room::Scarce);

@@ -142,3 +142,73 @@ fn a_leader_that_fails_loses_at_most_a_tenth_of_the_ttl() {
     let leader = cluster.wait_for_other_leader(1);
     assert!(cluster.clock(leader).now >= 5500, "{:?}", cluster.clock(leader));
 }
+
+/// Returns a single node with slow syncs, which has just responded to the grant of a lease.
+fn with_slow_syncs(sync_millis: u64, ttl_millis: u64) -> Cluster {
+    let mut cluster = Cluster::new(1).led_by(1);
+
+    // With another lease, the clock already runs during the grant.
+    let other = LeaseCommand::Grant { id: Some(LeaseId::new(8)), ttl_millis: 3_600_000 };
+    cluster.change_leases_later(1, 1, other);
+    cluster.wait_for_answer(1, 1);
+
+    cluster.set_sync_time(1, sync_millis);
+    cluster.change_leases_later(1, 2, LeaseCommand::Grant { id: Some(LEASE), ttl_millis });
+    cluster.wait_for_answer(1, 2);
+    cluster
+}
+
+/// Renews the lease, and returns the simulated time until the response.
+fn renew(cluster: &mut Cluster, request: u64) -> Duration {
+    cluster.change_leases_later(1, request, LeaseCommand::Renew { ids: vec![LEASE] });
+    cluster.wait_for_answer(1, request)
+}
+
+fn was_renewed(cluster: &Cluster, request: u64) -> bool {
+    let reply = cluster.answer(1, request).expect("it is committed").reply;
+    reply != RpcReply::Lease(LeaseReply::Renewed { ttl_millis: vec![0] })
+}
+
+#[test]
+fn on_a_slow_disk_a_lease_lives_as_long_as_it_is_renewed_after_each_response() {
+    let mut cluster = with_slow_syncs(2000, 2000);
+    for request in 10..20 {
+        cluster.pass(Duration::from_secs(1));
+        renew(&mut cluster, request);
+        assert!(was_renewed(&cluster, request), "request {request}");
+    }
+
+    cluster.pass(Duration::from_secs(2));
+    renew(&mut cluster, 20);
+    assert!(!was_renewed(&cluster, 20));
+}
+
+#[test]
+fn a_lease_does_not_expire_while_its_renewal_is_queued_behind_a_stalled_disk() {
+    let mut cluster = with_slow_syncs(0, 3000);
+    cluster.hold_disk(1);
+
+    // These fill the window, and use up the allowance for small writes.
+    (100..103).for_each(|request| cluster.put_from(1, 1, request, 1 << 20));
+    (200..400).for_each(|request| cluster.put_from(1, request, request, 0));
+    cluster.pass(Duration::from_secs(1));
+
+    cluster.change_leases_later(1, 3, LeaseCommand::Renew { ids: vec![LEASE] });
+    cluster.pass(Duration::from_millis(3500));
+    cluster.release_disk(1);
+    cluster.wait_for_answer(1, 3);
+
+    assert!(was_renewed(&cluster, 3));
+}
+
+#[test]
+fn a_renewal_waits_for_one_sync_and_not_for_that_of_a_tick() {
+    let mut cluster = with_slow_syncs(500, 5000);
+    for request in 10..20 {
+        cluster.pass(Duration::from_millis(1700));
+        let waited = renew(&mut cluster, request);
+
+        // The leader first has to learn that its disk is slow.
+        assert!(request == 10 || waited.as_millis() < 510, "request {request}: {waited:?}");
+    }
+}

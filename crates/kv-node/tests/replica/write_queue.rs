@@ -90,11 +90,24 @@ fn an_overflow_fails_only_the_newest_writes_of_the_largest_backlog() {
 }
 
 #[test]
-fn a_write_that_has_waited_for_most_of_its_time_is_rejected_and_never_applied() {
+fn a_queued_write_may_use_all_of_its_time() {
     let mut cluster = flooded(3);
     cluster.put_within(1, 1, Duration::from_millis(100));
+
     cluster.pass(Duration::from_millis(98));
-    assert_eq!(cluster.error(1, 1), RpcError::Busy);
+    cluster.release_disk(1);
+
+    assert!(cluster.answer(1, 1).is_ok());
+}
+
+#[test]
+fn a_write_that_is_queued_at_its_deadline_times_out_and_is_never_applied() {
+    let mut cluster = flooded(3);
+    cluster.put_within(1, 1, Duration::from_millis(100));
+
+    cluster.pass(Duration::from_millis(125));
+    assert!(matches!(cluster.error(1, 1), RpcError::Timeout { outcome: Outcome::NotApplied, .. }));
+
     cluster.release_disk(1);
     cluster.settle();
     assert_eq!(cluster.value(1, "key"), None);

@@ -146,6 +146,11 @@ impl<S: StateStore> Application for InLoop<S> {
         Response::Failed(why)
     }
 
+    /// A read runs the program's code on this node's state.
+    fn may_redirect(&self, _: &Query) -> bool {
+        false
+    }
+
     /// A member with a full disk must be replaceable.
     fn classify(&self, command: &[u8]) -> CommandClass {
         match NodeCommand::decode(command) {

@@ -141,7 +141,7 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If there is no leader, this node is far behind, the request times out, or `read` panics.
+    /// If there is no leader, this node does not catch up within the timeout, or `read` panics.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,

@@ -108,6 +108,17 @@ pub trait Application: Debug + Send + 'static {
     /// state machine for more than a quarter of a second. So do the responses to clients.
     fn lags(&mut self) {}
 
+    /// Called after [`writes_proposed`](Self::writes_proposed) with the index of the last entry
+    /// that was passed to the state machine, and whether writes wait for their [turn](Self::flow).
+    fn writes_committed(&mut self, _last: Index, _has_queued_writes: bool) {}
+
+    /// Returns whether the leader could serve this linearizable read instead. If so, a follower
+    /// that stays behind for four election timeouts fails it with [`RequestError::Elsewhere`].
+    /// Otherwise the read waits until its deadline.
+    fn may_redirect(&self, _query: &Self::Query) -> bool {
+        true
+    }
+
     /// Called in place of [`due_command`](Self::due_command) while full disks reject ordinary
     /// commands. The command is dropped if it is [ordinary](Self::classify), or does not fit.
     fn due_command_when_full(&mut self, _now: Time, _members: &ClusterConfig) -> Option<Command> {

@@ -351,6 +351,7 @@ impl<A: Application> Replica<A> {
         self.release_writes(now, effects);
         self.propose(now, effects);
         self.application.writes_proposed(self.raft.last().index, self.stored);
+        self.application.writes_committed(self.raft.handed_out(), self.write_queue.has_waiting());
         if self.is_active_leader()
             && let Some(change) = self.application.due_change(now, self.raft.cluster())
             && self.may_make(&change)

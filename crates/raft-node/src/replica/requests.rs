@@ -62,8 +62,9 @@ impl<A: Application> Replica<A> {
             }
             // Lease reads are not enabled: they get the stronger guarantee of a confirmed read.
             Call::Read(query) => {
+                let may_redirect = !self.was_leader && self.application.may_redirect(&query);
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Read(query));
-                if !self.was_leader {
+                if may_redirect {
                     let timeout = FOLLOWER_READ_TIMEOUTS * self.election_timeout_max;
                     self.pending.redirect_at(ticket, now + timeout);
                 }

@@ -9,7 +9,7 @@
 //! with the time that a small write takes when it has the log to itself.
 //!
 //! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as
-//! *not applied* if it waits too long, the queue overflows, or the node stops leading.
+//! *not applied* if its deadline passes, the queue overflows, or the node stops leading.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -85,11 +85,8 @@ struct QueuedWrite<W> {
 }
 
 impl<W> QueuedWrite<W> {
-    /// Returns true if most of its time is over. A write that timed out in the log would have an
-    /// unknown outcome, and its client would send it again: the log would fill with duplicates.
-    fn has_waited_enough(&self, now: Time) -> bool {
-        let Deadline { asked_at, expires_at } = self.deadline;
-        !now.since(asked_at).is_zero() && now.since(asked_at) >= expires_at.since(asked_at) / 4 * 3
+    fn has_expired(&self, now: Time) -> bool {
+        now >= self.deadline.expires_at
     }
 }
 
@@ -114,6 +111,10 @@ impl<W> Default for WriteQueue<W> {
 impl<W> WriteQueue<W> {
     pub(super) fn deadline(&self) -> Option<Time> {
         self.next_wake
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Notes a command that will be proposed at the end of this iteration.
@@ -249,15 +250,15 @@ impl<A: Application> Replica<A> {
         }
         if now >= self.write_queue.next_check {
             self.write_queue.next_check = now + CHECK_INTERVAL;
-            for write in self.write_queue.waiting.take_if(|it| it.has_waited_enough(now)) {
-                self.fail(write.waiter, RequestError::Busy, effects);
+            for write in self.write_queue.waiting.take_if(|it| it.has_expired(now)) {
+                self.time_out(now, write, effects);
             }
         }
         while !self.is_window_full()
             && let Some(write) = self.write_queue.waiting.pop()
         {
-            if write.has_waited_enough(now) {
-                self.fail(write.waiter, RequestError::Busy, effects);
+            if write.has_expired(now) {
+                self.time_out(now, write, effects);
                 continue;
             }
             self.write_queue.express_bytes = 0;
@@ -276,6 +277,11 @@ impl<A: Application> Replica<A> {
         let queue = &mut self.write_queue;
         let wake = if is_applying { now + POLL_INTERVAL } else { queue.next_check };
         queue.next_wake = (!queue.waiting.is_empty()).then_some(wake);
+    }
+
+    fn time_out(&self, now: Time, write: QueuedWrite<A::Waiter>, effects: &mut Vec<Effect<A>>) {
+        let waited = now.since(write.deadline.asked_at);
+        self.fail(write.waiter, RequestError::TimedOut { waited, may_be_applied: false }, effects);
     }
 
     /// Returns true if further writes must wait. A node that rejects writes does so without delay,

@@ -32,6 +32,35 @@ fn the_commands_for_a_slow_follower_wait_on_its_disk() {
 }
 
 #[test]
+fn a_read_on_a_slow_follower_waits_until_its_deadline() {
+    let election_timeout = Duration::from_millis(300);
+    let (cluster, controls) = probes(3, |settings| {
+        settings.timeout = TIMEOUT;
+        settings.max_queued_bytes = 1;
+        if settings.id.get() == 3 {
+            settings.never_leads = true;
+            settings.heartbeat_interval = election_timeout / 10;
+            settings.election_timeout = (election_timeout / 10 * 9, election_timeout);
+        }
+    });
+    let follower = &cluster.nodes[&3];
+    follower.read(|_| ()).unwrap();
+
+    let closed = controls[2].apply.close();
+    for _ in 0..5 {
+        let (_, index) = cluster.nodes[&1].submit(b"x").wait().unwrap();
+        wait_until("it stores that", || follower.status().unwrap().node.raft.durable >= index);
+    }
+
+    // The store would redirect a read after four election timeouts.
+    let read = follower.read_async(|it| it.count);
+    std::thread::sleep(5 * election_timeout);
+    drop(closed);
+
+    assert_eq!(read.wait(), Ok(5));
+}
+
+#[test]
 fn a_node_that_always_has_work_saves_and_compacts_its_log() {
     let (cluster, controls) = probes(1, |settings| settings.timeout = TIMEOUT);
     let node = &cluster.nodes[&1];
