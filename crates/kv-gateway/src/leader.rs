@@ -28,8 +28,8 @@ use crate::socket::Socket;
 /// The first protocol version with [`Forward`].
 const FORWARD_SINCE_VERSION: u16 = 6;
 
-/// How long an answer may come after the deadline of its request.
-const ANSWER_GRACE: Duration = Duration::from_millis(250);
+/// How long a connection may be silent while a response is overdue. It must exceed a round trip.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// The most requests that are taken from the channel at once, and that wait in it.
 const RECEIVED_TOGETHER: usize = 256;
@@ -85,6 +85,8 @@ struct Waiter {
 struct InFlight {
     written: Mutex<HashMap<u64, Waiter>>,
     has_shrunk: Notify,
+    /// Bytes have arrived since the last check for silence.
+    has_received: AtomicBool,
 }
 
 impl InFlight {
@@ -182,7 +184,7 @@ async fn serve(
         let ended = tokio::select! {
             ended = read(reader, frames, &in_flight) => ended,
             ended = write(writer, &welcome, &mut asked, &mut queue, &in_flight) => ended,
-            () = overdue(&in_flight) => Err(io::ErrorKind::TimedOut.into()),
+            () = silence(&in_flight) => Err(io::ErrorKind::TimedOut.into()),
         };
         debug!("the connection to the leader, node {id}, was closed: {ended:?}");
     }
@@ -193,13 +195,15 @@ async fn serve(
     }
 }
 
-/// Waits until an answer is overdue. The leader answers every request by its deadline, so the
-/// connection leads nowhere then.
-async fn overdue(in_flight: &InFlight) {
+/// Waits until a response is overdue, and nothing else arrives either. The leader responds to every
+/// request by its deadline, but on a thin link that response may be behind others.
+async fn silence(in_flight: &InFlight) {
     loop {
         let before = Instant::now();
-        sleep(ANSWER_GRACE).await;
-        if in_flight.written().values().any(|waiter| waiter.deadline < before) {
+        sleep(MAX_SILENCE).await;
+
+        let is_silent = !in_flight.has_received.swap(false, Ordering::Relaxed);
+        if is_silent && in_flight.written().values().any(|waiter| waiter.deadline < before) {
             return;
         }
     }
@@ -222,6 +226,7 @@ async fn read(
             }
         }
         fill(&mut frames, &mut reader).await?;
+        in_flight.has_received.store(true, Ordering::Relaxed);
     }
 }
 
@@ -328,6 +333,27 @@ mod tests {
     use kv_proto::Limits;
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_overdue_response_closes_only_a_silent_connection() {
+        let in_flight = InFlight::default();
+        let waiter = Waiter { answer: oneshot::channel().0, deadline: Instant::now() };
+        in_flight.written().insert(1, waiter);
+
+        let receiving = poll_fn(|_| {
+            in_flight.has_received.store(true, Ordering::Relaxed);
+            Poll::Pending
+        });
+        tokio::select! {
+            biased;
+            () = receiving => {}
+            () = silence(&in_flight) => panic!("the connection makes progress"),
+            () = sleep(MAX_SILENCE * 3 / 2) => {}
+        }
+
+        in_flight.has_received.store(false, Ordering::Relaxed);
+        tokio::time::timeout(60 * MAX_SILENCE, silence(&in_flight)).await.expect("it is silent");
+    }
 
     #[test]
     fn a_small_request_is_written_before_the_backlog_of_another_client() {

@@ -18,6 +18,8 @@ pub struct Settings {
     pub node_id: u64,
     /// How long the node may take to answer a question.
     pub answer_timeout: Duration,
+    /// The minimum election timeout.
+    pub election_timeout: Duration,
     /// How long a client may take to send the head of a request. A connection that is idle
     /// between two requests stays open.
     pub head_timeout: Duration,

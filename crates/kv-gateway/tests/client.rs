@@ -81,6 +81,7 @@ pub(crate) fn serve_with(
         cluster_id: 7,
         node_id: 1,
         answer_timeout: TIMEOUT,
+        election_timeout: Duration::from_secs(1),
         head_timeout,
     };
     let (connections, inboxes) = kv_gateway::connections(THREADS);

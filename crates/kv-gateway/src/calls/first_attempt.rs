@@ -56,7 +56,7 @@ impl<N: Node> Calls<N> {
             }
             state.write_ids(self.caller).allocate()?
         };
-        let timeout = self.attempt_timeout().min(max_timeout.unwrap_or(Duration::MAX));
+        let timeout = self.shared.timeout.min(max_timeout.unwrap_or(Duration::MAX));
         let mut bytes = Vec::with_capacity(size_bytes + STRUCTURE_BYTES);
         let encoded = write.encode(&mut bytes).ok();
         let begun =

@@ -4,6 +4,9 @@
 //! may have been applied. So the gateway acts as a native client for them: it forwards to the
 //! leader, gives each write an ID, and drives the same [retry policy](kv_proto::retry).
 //!
+//! An operation has one deadline, and each attempt gets all of the remaining time. A second attempt
+//! at the same leader would only queue behind the first.
+//!
 //! Each thread is a client of its own, with its own write IDs and connection to the leader. But a
 //! program may write on one connection and read on another, so all threads share the [`Revisions`].
 
@@ -19,16 +22,16 @@ use std::time::Duration;
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::write_id::WriteIds;
 use kv_proto::{
-    Caller, Filters, Header, Query, Range, RangeReply, Rpc, RpcError, RpcReply, RpcRequest,
-    RpcResult, StatusReply, Write, WriteId, WriteOutcome,
+    Caller, Filters, Header, Outcome, Query, Range, RangeReply, Rpc, RpcError, RpcReply,
+    RpcRequest, RpcResult, StatusReply, Write, WriteId, WriteOutcome,
 };
 use tokio::sync::Mutex as AsyncMutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::first_attempt::FirstAttempt;
 use crate::dispatch::Dispatcher;
 use crate::leader::{Leader, Target};
-use crate::node::{Audited, Node};
+use crate::node::{Answer, Audited, Node};
 
 /// Most writes fit in this size, so encoding them takes one allocation.
 const USUAL_WRITE_BYTES: usize = 512;
@@ -42,12 +45,6 @@ const LEADER_KNOWN: Duration = Duration::from_millis(50);
 /// How long a call that cannot be retried waits for a leader after its successor is known. A leader
 /// that has handed over still responds to what it had accepted.
 const HANDOVER_GRACE: Duration = Duration::from_millis(250);
-
-/// An attempt that can be retried gets this fraction of the timeout.
-const ATTEMPT_PARTS: u32 = 3;
-
-/// But at least this long.
-const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Beyond this number of users, those without a pending write get new client numbers.
 const MAX_IDLE_USERS: usize = 4096;
@@ -117,6 +114,15 @@ impl<T: Clone> Recent<T> {
         let (value, at) = self.0.as_ref()?;
         (at.elapsed() < LEADER_KNOWN).then(|| value.clone())
     }
+}
+
+/// When a forwarded request stops waiting for its leader, before the deadline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Abandon {
+    /// When this node knows another leader.
+    OnSuccessor,
+    /// Also when it knows none: the node may be cut off, and the caller can try another one.
+    OnLeaderLoss,
 }
 
 /// Releases a write ID, also if the client cancels the request.
@@ -257,11 +263,20 @@ impl<N: Node> Calls<N> {
         let (node, deadline) = (self.as_node(), Instant::now() + self.shared.timeout);
         loop {
             match node.call_here(Rpc::Range(nothing())).await {
+                // Another read would have to reach a later index, and be redirected too.
+                Err(RpcError::NotLeader { .. }) if self.catches_up_by(deadline).await => {
+                    return Ok(());
+                }
                 Err(error) if error.is_temporary() && Instant::now() < deadline => {}
                 result => return result.map(drop),
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn catches_up_by(&self, deadline: Instant) -> bool {
+        let confirmed = Answer::to(|answer| self.node().confirm_read(Caller::Local, answer));
+        timeout_at(deadline, confirmed).await == Ok(Some(()))
     }
 
     /// Runs a check of the caller's rights. A denial counts only after this node has caught up,
@@ -288,7 +303,11 @@ impl<N: Node> Calls<N> {
 
     /// Makes one attempt, for a caller that retries by itself.
     pub(crate) async fn call_once(&self, call: &Rpc<'_>, timeout: Duration) -> RpcResult {
-        self.attempt(call, Retry::new(call, false), timeout).await
+        let retry = Retry::new(call, false);
+        let abandon =
+            if may_start_over(call, retry) { Abandon::OnLeaderLoss } else { Abandon::OnSuccessor };
+
+        self.attempt(call, retry, timeout, abandon).await
     }
 
     /// Sends one request to this node, and never forwards it.
@@ -305,10 +324,13 @@ impl<N: Node> Calls<N> {
             let pause = {
                 let result = match call {
                     Rpc::WriteOnce(id, _) if retry.is_resolving() => {
-                        Box::pin(async { self.attempt(&Rpc::Outcome(*id), retry, left).await })
-                            .await
+                        Box::pin(async {
+                            self.attempt(&Rpc::Outcome(*id), retry, left, Abandon::OnSuccessor)
+                                .await
+                        })
+                        .await
                     }
-                    _ => self.attempt(call, retry, left).await,
+                    _ => self.attempt(call, retry, left, Abandon::OnSuccessor).await,
                 };
                 match retry.after(Attempt::Response(result.as_ref().map(|(_, reply)| reply))) {
                     Decision::Return => return Some(result),
@@ -316,9 +338,11 @@ impl<N: Node> Calls<N> {
                     Decision::Unknown => break,
                     Decision::Retry => {}
                 }
+                let reports_doubt =
+                    matches!(result, Err(RpcError::Timeout { outcome: Outcome::Unknown, .. }));
                 match retry.next_pause(self.shared.started_at.elapsed().subsec_micros()) {
                     pause if Instant::now() + pause < deadline => pause,
-                    _ if retry.is_in_doubt() => break,
+                    _ if retry.is_in_doubt() && !reports_doubt => break,
                     _ => return Some(result),
                 }
             };
@@ -329,23 +353,25 @@ impl<N: Node> Calls<N> {
     }
 
     /// Sends a request to this node, or to the leader that it names.
-    async fn attempt(&self, call: &Rpc<'_>, retry: Retry, left: Duration) -> RpcResult {
-        // A leader transfer ends with the very leader change that makes other calls start over.
-        let may_abandon = retry.may_resend() && !matches!(call, Rpc::Admin(_));
-        let timeout = if may_abandon { left.min(self.attempt_timeout()) } else { left };
+    async fn attempt(
+        &self,
+        call: &Rpc<'_>,
+        retry: Retry,
+        timeout: Duration,
+        abandon: Abandon,
+    ) -> RpcResult {
+        let deadline = Instant::now() + timeout;
         let (has_id, first) = (matches!(call, Rpc::WriteOnce(..)), self.take_first_attempt());
         // Under load, this saves most writes at a follower the trip through its own event loop.
         let known =
             if has_id && first.is_none() { self.state().named_leader.fresh() } else { None };
-        // A long read on this node needs all of the time.
-        let own_timeout = if has_id { timeout } else { left };
         let leader = if let Some(leader) = known {
             self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone()))?;
             leader
         } else {
             let result = match first {
                 Some(first) => first.result,
-                None => self.dispatcher().send(self.caller, call.clone(), own_timeout).await,
+                None => self.dispatcher().send(self.caller, call.clone(), timeout).await,
             };
             let Err(RpcError::NotLeader { leader: id, client_address }) = result else {
                 if let Ok((header, _)) = &result {
@@ -358,31 +384,28 @@ impl<N: Node> Calls<N> {
             leader
         };
         // Boxed, so that requests at the leader do not carry its memory.
-        Box::pin(self.forward(leader, call, may_abandon, timeout)).await
-    }
-
-    /// Returns the time for an attempt that can be retried. Another node may lead by then.
-    fn attempt_timeout(&self) -> Duration {
-        (self.shared.timeout / ATTEMPT_PARTS).max(MIN_ATTEMPT_TIMEOUT)
+        Box::pin(self.forward(leader, call, retry, deadline, abandon)).await
     }
 
     async fn forward(
         &self,
         leader: Target,
         call: &Rpc<'_>,
-        may_abandon: bool,
-        timeout: Duration,
+        retry: Retry,
+        deadline: Instant,
+        abandon: Abandon,
     ) -> RpcResult {
         // A frozen or partitioned leader closes no connection, so only this node's own view tells
         // that waiting is useless.
         let superseded = || async {
-            self.wait_for_successor(leader.id).await;
-            if !may_abandon {
+            self.wait_for_leader_change(leader.id, abandon).await;
+            if !may_start_over(call, retry) {
                 sleep(HANDOVER_GRACE).await;
             }
         };
         let ask = |call| {
             let request = (self.caller, call);
+            let timeout = deadline.saturating_duration_since(Instant::now());
             self.shared.leader.ask(self.node(), &leader, request, timeout, superseded())
         };
         let (header, reply) = ask(call.clone()).await?;
@@ -394,12 +417,17 @@ impl<N: Node> Calls<N> {
         Ok((header, reply))
     }
 
-    /// Waits until this node knows of another leader than that with this id.
-    async fn wait_for_successor(&self, id: u64) {
+    /// Waits until a request to the leader with this id should be abandoned.
+    async fn wait_for_leader_change(&self, id: u64, abandon: Abandon) {
         loop {
             // Nearly all calls are over before this.
             sleep(LEADER_KNOWN).await;
-            if Box::pin(self.known_leader()).await.is_some_and(|leader| leader != id) {
+
+            let has_changed = match Box::pin(self.known_leader()).await {
+                Some(leader) => leader != id,
+                None => abandon == Abandon::OnLeaderLoss,
+            };
+            if has_changed {
                 self.state().named_leader.0.take_if(|(named, _)| named.id == id);
                 return;
             }
@@ -472,6 +500,12 @@ impl<N: Node> Calls<N> {
     fn state(&self) -> MutexGuard<'_, State> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether a call can be sent to the next leader without a response from the last one.
+fn may_start_over(call: &Rpc<'_>, retry: Retry) -> bool {
+    // A leader transfer ends with the very leader change that makes other calls start over.
+    retry.may_resend() && !matches!(call, Rpc::Admin(_))
 }
 
 /// Raises a maximum that all threads share, and returns it. Most calls change nothing, and must not

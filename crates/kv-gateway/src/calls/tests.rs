@@ -33,7 +33,10 @@ impl Node for Failing {
 async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
     use RpcError::{Busy, KeyNotFound, LeadershipLost, NoLeader, ShuttingDown};
     let (short, long) = (4 * POLL_INTERVAL, Duration::from_mins(1));
+    let timed_out = |outcome| RpcError::Timeout { waited_millis: 1, outcome };
     for (errors, timeout, right) in [
+        (vec![timed_out(Outcome::Unknown)], short, timed_out(Outcome::Unknown)),
+        (vec![LeadershipLost, timed_out(Outcome::NotApplied)], short, LeadershipLost),
         (vec![Busy], long, Busy),
         (vec![LeadershipLost, Busy], short, LeadershipLost),
         (vec![LeadershipLost, NoLeader], short, LeadershipLost),
@@ -49,7 +52,7 @@ async fn a_write_that_may_be_applied_is_never_reported_as_refused() {
 
 const HEADER: Header = Header { cluster_id: 7, node_id: 1, revision: Revision::FRESH, term: 1 };
 
-/// The id and the address of a leader.
+/// The id and the address of a leader. After the id has become 0, the follower knows none.
 type Led = Arc<Mutex<(u64, String)>>;
 
 /// A node that names a leader for every write. Its store stays at the time 0.
@@ -67,7 +70,7 @@ impl Node for Follower {
                     member: Member { id: 1, raft_address: String::new(), client_address: None },
                     role: Role::Follower,
                     term: 1,
-                    leader: Some(leader),
+                    leader: (leader != 0).then_some(leader),
                     commit_index: 0,
                     applied_index: 0,
                     last_index: 0,
@@ -102,16 +105,33 @@ impl Node for Follower {
     stub_other_methods!();
 }
 
-/// Carries out a write at a [`Follower`]. No attempt times out before the test does.
-async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<RpcReply, RpcError> {
+/// No request times out before its test does.
+const TIMEOUT: Duration = Duration::from_hours(1);
+
+/// Runs `test` with the calls of a node.
+async fn at_node<N: Node, T>(
+    node: impl FnOnce(Connections) -> N,
+    test: impl AsyncFnOnce(&Calls<N>) -> T,
+) -> T {
     let (connections, mut arrivals) = crate::connections(1);
-    let calls = Calls::new(Arc::new(Follower(connections, led)), Duration::from_hours(1));
+    let calls = Calls::new(Arc::new(node(connections)), TIMEOUT);
+
     tokio::select! {
-        done = calls.write(write) => done.map(|(_, reply)| reply),
+        done = test(&calls) => done,
         () = calls.dispatcher().submit() => unreachable!(),
         () = calls.dispatcher().deliver(arrivals.by_thread.remove(0).answers) => unreachable!(),
-        () = sleep(Duration::from_secs(30)) => panic!("the write has no answer"),
+        () = sleep(Duration::from_secs(30)) => panic!("a request has no response"),
     }
+}
+
+async fn write_at_follower(led: Led, write: &Write<'_>) -> Result<RpcReply, RpcError> {
+    let result = at_node(|it| Follower(it, led), async |calls| calls.write(write).await).await;
+    result.map(|(_, reply)| reply)
+}
+
+/// No attempt may get only a share of the time.
+fn assert_has_whole_timeout(timeout_millis: u32) {
+    assert!(Duration::from_millis(timeout_millis.into()) > TIMEOUT / 10 * 9, "{timeout_millis}");
 }
 
 /// Starts a leader, and returns its address. `None` stands for no answer.
@@ -124,7 +144,8 @@ fn start_leader(
         let (mut frames, mut out) = (FrameReader::new(1024), Vec::new());
         while frames.fill(&mut socket).is_ok_and(|count| count > 0) {
             while let Some(body) = frames.next_frame().unwrap() {
-                let RpcRequest { id, call, .. } = RpcRequest::decode(body).unwrap();
+                let RpcRequest { id, call, timeout_millis, .. } = RpcRequest::decode(body).unwrap();
+                assert_has_whole_timeout(timeout_millis);
                 let Rpc::Forward(forward) = call else { panic!("{call:?} has no caller") };
                 let call = RpcRequest::decode(forward.request).unwrap().call;
                 let Some(result) = script(call) else { continue };
@@ -214,6 +235,7 @@ impl Node for Shaky {
 
     fn admit(&self, _: Caller, request: RpcRequest<'_>) -> Result<RpcResponse, RpcError> {
         let Rpc::WriteOnce(id, _) = request.call else { panic!("{request:?}") };
+        assert_has_whole_timeout(request.timeout_millis);
         let mut numbers = self.1.lock().unwrap();
         numbers.push(id.number);
         let stored = (HEADER, RpcReply::Put(PutReply::default()));
@@ -232,7 +254,7 @@ impl Node for Shaky {
 async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled() {
     let (connections, mut arrivals) = crate::connections(3);
     let node = Arc::new(Shaky(connections, Mutex::default()));
-    let calls = Calls::new(Arc::clone(&node), Duration::from_hours(1)).for_thread(2);
+    let calls = Calls::new(Arc::clone(&node), TIMEOUT).for_thread(2);
     calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
     let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
     let attempt = async || {
@@ -253,4 +275,52 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
     }
     assert_eq!(*node.1.lock().unwrap(), [1, 1, 2]);
     assert!(!calls.state().write_ids.has_pending());
+}
+
+#[tokio::test]
+async fn a_relayed_request_returns_to_its_client_when_the_follower_loses_its_leader() {
+    let led = Led::default();
+    let lost = Arc::clone(&led);
+    let silent = start_leader(move |_| {
+        lost.lock().unwrap().0 = 0;
+        None
+    });
+    *led.lock().unwrap() = (2, silent);
+
+    let read = Rpc::Range(nothing());
+    let result =
+        at_node(|it| Follower(it, led), async |calls| calls.call_once(&read, TIMEOUT).await).await;
+
+    assert_eq!(result, Err(RpcError::LeadershipLost));
+}
+
+/// A follower whose disk is so slow that it redirects every read.
+struct Lagging;
+
+impl Node for Lagging {
+    type Request = ();
+
+    fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+        Err(RpcError::NotLeader { leader: 2, client_address: None })
+    }
+
+    fn confirm_read(&self, _: Caller, answer: Answer<()>) {
+        answer.send(());
+    }
+
+    fn submit(&self, _: Vec<()>) {}
+    fn report(&self, _: Caller, _: Answer<Report>) {}
+
+    fn admit_action(&self, _: Caller, _: Action) -> Result<(), RpcError> {
+        Ok(())
+    }
+
+    fn watch(&self, _: Caller, _: u64, _: WatchCall) -> Result<(), RpcError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_follower_that_redirects_every_read_still_confirms_its_own_state() {
+    assert_eq!(at_node(|_| Lagging, async |calls| calls.confirm_here().await).await, Ok(()));
 }

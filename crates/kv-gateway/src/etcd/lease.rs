@@ -37,8 +37,11 @@ const TOO_MANY_KEYS: Status = Status::new(
     "etcdserver: the keys of the lease exceed the 2 GiB of a gRPC message",
 );
 
-/// Renewals of leases that wait for a command. While one is under way, all others gather for the
-/// next one: a client renews each of its leases by itself.
+/// The maximum number of renewal commands that a thread has in flight.
+const MAX_COMMANDS: usize = 256;
+
+/// Renewals that wait for a command. Those that arrive together share one, because a client renews
+/// each of its leases separately.
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     queued: Mutex<Vec<Renewal>>,
@@ -152,9 +155,15 @@ impl<N: Node> Etcd<N> {
         renewed
     }
 
-    /// Carries out renewals for ever.
+    /// Executes renewals forever. A command does not wait for the commit of the previous one.
     pub(crate) async fn serve_renewals(&self) {
+        let mut running = JoinSet::new();
         loop {
+            // Finished commands count until they are joined, which then takes no time.
+            while running.len() >= MAX_COMMANDS {
+                running.join_next().await;
+            }
+
             let renewals = self.renewals.take();
             if renewals.is_empty() {
                 self.renewals.has_queued.notified().await;
@@ -165,11 +174,9 @@ impl<N: Node> Etcd<N> {
             for renewal in renewals {
                 batches.entry(renewal.caller.principal()).or_default().push(renewal);
             }
-            let mut running = JoinSet::new();
             for batch in batches.into_values() {
                 running.spawn(renew_batch(self.calls.for_caller(batch[0].caller), batch));
             }
-            running.join_all().await;
         }
     }
 
@@ -345,4 +352,65 @@ fn lease_reply(done: RpcResult) -> std::result::Result<(Header, LeaseReply), Rpc
 
 fn seconds(millis: u64) -> i64 {
     signed(millis / 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::result::Result;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use kv_node::admission::Action;
+    use kv_proto::RpcRequest;
+
+    use super::*;
+    use crate::node::stub_other_methods;
+    use crate::{Answer, MemberRules, Report, Settings, WatchCall};
+
+    /// A leader that reports each request, and commits none.
+    struct Syncing(Notify);
+
+    impl Node for Syncing {
+        type Request = ();
+
+        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+            self.0.notify_one();
+            Ok(())
+        }
+
+        fn submit(&self, _: Vec<()>) {}
+        stub_other_methods!();
+    }
+
+    #[tokio::test]
+    async fn a_renewal_does_not_wait_for_the_commit_of_the_previous_one() {
+        let never = Duration::from_hours(1);
+        let settings = Settings {
+            names: Vec::new(),
+            allowed_origins: Vec::new(),
+            clients_use_tls: false,
+            peers_use_tls: false,
+            member_rules: MemberRules::default(),
+            cluster_id: 7,
+            node_id: 1,
+            answer_timeout: never,
+            election_timeout: never,
+            head_timeout: never,
+        };
+        let node = Arc::new(Syncing(Notify::new()));
+        let etcd = Etcd::new(Arc::clone(&node), settings);
+
+        let renew_in_turn = async {
+            let mut pending = Vec::new();
+            for id in 1..=3 {
+                pending.push(etcd.renew(id));
+                node.0.notified().await;
+            }
+        };
+        tokio::select! {
+            () = renew_in_turn => {}
+            () = etcd.serve_renewals() => unreachable!(),
+            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("a renewal is held back"),
+        }
+    }
 }

@@ -84,8 +84,9 @@ pub const VERSION: &str = "3.7.4";
 /// The same for the cluster: without the last part, as etcd has it.
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
-/// How often a stream that needs a leader looks for one: the election timeout of etcd.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A stream that needs a leader looks for one once in an election timeout, but no more often than
+/// with the default timing of etcd.
+const MIN_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of failed checks in a row that end such a stream. An election must not.
 const LEADER_CHECKS: usize = 3;
@@ -372,9 +373,10 @@ impl<N: Node> Etcd<N> {
             }
         };
         let leader_lost = async {
+            let interval = self.shared.settings.election_timeout.max(MIN_LEADER_CHECK_INTERVAL);
             let mut failed = 0;
             while failed < LEADER_CHECKS {
-                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+                tokio::time::sleep(interval).await;
                 failed = if self.calls.has_leader().await { 0 } else { failed + 1 };
             }
         };

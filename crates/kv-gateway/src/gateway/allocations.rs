@@ -79,6 +79,7 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
         cluster_id: 7,
         node_id: 1,
         answer_timeout: head_timeout,
+        election_timeout: Duration::from_secs(1),
         head_timeout,
     };
     let routes = Routes::new(Arc::new(Leader(connections.clone())), settings);

@@ -29,6 +29,8 @@ pub(crate) struct NodeCalls {
     /// Leads to the event loop of this node, and from there to the leader.
     pub(crate) relay: Relay,
     pub(crate) round_trips: RoundTrips,
+    /// The timeout for the node's own requests, which take as long as those of clients.
+    pub(crate) timeout: Duration,
 }
 
 impl NodeCalls {

@@ -43,8 +43,8 @@ use crate::system::unix_millis;
 /// The maximum size of a request besides its write: ID, timeout and write ID.
 const WRITE_OVERHEAD_BYTES: u64 = 64;
 
-/// How long another member may take for the handshake of the native protocol.
-const MEMBER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default election timeout of etcd.
+const ETCD_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node, as the gateway sees it.
 #[derive(Debug)]
@@ -61,9 +61,9 @@ pub(crate) struct GatewayEntrance {
 }
 
 /// Returns how long a node with this timing may take to respond. A read may wait for an election.
-/// etcd allows its requests the same time.
+/// This is etcd's formula. Faster elections do not shorten it, because they make no disk faster.
 pub(crate) fn request_timeout(timing: &Timing) -> Duration {
-    Duration::from_secs(5) + 2 * timing.election_timeout_max
+    Duration::from_secs(5) + 2 * timing.election_timeout_max.max(ETCD_ELECTION_TIMEOUT)
 }
 
 impl Node for GatewayEntrance {
@@ -175,7 +175,7 @@ impl Node for GatewayEntrance {
     fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
         let calls = self.calls.clone();
         let connect = move || -> Result<MemberConnection, kv_client::ConnectionError> {
-            let connection = calls.connect(id, client_address.as_deref(), MEMBER_HELLO_TIMEOUT)?;
+            let connection = calls.connect(id, client_address.as_deref(), calls.timeout)?;
             Ok(MemberConnection {
                 stream: connection.stream(),
                 welcome: connection.welcome().clone(),

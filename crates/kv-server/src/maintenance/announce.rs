@@ -14,8 +14,6 @@ use crate::config::Announcement;
 /// The pauses between attempts grow from the first to the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
-const TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How long a node that serves already waits for its announcement before it says that it is ready.
 /// While an older release is a member, the cluster accepts none.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +66,7 @@ fn propose(commands: &mut Vec<ClusterCommand>, calls: &NodeCalls) -> Result<(), 
     while let Some(command) = commands.last() {
         let mut bytes = Vec::new();
         command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        calls.call_leader(&[], &Rpc::Write(&bytes), TIMEOUT)?;
+        calls.call_leader(&[], &Rpc::Write(&bytes), calls.timeout)?;
         commands.pop();
     }
     Ok(())

@@ -48,12 +48,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The time between two rounds until the new addresses of a node are recorded.
 const MOVED_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long the cluster may take to record them.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a node may take to answer, in addition to `--client-delay`.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
     pub(crate) node_id: u64,
@@ -160,7 +154,7 @@ impl Maintenance {
     }
 
     fn timeout(&self) -> Duration {
-        ANSWER_TIMEOUT + 2 * self.client_delay
+        self.calls.timeout + 2 * self.client_delay
     }
 
     /// Connects to the members that other nodes know: one of them may lead. Halts if
@@ -239,7 +233,9 @@ impl Maintenance {
         }
         let Some(known) = self.membership(source, self.timeout()) else { return Ok(()) };
         match own.correction(members, &known.records) {
-            Some(moved) => self.propose(&ClusterCommand::Members(moved), members, MOVE_TIMEOUT)?,
+            Some(moved) => {
+                self.propose(&ClusterCommand::Members(moved), members, self.timeout())?;
+            }
             // A leader that has just started may not have applied its log yet.
             None if leader.is_none() || known.index < node.commit_index => return Ok(()),
             None => {}

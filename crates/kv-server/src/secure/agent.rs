@@ -41,8 +41,6 @@ const FOUNDING_PAUSE: Duration = Duration::from_millis(10);
 /// The longest time between two rounds. The members' addresses change without the keyring.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-const TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How long a start waits for the founding. Without a leader by then, the log says why.
 const FOUNDING_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -341,14 +339,14 @@ impl Node {
     /// Returns the users and the keyring, once this node has caught up with the leader.
     fn read(&self) -> Result<Arc<Auth>, String> {
         let (sender, auth) = bounded(1);
-        inspect(Caller::Local, &self.events, true, TIMEOUT, move |node| {
+        inspect(Caller::Local, &self.events, true, self.calls.timeout, move |node| {
             _ = sender.try_send(Arc::clone(node.store.auth()));
         });
         auth.recv().map_err(|_| "this node is not in contact with a leader".into())
     }
 
     fn members(&self) -> Result<Vec<Member>, String> {
-        match self.calls.call(&Rpc::Status, TIMEOUT).map_err(|why| why.to_string())? {
+        match self.calls.call(&Rpc::Status, self.calls.timeout).map_err(|why| why.to_string())? {
             Answer { reply: RpcReply::Status(status), .. } => Ok(status.members),
             _ => Err("unexpected response type".into()),
         }
@@ -361,7 +359,7 @@ impl Node {
     fn change_auth(&self, command: AuthCommand) -> Result<(), ConnectionError> {
         let (command, mut bytes) = (ClusterCommand::Auth(command), Vec::new());
         command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        self.calls.call(&Rpc::Write(&bytes), TIMEOUT).map(drop)
+        self.calls.call(&Rpc::Write(&bytes), self.calls.timeout).map(drop)
     }
 
     /// Serves a node that brings a join token.

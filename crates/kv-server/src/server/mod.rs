@@ -217,7 +217,14 @@ impl Server {
         // Until now, it has told empty nodes that this one has data.
         drop(port.inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
-        let calls = connect_nodes(identity, &engine, &clients, &http, &shared);
+        let calls = connect_nodes(
+            identity,
+            &engine,
+            &clients,
+            &http,
+            &shared,
+            request_timeout(&settings.timing),
+        );
         let reporter = Reporter {
             data_dir: settings.data_dir.clone(),
             meters: engine.meters().clone(),
@@ -452,6 +459,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         cluster_id,
         node_id: settings.node_id,
         answer_timeout: request_timeout(&settings.timing),
+        election_timeout: settings.timing.election_timeout_min,
         head_timeout: HELLO_TIMEOUT,
     }
 }
@@ -544,12 +552,14 @@ fn connect_nodes(
     clients: &Clients,
     http: &kv_gateway::Connections,
     shared: &Shared,
+    timeout: Duration,
 ) -> NodeCalls {
     let (network, members) = (engine.requests(), engine.requests());
     network.accept(clients.serve_nodes(move |id| members.is_member(id)));
     let Header { node_id, cluster_id, .. } = identity;
     let (timeline, relay) = (shared.timeline.clone(), http.relay().clone());
-    NodeCalls { node_id, cluster_id, timeline, network, relay, round_trips: RoundTrips::default() }
+    let round_trips = RoundTrips::default();
+    NodeCalls { node_id, cluster_id, timeline, network, relay, round_trips, timeout }
 }
 
 fn start_maintenance(
