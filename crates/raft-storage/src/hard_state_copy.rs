@@ -3,8 +3,8 @@
 //!
 //! Other nodes can restore the entries of a damaged log, but not its latest term and vote: only
 //! this node knows them. A node that forgot its vote could vote twice in one term. So each new hard
-//! state is written to this file before the log record that carries it. The file also names the
-//! last durable record. Without that, a log that lost its end would look like a shorter log.
+//! state is written to this file as well as to a log record. The file also names the last durable
+//! record. Without that, a log that lost its end would look like a shorter log.
 //!
 //! The file has two sectors, 4096 bytes apart, which are written in turn. So one of them is always
 //! whole:
@@ -35,7 +35,7 @@ use crate::disk::{Access, Disk, DiskFile};
 use crate::error::IoError;
 use crate::fields::{put_u32, put_u64, u32_at, u64_at};
 use crate::record::{HARD_STATE_FLAGS, flags, hard_state_at, put_hard_state};
-use crate::room::{WriteFailure, write_durably};
+use crate::room::{self, WriteFailure};
 use crate::sector::{
     CONTENT_BYTES, Place, SECTOR_BYTES, Sector, SectorBytes, finish_sector, judge, offset_bytes,
     push_content,
@@ -206,11 +206,22 @@ impl<F: DiskFile> HardStateCopyWriter<F> {
 
     /// Writes `next` durably, over the older of the two sectors. Sets the generation itself.
     pub(crate) fn write(&mut self, next: HardStateCopy) -> Result<(), WriteFailure> {
+        self.write_unsynced(next)?;
+        self.sync()
+    }
+
+    /// The first half of [`write`](Self::write). After a success, [`sync`](Self::sync) must follow.
+    pub(crate) fn write_unsynced(&mut self, next: HardStateCopy) -> Result<(), WriteFailure> {
         let copy = HardStateCopy { generation: self.copy.generation.wrapping_add(1), ..next };
         let offset_bytes = offset_bytes(place_of(copy.generation).sector);
-        write_durably(&self.file, || self.path.clone(), &copy.encode(self.log_id), offset_bytes)?;
+        room::write(&self.file, || self.path.clone(), &copy.encode(self.log_id), offset_bytes)?;
         self.copy = copy;
         Ok(())
+    }
+
+    /// Syncs the file. The reference is exclusive so that another thread can use it.
+    pub(crate) fn sync(&mut self) -> Result<(), WriteFailure> {
+        room::sync(&self.file, || self.path.clone())
     }
 }
 

@@ -108,6 +108,7 @@ fn writer<D: Disk>(
         preallocated,
         batch: Vec::new(),
         refused: Vec::new(),
+        uses_threads: options.background,
     })
 }
 
@@ -121,8 +122,19 @@ fn open_hard_state_copy<D: Disk>(
 ) -> Result<HardStateCopyWriter<D::File>, IoError> {
     let (log_id, tail) = (meta.identity.log, &scanned.tail);
     if let Some(copy) = copy {
-        return HardStateCopyWriter::open(disk, log_id, copy);
+        let mut writer = HardStateCopyWriter::open(disk, log_id, copy)?;
+
+        // The copy and the last batch are synced concurrently, so a crash may have left only the
+        // batch. The node relies on that batch from now on.
+        let hard_state = hard_state_copy::merge(copy.hard_state, tail.hard_state);
+        let segment = copy.segment.max(scanned.end.segment);
+        let current = HardStateCopy { segment, hard_state, ..copy };
+        if current != copy {
+            writer.write(current)?;
+        }
+        return Ok(writer);
     }
+
     let path = disk.path(hard_state_copy::FILE);
     log::warn!("{path} was missing or damaged and has been recreated; the log itself is intact");
     let (segment, hard_state) = (scanned.end.segment, tail.hard_state);

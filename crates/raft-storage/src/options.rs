@@ -24,8 +24,8 @@ pub struct Options {
     /// a multiple of 512 from [`Options::MIN_SEGMENT_BYTES`] to [`Options::MAX_SEGMENT_BYTES`], or
     /// 0 for none.
     pub reserve_bytes: u64,
-    /// Whether a background thread preallocates segments. Otherwise they are created on demand,
-    /// which keeps tests deterministic.
+    /// Whether other threads preallocate segments and sync the second copy of the term and vote.
+    /// Otherwise the caller's thread does that work, which keeps tests deterministic.
     pub background: bool,
 }
 

@@ -62,11 +62,26 @@ pub(crate) fn write_durably<F: DiskFile>(
     bytes: &[u8],
     offset_bytes: u64,
 ) -> Result<(), WriteFailure> {
+    write(file, &path, bytes, offset_bytes)?;
+    sync(file, &path)
+}
+
+/// Overwrites the file at `path` from `offset_bytes` on.
+pub(crate) fn write<F: DiskFile>(
+    file: &F,
+    path: impl Fn() -> String,
+    bytes: &[u8],
+    offset_bytes: u64,
+) -> Result<(), WriteFailure> {
     file.write_at(bytes, offset_bytes).map_err(|error| {
         let is_full = is_full(&error);
         let error = IoError::new("write to", &path(), error);
         if is_full { WriteFailure::NoSpace(error) } else { WriteFailure::Fatal(error) }
-    })?;
+    })
+}
+
+/// Syncs the file at `path`.
+pub(crate) fn sync<F: DiskFile>(file: &F, path: impl Fn() -> String) -> Result<(), WriteFailure> {
     file.sync().map_err(|error| WriteFailure::Fatal(IoError::new("sync", &path(), error)))
 }
 

@@ -3,6 +3,9 @@
 //! A writer exists only while the log is sound. A log that is damaged, or has failed, has none, so
 //! nothing can write to it.
 
+use std::panic::resume_unwind;
+use std::thread;
+
 use raft_core::{Entry, Position, Write};
 
 use crate::disk::{Disk, DiskFile};
@@ -14,7 +17,7 @@ use crate::meta::Identity;
 use crate::preallocated_segments::PreallocatedSegments;
 use crate::preallocation::SegmentFile;
 use crate::record::RecordBuilder;
-use crate::room::{Room, WriteFailure, is_full, write_durably};
+use crate::room::{self, Room, WriteFailure, is_full, write_durably};
 use crate::sector::{Place, SECTOR_BYTES, offset_bytes};
 use crate::segment::{SegmentHeader, file_name};
 
@@ -51,6 +54,8 @@ pub(crate) struct Writer<D: Disk> {
     pub(crate) batch: Vec<u8>,
     /// Whole sectors for which there was no space. Any of them may have been written at `next`.
     pub(crate) refused: Vec<u8>,
+    /// See [`Options::background`](crate::Options::background).
+    pub(crate) uses_threads: bool,
 }
 
 impl<D: Disk> Writer<D> {
@@ -177,7 +182,7 @@ impl<D: Disk> Writer<D> {
         offset_bytes(self.next) >= BULK_BATCH_BYTES * self.batches
     }
 
-    /// Writes the batch and syncs it. Before that, updates the second copy of the hard state if
+    /// Writes the batch and syncs it. Also updates the second copy of the hard state if
     /// necessary. After `NoSpace`, all of this may be done again.
     fn write(&mut self) -> Result<(), WriteFailure> {
         let (file, offset_bytes) = (&self.segment.file, offset_bytes(self.next));
@@ -192,19 +197,41 @@ impl<D: Disk> Writer<D> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        // The copy goes first: if a record with a new vote is damaged later, the vote is not lost
-        // with it.
-        if self.next == 0 || !self.hard_state_copy.contains(self.tail.hard_state) {
-            let (segment, hard_state) = (self.segment.number, self.tail.hard_state);
-            let durable = self.durable.sequence;
-            self.hard_state_copy.write(HardStateCopy {
-                durable,
-                segment,
-                hard_state,
-                ..HardStateCopy::default()
-            })?;
+
+        room::write(file, path, &self.batch, offset_bytes)?;
+        if self.next > 0 && self.hard_state_copy.contains(self.tail.hard_state) {
+            return room::sync(file, path);
         }
-        write_durably(file, path, &self.batch, offset_bytes)
+
+        // If the record with a new vote is damaged later, the vote must not be lost with it.
+        self.hard_state_copy.write_unsynced(HardStateCopy {
+            durable: self.durable.sequence,
+            segment: self.segment.number,
+            hard_state: self.tail.hard_state,
+            ..HardStateCopy::default()
+        })?;
+        self.sync_segment_and_copy()
+    }
+
+    /// Syncs both files concurrently, so that a vote takes the time of one sync. Their order does
+    /// not matter, because nothing is acknowledged before both are durable.
+    #[cold]
+    fn sync_segment_and_copy(&mut self) -> Result<(), WriteFailure> {
+        let path = || self.disk.path(&file_name(self.segment.number));
+        let copy = &mut self.hard_state_copy;
+
+        let is_copy_synced = thread::scope(|scope| {
+            let spawn =
+                move || thread::Builder::new().spawn_scoped(scope, move || copy.sync()).ok();
+            let helper = self.uses_threads.then(spawn).flatten();
+            room::sync(&self.segment.file, path)?;
+
+            let Some(helper) = helper else { return Ok(false) };
+            helper.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            Ok::<_, WriteFailure>(true)
+        })?;
+
+        if is_copy_synced { Ok(()) } else { self.hard_state_copy.sync() }
     }
 
     /// Frees space on a disk that refuses to overwrite the segment. Returns `false` if there is

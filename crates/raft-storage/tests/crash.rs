@@ -132,7 +132,7 @@ fn every_subset_of_the_sectors_of_the_last_batch_may_be_there() {
     disk.fail_next("sync", ".log");
     log.append(&batches[1]).expect_err("the sync fails");
     let count = disk.unsynced().len();
-    assert_eq!(count, 12, "every subset of twelve sectors");
+    assert_eq!(count, 13, "twelve sectors of the log, and the copy of the new term");
     let mut seen = [0; 6];
     for subset in 0..1_usize << count {
         let after = disk.crash(|nth| subset >> nth & 1 == 1, 0);
@@ -313,4 +313,41 @@ fn the_hard_state_copy_is_durable_after_opening() {
     drop(log);
     let (_, again) = open(&disk.crash(|_| false, 0), &options);
     assert_eq!(again.hard_state, found, "the power takes nothing away that was relied upon");
+}
+
+#[test]
+fn the_two_copies_of_a_vote_are_synced_independently_and_both_are_needed() {
+    for failing_file in [".log", "witness"] {
+        let options = Options { background: true, reserve_bytes: 0, ..options(16) };
+        let disk = new_disk();
+        let (mut log, _) = open(&disk, &options);
+
+        let vote = write(2, 0, vec![]);
+        disk.fail_next("sync", failing_file);
+        log.append(std::slice::from_ref(&vote)).expect_err("one copy is not enough");
+        drop(log);
+
+        // A sync that waited for the failed one would never have started.
+        let (_, recovered) = open(&disk.crash(|_| false, 0), &options);
+        assert_eq!(recovered.hard_state, vote.hard_state, "{failing_file}");
+    }
+}
+
+#[test]
+fn a_vote_that_only_reached_the_log_gets_its_copy_at_the_next_start() {
+    let options = options(16);
+    let disk = new_disk();
+    let (mut log, _) = open(&disk, &options);
+    let vote = write(2, 0, vec![]);
+    disk.fail_next("sync", "witness");
+    log.append(std::slice::from_ref(&vote)).expect_err("the sync fails");
+    drop(log);
+
+    let disk = disk.crash(|_| false, 0);
+    drop(open(&disk, &options));
+    disk.corrupt(FIRST, |bytes| bytes[SECTOR] ^= 1);
+
+    let (_, recovered) = open(&disk, &options);
+    assert!(recovered.damage.is_some());
+    assert_eq!(recovered.hard_state, vote.hard_state);
 }

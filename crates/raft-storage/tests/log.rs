@@ -164,12 +164,8 @@ fn a_batch_is_synced_once_and_before_the_next_one_is_written() {
     log.append(&[write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![noop(1, 2)])]).expect("written");
     log.append(&[write(1, 2, vec![])]).expect("written");
     let once = ["write 00000001.log", "sync 00000001.log"];
-    let first = ["write witness", "sync witness"];
-    assert_eq!(
-        disk.take_history(),
-        [&first[..], &once, &once].concat(),
-        "the hard state is new once"
-    );
+    let first = ["write 00000001.log", "write witness", "sync 00000001.log", "sync witness"];
+    assert_eq!(disk.take_history(), [&first[..], &once].concat(), "the hard state is new once");
     log.append(&[]).expect("nothing to do");
     assert!(disk.take_history().is_empty(), "no writes, no sync");
 }
@@ -188,10 +184,10 @@ fn the_name_of_a_new_file_is_durable_before_data_is_written() {
         "sync 00000002.tmp",
         "rename 00000002.tmp 00000002.log",
         "sync directory",
-        "write witness",
-        "sync witness",
         "write 00000002.log",
+        "write witness",
         "sync 00000002.log",
+        "sync witness",
     ];
     assert_eq!(disk.take_history(), expected);
 }
@@ -428,9 +424,8 @@ fn a_preallocated_segment_is_used_after_a_restart() {
     let (mut log, _) = open(&disk, &options);
     disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");
-    let witness = ["write witness", "sync witness"];
     assert_eq!(
         disk.take_history(),
-        [witness, ["write 00000002.log", "sync 00000002.log"]].concat()
+        ["write 00000002.log", "write witness", "sync 00000002.log", "sync witness"]
     );
 }
