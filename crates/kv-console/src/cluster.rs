@@ -138,7 +138,10 @@ fn finding(it: &Finding) -> Value {
 
 /// Collects what the verdict needs. All users get the same, and nothing is denied and audited.
 fn observe(node: &impl Node) -> Result<Observation> {
-    let mut seen = ask_members(node)?;
+    let mut seen = ask_members(node)?.recheck_stall(|pause| {
+        std::thread::sleep(pause);
+        ask_members(node)
+    })?;
     if seen.survey.has_two_leaders() {
         seen = ask_members(node)?;
     }

@@ -1,10 +1,16 @@
 //! [`Observation`]: what the nodes have reported at one moment, and who leads according to that.
 
+use std::time::Duration;
+
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, NodeStatus, Role};
 
 use crate::metrics::{Metrics, Offset};
 use crate::survey::Survey;
+
+/// How often the nodes are asked again, and after which pause, before their disks count as stalled.
+const STALL_CHECKS: usize = 5;
+const STALL_PAUSE: Duration = Duration::from_millis(500);
 
 /// What a node reports besides its status.
 #[derive(Debug, Default)]
@@ -30,6 +36,8 @@ pub struct Observation {
     pub learners: Vec<u64>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
+    /// The commit index has advanced since an earlier observation.
+    has_committed: bool,
 }
 
 /// A leader and its term.
@@ -48,6 +56,7 @@ impl Observation {
             cut_off: Vec::new(),
             learners: Vec::new(),
             has_read: false,
+            has_committed: false,
         }
     }
 
@@ -62,7 +71,31 @@ impl Observation {
     /// Returns true if writes wait for disks that do not respond. That may be over in a moment.
     pub fn has_stalled(&self) -> bool {
         let count = |state| self.voters().filter(|node| node.disk == state).count();
-        count(DiskState::Slow) > 0 && count(DiskState::Fine) < self.majority()
+        let needs_slow_disk =
+            count(DiskState::Slow) > 0 && count(DiskState::Fine) < self.majority();
+        needs_slow_disk && !self.has_committed
+    }
+
+    /// Tells slow disks from stalled ones, which look the same at any one moment. `observe_after`
+    /// must wait for the given time, and ask the nodes again.
+    pub fn recheck_stall<E>(
+        mut self,
+        mut observe_after: impl FnMut(Duration) -> Result<Self, E>,
+    ) -> Result<Self, E> {
+        let first_commit = self.commit_index();
+
+        for _ in 0..STALL_CHECKS {
+            if !self.has_stalled() {
+                break;
+            }
+            self = observe_after(STALL_PAUSE)?;
+            self.has_committed = self.commit_index() > first_commit;
+        }
+        Ok(self)
+    }
+
+    fn commit_index(&self) -> Option<u64> {
+        self.voters().map(|node| node.commit_index).max()
     }
 
     /// Returns the leader, if it has a quorum.

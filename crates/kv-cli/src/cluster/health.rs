@@ -14,23 +14,15 @@ use wire::transport::Transport;
 /// How long to wait for each response of a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the nodes are asked again, and after which pause, before their disks count as stalled.
-const STALL_CHECKS: usize = 4;
-const STALL_PAUSE: Duration = Duration::from_millis(500);
-
 /// Far more than the metrics of a node take.
 const MAX_METRICS_BYTES: u64 = 4 << 20;
 
 /// Collects what the verdict needs.
 pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
-    let mut seen = ask_nodes(client)?;
-    // One slow sync must not fail a script.
-    for _ in 0..STALL_CHECKS {
-        if seen.has_stalled() {
-            thread::sleep(STALL_PAUSE);
-            seen = ask_nodes(client)?;
-        }
-    }
+    let mut seen = ask_nodes(client)?.recheck_stall(|pause| {
+        thread::sleep(pause);
+        ask_nodes(client)
+    })?;
     if seen.needs_read() && serves_reads(client) {
         // The read may have waited for an election, so the reports may name a former leader.
         seen = ask_nodes(client)?;

@@ -204,6 +204,21 @@ fn imports_and_full_disks_reject_writes() {
 }
 
 #[test]
+fn slow_disks_that_commit_have_not_stalled() {
+    let observe = |commits| {
+        let mut cluster = Cluster::healthy(1);
+        cluster.status(1).disk = DiskState::Slow;
+        cluster.status(1).commit_index += commits;
+        cluster.observe()
+    };
+
+    for (commits, state) in [(0, State::RejectsWrites), (1, State::Degraded)] {
+        let seen = observe(0).recheck_stall(|_| Ok::<_, ()>(observe(commits))).unwrap();
+        assert_eq!(Verdict::of(&seen).state, state);
+    }
+}
+
+#[test]
 fn writes_hang_if_a_majority_needs_a_stalled_disk() {
     let hangs = |change: fn(&mut Cluster)| expect(State::RejectsWrites, "writes hang", change);
     hangs(|it| (2..=3).for_each(|id| it.status(id).disk = DiskState::Slow));
