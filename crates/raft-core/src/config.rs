@@ -24,7 +24,11 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// The maximum election timeout; each timeout is drawn at random between the two. A leader
     /// steps down if it has not heard from a majority (check-quorum, thesis §6.2) or its disk has
-    /// not finished a write for this long, so set it above any stall of a healthy disk.
+    /// not finished a write for this long.
+    ///
+    /// Both timeouts are starting values. Nodes wait longer for the result of a vote if their syncs
+    /// are slow, and back off while elections follow each other. A leader also tolerates a slow
+    /// disk if the majority's disks are as slow.
     pub election_timeout_max: Duration,
     /// An extra delay before this node campaigns: zero for preferred leaders, and perhaps a second
     /// for a node that should lead only as a last resort (see thesis §3.10 for reasons). It does

@@ -7,10 +7,16 @@
 //! The candidate's own vote counts like any other: once it is durable. Its requests for votes wait
 //! for the same write, because they name the end of its log. If a crash removed that end after the
 //! others had voted, the candidate could win without entries that it claimed to have.
+//!
+//! An election therefore takes two syncs in a row, which may be longer than the election timeout.
+//! A node starts no election while it stores a new term or vote, and then allows the other nodes a
+//! similar time. If elections still fail, the nodes [back off](crate::backoff).
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::api::{Action, DropReason, Event, VoteAnswer};
+use crate::commit_time::CommitTime;
 use crate::entry::{Entry, Payload};
 use crate::lease::Lease;
 use crate::message::Body;
@@ -19,10 +25,14 @@ use crate::progress::Progress;
 use crate::quorum::Tally;
 use crate::reads::LeaderReads;
 use crate::role::{Ballot, Candidate, Leader, OwnDisk, Role, Uncommitted, Votes};
-use crate::types::{NodeId, Position, Term};
+use crate::types::{NodeId, Position, Term, Time};
 
-/// How many election timeouts a leader's disk may lag behind the commit index.
+/// For how many progress timeouts a leader's disk may lag behind the commit index. A disk with the
+/// same load as the others may also lag for a while.
 const BEHIND_TIMEOUTS: u32 = 4;
+
+/// A longer write is probably a single stall, which says nothing about the other disks.
+const SLOWEST_EXPECTED_SYNC: Duration = Duration::from_secs(2);
 
 impl Raft {
     /// Does what has fallen due: heartbeats at a leader, an election at any other node.
@@ -44,70 +54,87 @@ impl Raft {
 
     /// Sends heartbeats, unless this node should no longer lead.
     fn on_heartbeat_due(&mut self, out: &mut Vec<Action>) {
-        if self.has_lost_quorum() {
-            let term = self.term();
+        let term = self.term();
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.commit_time.observe(self.now, self.commit, self.log.last().index);
+        let disk_lag = leader.own_disk.lag(self.now, self.log.durable(), self.commit);
+
+        // Check-quorum: the other nodes may have elected another leader by now.
+        let quorum_heard_at = self.quorum_heard_at();
+        if self.now.since(quorum_heard_at) > self.silence_timeout() {
+            self.backoff.on_election(self.now, &self.config);
             out.push(Action::Trace(Event::QuorumLost { term }));
             return self.become_follower(term, None, out);
         }
+        self.backoff.on_contact(self.now, quorum_heard_at, &self.config);
+
         // The followers do not notice a disk that fails to keep up, because heartbeats need no
-        // disk. So the leader steps down by itself, unless there is no other voter to take over.
-        if (self.is_disk_stalled() || self.is_disk_behind()) && !self.is_only_voter() {
-            let term = self.term();
+        // disk. They can commit without it, but the leader's clients wait for it. So the leader
+        // steps down by itself, unless there is no other voter to take over.
+        let timeout = self.progress_timeout();
+        let is_disk_hung = self.disk_standstill() > timeout;
+        let is_disk_behind = disk_lag > timeout.saturating_mul(BEHIND_TIMEOUTS);
+        if (is_disk_hung || is_disk_behind) && !self.is_only_voter() {
+            self.backoff.on_election(self.now, &self.config);
             return self.step_down(Event::DiskStalled { term }, out);
         }
+
         self.start_round(out);
         // During a transfer of leadership, the request to the target may have been lost.
         self.send_timeout_now(out);
     }
 
-    /// Whether the disk has made no progress for an election timeout although writes are pending.
-    /// The other nodes can commit without this one, but it applies nothing and answers no client.
-    /// Such a node does not lead, unless it is the only voter, and does not campaign.
+    /// Returns how long the disk has made no progress although writes are pending.
     ///
     /// The age of a write does not count. A long queue at a disk that works is no reason to elect
     /// another leader, whose disk would have the same queue.
-    pub(crate) fn is_disk_stalled(&self) -> bool {
-        let stands_since = self.log.disk_stands_since();
-        stands_since.is_some_and(|at| self.now.since(at) > self.config.election_timeout_max)
+    fn disk_standstill(&self) -> Duration {
+        self.log.disk_stands_since().map_or(Duration::ZERO, |since| self.now.since(since))
     }
 
-    /// Whether a leader's disk makes progress, but too slowly: an entry that is committed has not
-    /// become durable here for several election timeouts. The other nodes can commit without this
-    /// disk, but the leader's clients wait for it. The limit is several timeouts, because a disk
-    /// with the same load as the others may also lag for a while.
-    fn is_disk_behind(&mut self) -> bool {
-        let timeout = self.config.election_timeout_max.saturating_mul(BEHIND_TIMEOUTS);
-        let (durable, commit) = (self.log.durable(), self.commit);
-        match &mut self.role {
-            Role::Leader(leader) => leader.own_disk.lag(self.now, durable, commit) > timeout,
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => false,
-        }
+    /// Whether a campaign should wait, because the vote would queue behind a very slow write.
+    fn is_disk_stalled(&self) -> bool {
+        self.disk_standstill() > self.config.election_timeout_max
     }
 
-    /// Check-quorum: whether no majority has answered for a whole election timeout. The other nodes
-    /// may have elected another leader by then.
-    fn has_lost_quorum(&self) -> bool {
+    /// Returns the latest time since which a majority has responded to this leader.
+    fn quorum_heard_at(&self) -> Time {
         let Role::Leader(leader) = &self.role else {
-            return false;
+            return Time::ZERO;
         };
-        let heard_at = self.log.voters().reached(|id| match leader.peer(id) {
+        self.log.voters().reached(|id| match leader.peer(id) {
             Some(peer) => peer.heard_at,
             None if id == self.config.id => self.now,
-            None => crate::types::Time::ZERO,
-        });
-        self.now.since(heard_at) > self.config.election_timeout_max
+            None => Time::ZERO,
+        })
     }
 
     /// Starts an election, because this node has not heard from a leader for an election timeout.
     fn on_election_timeout(&mut self, out: &mut Vec<Action>) {
         self.reset_election_timer();
-        if self.is_fit_to_campaign() {
+
+        // The current election cannot have failed while this node's part in it awaits the disk.
+        let is_storing_term = self.term_write_since.is_some();
+        if self.is_fit_to_campaign() && !is_storing_term {
             self.ask_for_pre_votes(out);
         } else if !matches!(self.role, Role::Candidate(_)) {
             // A pre-candidate that is no longer fit gives up. A candidate does not: its vote for
             // itself may still be on its way to the disk, and counts when it arrives there.
             self.become_follower(self.term(), None, out);
         }
+    }
+
+    /// Gives the election of this term time to finish. The node's own term or vote has just become
+    /// durable, after `sync_time`.
+    #[cold]
+    pub(crate) fn await_election_result(&mut self, sync_time: Duration) {
+        if self.role.leader(self.config.id).is_some() {
+            return;
+        }
+
+        // The other voters probably have similar disks. Allowing for them saves failed campaigns.
+        let delay = 2 * sync_time.min(SLOWEST_EXPECTED_SYNC);
+        self.election_timer.extend(delay, self.backoff.vote_extension(&self.config));
     }
 
     /// Starts an election because the caller asks for one.
@@ -177,6 +204,13 @@ impl Raft {
         // A refusal carries this node's own term, so that a sender that is behind learns of it.
         let term = if granted { term } else { self.term() };
         self.send_in_term(term, from, Body::PreVoteReply { granted }, out);
+
+        // On a slow network, the pre-votes of two nodes often cross. Both would succeed, and split
+        // the real vote. So the node with the older log, or else the higher id, withdraws.
+        let has_priority = last > self.log.last() || from < self.config.id;
+        if granted && has_priority && matches!(self.role, Role::PreCandidate(_)) {
+            self.become_follower(self.term(), None, out);
+        }
     }
 
     pub(crate) fn on_pre_vote_granted(&mut self, from: NodeId, term: Term, out: &mut Vec<Action>) {
@@ -204,7 +238,10 @@ impl Raft {
             return;
         };
         match self.tally(votes) {
-            Tally::Won => self.campaign(|last| Body::Vote { last }, out),
+            Tally::Won => {
+                self.backoff.on_election(self.now, &self.config);
+                self.campaign(|last| Body::Vote { last }, out);
+            }
             Tally::Lost => self.become_follower(self.term(), None, out),
             Tally::Open => {}
         }
@@ -356,6 +393,7 @@ impl Raft {
             reads: LeaderReads::default(),
             uncommitted,
             own_disk: OwnDisk::new(self.now),
+            commit_time: CommitTime::default(),
         };
         self.change_role(Role::Leader(leader), Some(self.config.id), out);
         // Entries of earlier terms are committed only together with one of this term (§5.4.2). So

@@ -176,8 +176,10 @@ mod readme {}
 mod api;
 mod apply;
 mod arriving;
+mod backoff;
 mod chunk;
 mod command;
+mod commit_time;
 mod config;
 mod counters;
 mod display;

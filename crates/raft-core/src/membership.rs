@@ -91,7 +91,7 @@ impl Raft {
             // The leader has its own log. No other role gets here.
             _ => return Ok(()),
         };
-        let timeout = self.config.election_timeout_max;
+        let timeout = self.silence_timeout();
         match peer {
             Some(peer) if !peer.is_probing() && peer.next > last && peer.matched >= self.commit => {
                 // Where little is written, a node that is down looks caught up for a long time.

@@ -15,6 +15,7 @@ use crate::api::{
     RoleChange, Write,
 };
 use crate::apply::ApplyRead;
+use crate::backoff::Backoff;
 use crate::config::{Boot, BootError, ClusterConfig, Config};
 use crate::entry::Entries;
 use crate::held::Held;
@@ -26,7 +27,7 @@ use crate::recovery::Recovery;
 use crate::role::{Follower, Role};
 use crate::rollback::TermInquiry;
 use crate::snapshot::{Sending, Snapshot};
-use crate::timer::ElectionTimer;
+use crate::timer::{ElectionTimer, longest_timeout};
 use crate::transfer::Transfer;
 use crate::types::{Index, NodeId, PersistId, Position, Term, Ticket, Time};
 
@@ -44,6 +45,9 @@ pub struct Raft {
     /// Everything up to here has come out in an [`Action::Apply`].
     pub(crate) applying: Index,
     pub(crate) election_timer: ElectionTimer,
+    pub(crate) backoff: Backoff,
+    /// Since when a new term or vote has been waiting for the disk.
+    pub(crate) term_write_since: Option<Time>,
     pub(crate) proposals: Proposals,
     /// Reads that may be answered once everything up to their index has been handed out.
     pub(crate) ready_reads: VecDeque<(Index, Ticket)>,
@@ -150,6 +154,8 @@ impl Raft {
             commit,
             applying,
             election_timer: ElectionTimer::due_at(now, &config),
+            backoff: Backoff::default(),
+            term_write_since: None,
             role,
             proposals: Proposals::default(),
             ready_reads: VecDeque::new(),
@@ -230,6 +236,17 @@ impl Raft {
         &self.config
     }
 
+    /// Returns how long this node waits for a step that needs a disk, such as a transfer of
+    /// leadership. On fast hardware, that is [`Config::election_timeout_max`]. The timeout is longer
+    /// after repeated elections, and at a leader whose commits are slow.
+    pub fn progress_timeout(&self) -> Duration {
+        let allowance = match &self.role {
+            Role::Leader(leader) => leader.commit_time.allowance(),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Duration::ZERO,
+        };
+        self.silence_timeout().saturating_add(allowance)
+    }
+
     /// Changes [`Config::campaign_delay`], which may change the [deadline](Self::deadline).
     pub fn set_campaign_delay(&mut self, delay: Duration) {
         self.config.campaign_delay = delay;
@@ -270,7 +287,13 @@ impl Raft {
     }
 
     pub(crate) fn reset_election_timer(&mut self) {
-        self.election_timer.set(self.now);
+        let extension = self.backoff.silence_extension(&self.config);
+        self.election_timer.set(self.now, extension);
+    }
+
+    /// How long a peer may be silent: the maximum election timeout, with its back-off.
+    pub(crate) fn silence_timeout(&self) -> Duration {
+        longest_timeout(&self.config, self.backoff.silence_extension(&self.config))
     }
 
     /// How long this node waits for the answer to a request before it sends another.
@@ -301,6 +324,7 @@ impl Raft {
 
     /// Changes the term or the vote: the one place where either does.
     pub(crate) fn set_hard_state(&mut self, term: Term, vote: Option<NodeId>) {
+        self.term_write_since = Some(self.now);
         if term != self.hard_state.term {
             // What still waits for the disk would arrive in a term that is over.
             self.held.forget_ended_term();
@@ -399,6 +423,13 @@ impl Raft {
         while let Some(message) = self.held.release(id) {
             out.push(Action::Send(message));
         }
+
+        if id >= self.writes.hard_state
+            && let Some(since) = self.term_write_since.take()
+        {
+            self.await_election_result(self.now.since(since));
+        }
+
         match &self.role {
             Role::Leader(_) => self.try_commit(out),
             Role::Candidate(candidate) if candidate.vote_write <= id => self.count_own_vote(out),

@@ -6,7 +6,8 @@
 //! value:
 //! 1. Everything happened just now, at [`Time::ZERO`], and every timer was set then. Whoever wants
 //!    it to be longer ago passes a later time to the next step, and normalises again.
-//! 2. The election timer has been set, whatever random numbers were drawn before.
+//! 2. The election timer has been set, whatever random numbers were drawn before. Nothing is
+//!    backed off.
 //! 3. The writes under way are numbered from 1, in their order, and nothing waits for one that is
 //!    durable already. What was said twice while it had to wait is said once: a network may lose
 //!    the copy.
@@ -16,6 +17,8 @@
 //! be, and never the other way round.
 
 use crate::apply::ApplyRead;
+use crate::backoff::Backoff;
+use crate::commit_time::CommitTime;
 use crate::node::Raft;
 use crate::role::{OwnDisk, Role};
 use crate::types::Time;
@@ -44,6 +47,8 @@ impl Raft {
         self.sending_snapshots.values_mut().for_each(|sending| sending.normalise(self.now));
         self.now = origin;
         self.election_timer.normalise();
+        self.backoff = Backoff::default();
+        self.term_write_since = None;
         self.leader_heard_at = self.leader_heard_at.map(|_| origin);
         self.recovery.forget_times();
         self.inquiry.forget_times();
@@ -57,6 +62,7 @@ impl Raft {
             Role::Leader(leader) => {
                 leader.heartbeat_at = origin + heartbeat;
                 leader.own_disk = OwnDisk::new(origin);
+                leader.commit_time = CommitTime::default();
                 for peer in &mut leader.peers {
                     (peer.heard_at, peer.sent_at) = (origin, origin);
                 }

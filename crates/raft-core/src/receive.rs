@@ -57,6 +57,9 @@ impl Raft {
                 trace_vote(message, VoteAnswer::LeaderAlive, out);
                 return false;
             }
+            if matches!(message.body, Body::Vote { .. }) {
+                self.backoff.on_election(self.now, &self.config);
+            }
             let is_leader = message.body.is_of_leader();
             self.become_follower(term, is_leader.then_some(from), out);
         }

@@ -324,6 +324,8 @@ impl Raft {
     pub(crate) fn follow(&mut self, from: NodeId, out: &mut Vec<Action>) -> bool {
         match &self.role {
             Role::Follower(follower) if follower.leader == Some(from) => {
+                let previous = self.leader_heard_at.unwrap_or(self.now);
+                self.backoff.on_contact(self.now, previous, &self.config);
                 self.leader_heard_at = Some(self.now);
                 self.reset_election_timer();
                 true

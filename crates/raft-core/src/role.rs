@@ -5,6 +5,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::commit_time::CommitTime;
 use crate::lease::Lease;
 use crate::progress::Progress;
 use crate::reads::{FollowerReads, LeaderReads};
@@ -66,6 +67,7 @@ pub(crate) struct Leader {
     pub(crate) reads: LeaderReads,
     pub(crate) uncommitted: Uncommitted,
     pub(crate) own_disk: OwnDisk,
+    pub(crate) commit_time: CommitTime,
 }
 
 impl Leader {

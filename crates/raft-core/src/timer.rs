@@ -20,20 +20,29 @@ pub(crate) struct ElectionTimer {
     set_at: Time,
     /// It is due at this time at the latest, until it is set again.
     limit: Time,
+    /// The [back-off](crate::backoff) of the minimum timeout.
+    extension: Duration,
 }
 
 impl ElectionTimer {
     /// A timer that was never set: it is due at once.
     pub(crate) fn due_at(now: Time, config: &Config) -> Self {
         let origin = scramble(scramble(config.seed) ^ config.id.get());
-        Self { origin, is_set: false, set_at: now, limit: NEVER }
+        Self { origin, is_set: false, set_at: now, limit: NEVER, extension: Duration::ZERO }
     }
 
-    /// It starts to run now.
-    pub(crate) fn set(&mut self, now: Time) {
+    /// Starts the timer, with a minimum timeout that is longer than configured by `extension`.
+    pub(crate) fn set(&mut self, now: Time, extension: Duration) {
         self.is_set = true;
         self.set_at = now;
         self.limit = NEVER;
+        self.extension = extension;
+    }
+
+    /// Postpones the running timer by `delay`, and raises its extension.
+    pub(crate) fn extend(&mut self, delay: Duration, extension: Duration) {
+        self.set_at = self.set_at + delay;
+        self.extension = self.extension.max(extension);
     }
 
     /// Makes it due at `limit`, if that is earlier. The campaign delay is still added.
@@ -48,14 +57,21 @@ impl ElectionTimer {
             return self.set_at;
         }
         let number = scramble(self.origin ^ self.set_at.as_nanos());
-        let (min, max) = (config.election_timeout_min, config.election_timeout_max);
+        let min = config.election_timeout_min.saturating_add(self.extension);
+        let max = longest_timeout(config, self.extension);
         (self.set_at + between(min, max, number)).min(self.limit) + config.campaign_delay
     }
 
     /// As it is when it has just been set, at the origin of time.
     pub(crate) fn normalise(&mut self) {
-        self.set(Time::ZERO);
+        self.set(Time::ZERO, Duration::ZERO);
     }
+}
+
+/// Returns the maximum timeout that belongs to this extension of the minimum. The range widens too,
+/// because slow nodes need more time between their campaigns to avoid a split vote.
+pub(crate) fn longest_timeout(config: &Config, extension: Duration) -> Duration {
+    config.election_timeout_max.saturating_add(extension * 2)
 }
 
 /// One step of SplitMix64: a different number for each number, without a pattern.
@@ -87,7 +103,7 @@ mod tests {
 
     fn draw(config: &Config, now: Time) -> Duration {
         let mut timer = ElectionTimer::due_at(Time::ZERO, config);
-        timer.set(now);
+        timer.set(now, Duration::ZERO);
         timer.due(config).since(now)
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The leader takes in nothing more, waits until the target has everything, and tells it to
 //! campaign at once. The target asks for votes in a way that a node which hears from its leader
-//! accepts, because that leader agreed. If nothing has come of it after an election timeout, the
-//! leader goes on as before.
+//! accepts, because that leader agreed. If nothing has come of it after the
+//! [progress timeout](Raft::progress_timeout), the leader goes on as before.
 //!
 //! 1. One hand-over at a time, and it belongs to the term in which it was asked for. Its ticket is
 //!    resolved at the end of the first step in which its fate can be seen, at the latest when its
@@ -51,7 +51,8 @@ impl Raft {
             Err(why) => Outcome::Rejected(why),
             Ok(()) if to == self.config.id => Outcome::Transferred,
             Ok(()) => {
-                let (term, give_up_at) = (self.term(), self.now + self.config.election_timeout_max);
+                let term = self.term();
+                let give_up_at = self.now + self.progress_timeout();
                 self.transfer = Some(Transfer { ticket, to, term, give_up_at });
                 return self.send_timeout_now(out);
             }

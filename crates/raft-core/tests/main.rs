@@ -21,6 +21,7 @@ mod rollback;
 mod scenarios;
 mod schedules;
 mod scripts;
+mod slow_hardware;
 mod snapshots;
 mod status;
 mod suspicion;

@@ -184,7 +184,7 @@ fn section_5_2_the_own_vote_counts_when_it_is_durable() {
     // A message of a later term ends its office; the write of that is still under way when it
     // campaigns again.
     cluster.receive(message(9, 1, 5, Body::HeartbeatReply { round: 0 }));
-    cluster.time_out(n(1));
+    cluster.campaign(n(1));
     cluster.persist(n(1), 1);
     assert_eq!(cluster.status(n(1)).role, RoleKind::Candidate);
     cluster.persist(n(1), 1);

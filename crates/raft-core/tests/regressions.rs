@@ -138,8 +138,8 @@ fn requests_for_votes_end_with_the_campaign() {
     for id in [3, 1] {
         cluster.time_out(n(id));
         cluster.deliver_kind("PreVote");
+        cluster.deliver_kind("PreVoteReply");
     }
-    cluster.deliver_kind("PreVoteReply");
     assert_eq!(cluster.status(n(3)).role, RoleKind::Candidate);
     cluster.settle_among(&[n(1), n(2)]);
     assert_eq!(cluster.leader(), Some(n(1)));

@@ -521,7 +521,6 @@ fn nodes_come_and_go_and_the_cluster_stays_safe_and_recovers() {
         "asked to lead",
         "change under way",
         "committed",
-        "disk stalled",
         "dropped a stranger's",
         "elected",
         "joint",

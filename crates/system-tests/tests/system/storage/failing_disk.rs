@@ -90,6 +90,22 @@ fn a_leader_with_a_slow_disk_transfers_its_leadership_once() {
 }
 
 #[test]
+fn the_default_timing_replaces_a_leader_although_every_sync_outlasts_its_timeouts() {
+    let mut cluster = Cluster::unstarted(3).with_preset_timing();
+    cluster.start_all();
+    put_all(&cluster, 0, 1);
+    let leader = cluster.leader();
+
+    let followers = (1..=3).filter(|id| *id != leader);
+    let slow_down = |id| Tracer::attach(cluster.pid(id), "fdatasync:delay_enter=550000");
+    let _tracers: Vec<_> = followers.map(slow_down).collect();
+    cluster.kill(leader);
+
+    put_all(&cluster, 1, 3);
+    assert_all_there(&cluster, 3);
+}
+
+#[test]
 fn a_stop_that_waits_for_the_disk_has_a_time_limit() {
     let mut cluster = Cluster::start(1);
     put_all(&cluster, 0, 5);
