@@ -42,7 +42,7 @@ fn nodes_that_start_together_elect_a_leader_when_they_are_connected() {
 }
 
 #[test]
-fn a_node_without_all_entries_loses_and_the_next_one_wins() {
+fn a_node_with_the_newest_log_does_not_wait_for_its_turn() {
     let mut cluster = Cluster::with_leader(2);
     cluster.cut_off(1);
     cluster.put(2, 1, "key", "value");
@@ -53,8 +53,6 @@ fn a_node_without_all_entries_loses_and_the_next_one_wins() {
     cluster.heal(1);
     connect_all(&mut cluster);
     cluster.pass(AT_ONCE);
-    assert_eq!(cluster.leader(), None, "the others have what the first one lacks");
-    cluster.pass(HEARTBEAT);
     assert_eq!(cluster.leader(), Some(2));
     assert_eq!(cluster.value(2, "key"), Some(b"value".to_vec()));
 }

@@ -12,7 +12,7 @@
 //!    leader, and the entries after them, as if the network had lost them. It accepts only as many
 //!    as `FullDiskBudget` allows: the remaining space is reserved for votes, and for the entries
 //!    that a new leader needs.
-//! 4. raft-core steps down if the disk stalls for an election timeout, or lags behind the other
+//! 4. raft-core steps down if the disk stalls for its progress timeout, or lags behind the other
 //!    nodes' disks for four. For a while afterwards the node declines requests to take over. A long
 //!    queue on a working disk does not trigger this. A disk that is only much slower than those of
 //!    a majority makes the leader transfer leadership (`slow_disk`).

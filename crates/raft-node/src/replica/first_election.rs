@@ -3,21 +3,24 @@
 //! When all nodes of a cluster start together, there is no leader, and yet each node would wait for
 //! its election timeout. So one node campaigns as soon as a majority is connected.
 //!
-//! 1. A node does this once for each start, and only if it has not heard from a leader, has not
-//!    voted, and its election timeout has not passed.
+//! 1. A node does this only until it hears from a leader or takes part in a vote.
 //! 2. It campaigns when it is connected to a majority, itself included. If the cluster has a
 //!    leader, a majority has heard from it and refuses the pre-votes, so the campaign disturbs
 //!    nothing.
 //! 3. Nodes campaign in the order of their ids, one heartbeat apart, because simultaneous campaigns
 //!    can split the votes. So the first one usually wins, unless it is down or lacks entries.
-//! 4. A node with a full disk does not campaign.
+//! 4. A node does not wait for its turn if a pre-vote shows that its own log is newer. The sender
+//!    then withdraws, so the real campaign falls to the newer log.
+//! 5. A node with a full disk does not campaign.
 //!
 //! If no node wins, the usual election timeouts decide.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_core::{ClusterConfig, NodeId, Time};
+use raft_core::{Body, ClusterConfig, Message, NodeId, Time};
+
+use super::{Application, Replica};
 
 /// The time of a node's first campaign.
 #[derive(Debug)]
@@ -27,12 +30,20 @@ pub(crate) struct FirstElection {
     /// The nodes to which this one has a connection.
     connected: BTreeSet<NodeId>,
     campaign_at: Option<Time>,
+    /// The nodes whose older logs have prompted a campaign. Each does so only once.
+    outdated: BTreeSet<NodeId>,
 }
 
 impl FirstElection {
     /// Starts without connections.
     pub(crate) fn new(own: NodeId, heartbeat_interval: Duration) -> Self {
-        Self { own, heartbeat_interval, connected: BTreeSet::new(), campaign_at: None }
+        Self {
+            own,
+            heartbeat_interval,
+            connected: BTreeSet::new(),
+            campaign_at: None,
+            outdated: BTreeSet::new(),
+        }
     }
 
     /// Notes a new connection to `peer`.
@@ -55,6 +66,13 @@ impl FirstElection {
         }
     }
 
+    /// Notes a pre-vote of `peer`, whose log is older than this node's.
+    fn on_older_log(&mut self, now: Time, peer: NodeId) {
+        if self.outdated.insert(peer) {
+            self.campaign_at = Some(now);
+        }
+    }
+
     fn reaches_majority(&self, cluster: &ClusterConfig) -> bool {
         let voters = &cluster.voters;
         let reached = voters.iter().filter(|id| **id == self.own || self.connected.contains(id));
@@ -66,8 +84,23 @@ impl FirstElection {
         self.campaign_at
     }
 
-    /// Returns true if the campaign is due.
-    pub(crate) fn is_due(&self, now: Time) -> bool {
-        self.campaign_at.is_some_and(|at| at <= now)
+    /// Returns true if the campaign is due, and then only once.
+    pub(crate) fn take_due(&mut self, now: Time) -> bool {
+        self.campaign_at.take_if(|at| *at <= now).is_some()
+    }
+}
+
+impl<A: Application> Replica<A> {
+    /// Notes what a message shows about the first election.
+    pub(super) fn observe_first_election(&mut self, now: Time, message: &Message) {
+        let Some(election) = &mut self.first_election else { return };
+        match message.body {
+            Body::PreVote { last } if last < self.raft.last() => {
+                election.on_older_log(now, message.from);
+            }
+            // Another campaign would only disturb this vote.
+            Body::Vote { .. } | Body::TransferVote { .. } => self.first_election = None,
+            _ => {}
+        }
     }
 }

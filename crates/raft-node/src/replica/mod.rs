@@ -161,7 +161,7 @@ pub struct Replica<A: Application> {
     removals: RemovalCheck,
     /// When the log is compacted next while the disk is full.
     next_compaction: Time,
-    /// `None` after the first event of an election.
+    /// `None` after the first vote, or once a leader is known.
     first_election: Option<FirstElection>,
     /// The leader whose log conflicts with committed entries.
     contradicted_by: Option<NodeId>,
@@ -270,6 +270,7 @@ impl<A: Application> Replica<A> {
             }
             Event::Message(message) => {
                 self.application.heard_from(message.from);
+                self.observe_first_election(now, &message);
                 let classify = |command: &[u8]| self.application.classify(command);
                 if let Some(message) = self.disk.admit(message, &classify) {
                     self.step(now, Input::Message(message), effects);
@@ -532,7 +533,7 @@ impl<A: Application> Replica<A> {
         }
         self.step(now, Input::Wake, effects);
         self.request_state(now, effects);
-        if self.first_election.take_if(|election| election.is_due(now)).is_some()
+        if self.first_election.as_mut().is_some_and(|election| election.take_due(now))
             && !self.disk.is_full()
             && !self.avoids_leadership()
         {
@@ -743,8 +744,10 @@ impl<A: Application> Replica<A> {
         self.write_queue.on_role_changed();
         self.application.role_changed(change);
         self.first_read.iter_mut().for_each(FirstRead::on_role_changed);
-        // From here on, election timeouts decide.
-        self.first_election = None;
+        if change.leader.is_some() || change.role == RoleKind::Candidate {
+            // From here on, election timeouts decide.
+            self.first_election = None;
+        }
         let (count, term) = self.leaders_seen;
         if change.leader.is_some() && change.term.get() > term {
             self.leaders_seen = (count + 1, change.term.get());

@@ -2,7 +2,7 @@
 //! cannot succeed must not begin, or must end quickly:
 //!
 //! 1. A requested transfer begins when its target responds and has caught up. Writes continue until
-//!    then. If that takes an election timeout, the request fails.
+//!    then. If that takes the core's progress timeout, the request fails.
 //! 2. A target that does not want to lead declines, which ends the transfer. If the request named
 //!    no target, the next voter is asked.
 //! 3. A leader that stops, or that its application wants replaced, tries one voter after the other.
@@ -96,7 +96,8 @@ impl<A: Application> Replica<A> {
     }
 
     fn await_target(&mut self, now: Time, ticket: Ticket, to: NodeId) {
-        let (commit, give_up_at) = (self.raft.commit(), now + self.election_timeout_max);
+        let commit = self.raft.commit();
+        let give_up_at = now + self.raft.progress_timeout();
         self.transfers.requested = Some(Requested { ticket, to, commit, give_up_at });
     }
 
@@ -183,7 +184,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ProposeOne(OWN_COMMAND, command), effects);
         }
-        self.transfers.times_out_at = now + self.election_timeout_max;
+        self.transfers.times_out_at = now + self.raft.progress_timeout();
         self.step(now, Input::TransferLeadership(ticket, to), effects);
     }
 
