@@ -21,6 +21,9 @@ const THINK_TIME: Duration = Duration::from_millis(20);
 /// How long a client waits for an answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a client waits on slow hardware, where a commit alone can take four seconds.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(7);
+
 /// How many requests in a thousand are reads.
 const READS_PER_MILLE: u64 = 300;
 
@@ -68,9 +71,10 @@ impl Cluster<'_> {
         };
         let (client, after) = (Some(client), self.answered_up_to);
         self.asked.push(Asked { client, is_write, is_answered: false, after });
+        let timeout = if self.conditions.is_some() { SLOW_TIMEOUT } else { TIMEOUT };
         // The node answers before, unless its process ends.
-        self.later(2 * TIMEOUT, Happening::GiveUp(number));
-        let request = Request { waiter: number, timeout: TIMEOUT, call };
+        self.later(2 * timeout, Happening::GiveUp(number));
+        let request = Request { waiter: number, timeout, call };
         self.turn(at, vec![Event::Requests(vec![request])])
     }
 

@@ -13,6 +13,7 @@ use crate::faults::{self, Fault, FaultEnd};
 use crate::ledger::{Ledger, command};
 use crate::node::{Duty, End, Loop, NeedsSnapshots, Node};
 use crate::operator::Operator;
+use crate::parts::conditions::{Conditions, check_progress};
 use crate::parts::network::Network;
 use crate::parts::rng::Rng;
 use crate::parts::schedule::Schedule;
@@ -82,6 +83,23 @@ pub(crate) enum Happening {
     FaultEnd(FaultEnd),
 }
 
+impl Happening {
+    /// Returns true if this event cannot happen while the process of `node` is paused.
+    fn waits_for(&self, node: usize) -> bool {
+        match self {
+            Self::Message { message, .. } => seat(message.to) == node,
+            Self::Wake { at, .. }
+            | Self::Log { at, .. }
+            | Self::Apply { at, .. }
+            | Self::Told { at, .. }
+            | Self::Discover { at, .. } => *at == node,
+            // The client has not chosen its node yet.
+            Self::Ask(_) => true,
+            _ => false,
+        }
+    }
+}
+
 pub(crate) struct Cluster<'a> {
     pub(crate) seed: u64,
     pub(crate) now: Time,
@@ -100,6 +118,10 @@ pub(crate) struct Cluster<'a> {
     pub(crate) served: Vec<bool>,
     /// When all faults ended.
     calm_since: Option<Time>,
+    /// The slow hardware on which the run ends.
+    pub(crate) conditions: Option<Conditions>,
+    /// The node that was paused last, and the end of that pause.
+    pub(crate) pause: Option<(usize, Time)>,
     pub(crate) rng: Rng,
     /// For the commands: what else happens does not depend on them.
     pub(crate) commands: Rng,
@@ -135,6 +157,8 @@ impl<'a> Cluster<'a> {
             answered_up_to: Index::ZERO,
             served: vec![false; rng.pick(&[2, 5])],
             calm_since: None,
+            conditions: None,
+            pause: None,
             rng,
             commands,
             reached: Tally::default(),
@@ -149,7 +173,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Runs the cluster with faults, and then without, until every client was served and all nodes
-    /// have the same state.
+    /// have the same state. Finally, runs the cluster on slow hardware.
     pub(crate) fn run(&mut self) -> Checked {
         self.restart_with_current_settings(0..self.nodes.len())?;
         self.expect_operator();
@@ -161,16 +185,34 @@ impl<'a> Cluster<'a> {
             if !self.is_calm() && self.now >= calm_from {
                 self.calm_down()?;
             }
-            let Some((at, happening)) = self.schedule.pop() else { break };
-            self.now = at;
-            self.happen(happening)?;
-            let is_late = self.calm_since.is_some_and(|since| at.since(since) > RECOVERY_TIME);
+            self.step()?;
+            let is_late =
+                self.calm_since.is_some_and(|since| self.now.since(since) > RECOVERY_TIME);
             check(!is_late, "the cluster makes progress once the faults stop", || {
                 let applied = self.nodes.iter().map(Node::applied).collect::<Vec<_>>();
                 format!("the nodes have applied {applied:?} of {}", self.ledger.last())
             })?;
         }
-        Ok(())
+
+        check_progress(self, self.seed)
+    }
+
+    /// Handles the next event. An event of a paused node waits for the end of the pause.
+    pub(crate) fn step(&mut self) -> Checked {
+        let Some((at, happening)) = self.schedule.pop() else {
+            let detail = format!("nothing is scheduled after {:?}", self.now);
+            return Err(Violation { rule: "a cluster is never still for ever", detail });
+        };
+        self.now = at;
+
+        if let Some((paused, until)) = self.pause
+            && self.now < until
+            && happening.waits_for(paused)
+        {
+            self.schedule.push(until, happening);
+            return Ok(());
+        }
+        self.happen(happening)
     }
 
     fn happen(&mut self, happening: Happening) -> Checked {
@@ -340,7 +382,8 @@ impl<'a> Cluster<'a> {
                     return Ok(());
                 }
                 let sent = self.now;
-                for arrives in self.network.send(link, sent, &mut ()).into_iter().flatten() {
+                let arrivals = self.network.transmit(link, &message, sent, &mut ());
+                for arrives in arrivals.into_iter().flatten() {
                     let message = message.clone();
                     self.schedule.push(arrives, Happening::Message { message, sent });
                 }
@@ -378,8 +421,15 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
+    fn sync_time(&mut self, at: usize) -> Duration {
+        match self.conditions {
+            Some(conditions) => conditions.sync_time(&mut self.rng),
+            None => self.nodes[at].sync_time(&mut self.rng),
+        }
+    }
+
     fn ask_log(&mut self, at: usize, request: LogRequest) {
-        let takes = self.nodes[at].sync_time(&mut self.rng);
+        let takes = self.sync_time(at);
         let Some(process) = &mut self.nodes[at].process else { return };
         process.requests.push(request);
         if !std::mem::replace(&mut process.is_logging, true) {
@@ -390,7 +440,7 @@ impl<'a> Cluster<'a> {
 
     /// The log of a node does what it was asked for.
     fn write_log(&mut self, at: usize) -> Checked {
-        let takes = self.nodes[at].sync_time(&mut self.rng);
+        let takes = self.sync_time(at);
         let Some(process) = &mut self.nodes[at].process else { return Ok(()) };
         let mut events = Vec::new();
         if let Some(first) = process.requests.pop() {

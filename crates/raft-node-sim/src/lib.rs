@@ -84,6 +84,7 @@ mod operator;
 pub mod parts;
 mod program;
 mod readability;
+mod slow_hardware;
 mod snapshots;
 mod upgrade;
 

@@ -56,6 +56,7 @@ marks! {
     RemovedRestarted => "restarts of nodes that were removed",
     AskedToLead => "nodes asked to take over",
     DiskStalled => "leaders whose disk stalled",
+    SlowHardware => "clusters that ran on slow hardware",
     Compacted => "logs cut",
     SnapshotSent => "snapshots sent",
     SnapshotLost => "snapshots lost on their way",

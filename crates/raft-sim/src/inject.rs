@@ -341,7 +341,7 @@ impl World {
         self.drive(at, Input::Wake)
     }
 
-    fn pause(&mut self, at: usize) {
+    pub(crate) fn pause(&mut self, at: usize) {
         let leads = self.leader() == Some(at);
         self.coverage.reach(if leads { Mark::LeaderPaused } else { Mark::FollowerPaused });
         self.trace.note(self.now, || format!("{} is paused", node::id(at)));

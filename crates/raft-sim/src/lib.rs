@@ -85,6 +85,7 @@ pub mod scenario;
 pub mod server;
 mod show;
 pub mod shrink;
+mod slow_hardware;
 mod snapshots;
 mod storage;
 mod world;

@@ -13,7 +13,10 @@
 //! them even looks for another, whatever the others say (partial connectivity). Only a node that
 //! was asked to take over while there were faults may still do so, once its disk lets it.
 
+use std::time::Duration;
+
 use raft_core::{Index, Input, Raft};
+use raft_node_sim::parts::conditions::check_progress;
 
 use crate::asked::{Asker, Fate};
 use crate::coverage::Mark;
@@ -31,6 +34,9 @@ const MAX_ELECTIONS: u64 = 20;
 /// In so many times the longest election timeout, something has come forward. A sync that began
 /// before the faults ended may take a good part of it.
 const MAX_TIMEOUTS: u32 = 40;
+
+/// The longest extra wait for the result of a vote, after the faults have made a node back off.
+const MAX_BACKOFF: Duration = Duration::from_secs(20);
 
 /// So many times the longest election timeout it takes until everybody follows the leader, once
 /// nothing is lost; and so many more it is watched.
@@ -85,7 +91,23 @@ impl World {
         }
         self.queue.push(self.now, Event::Probe);
         self.wait_for_recovery()?;
-        self.watch()
+        self.watch()?;
+        check_progress(self, self.scenario.seed)
+    }
+
+    /// Asks for another write, and for another read of each healed member.
+    pub(crate) fn probe_again(&mut self) {
+        let Some(recovery) = &mut self.recovery else { return };
+        recovery.write = None;
+        recovery.reads.fill(None);
+        recovery.is_done = false;
+        recovery.is_settled = false;
+        self.queue.push(self.now, Event::Probe);
+    }
+
+    /// Whether the write and all reads have succeeded.
+    pub(crate) fn has_recovered(&self) -> bool {
+        self.recovery.as_ref().is_some_and(|recovery| recovery.is_done)
     }
 
     /// No change of members waits in the inbox of a process that was stopped: once begun, it could
@@ -140,10 +162,10 @@ impl World {
     }
 
     fn wait_for_recovery(&mut self) -> Checked {
-        let timeout = MAX_TIMEOUTS * self.scenario.timing.election_max;
+        let timeout = MAX_TIMEOUTS * self.scenario.timing.election_max + MAX_BACKOFF;
         let elections = self.coverage.count(Mark::Elected) + MAX_ELECTIONS;
         let (mut limit, mut reached) = (self.now + timeout, 0);
-        while self.recovery.as_ref().is_some_and(|recovery| !recovery.is_done) {
+        while !self.has_recovered() {
             self.step()?;
             let progress = self.progress();
             if progress > reached {

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{Boot, Entry, HardState, Index, LogRead, PersistId, Position, ReadLog, Write};
+use raft_node_sim::parts::conditions::Conditions;
 
 use crate::coverage::{Coverage, Mark};
 use crate::disk_log::DiskLog;
@@ -38,6 +39,7 @@ pub(crate) struct Storage {
     rng: Rng,
     traits: DiskTraits,
     slowness: Duration,
+    longest_read: Duration,
     mistake: Option<Mistake>,
 }
 
@@ -93,6 +95,7 @@ impl Storage {
             rng: Rng::new(scenario.seed, &format!("disk {node}")),
             traits,
             slowness: 10 * scenario.timing.election_max,
+            longest_read: traits.sync_min,
             mistake: scenario.mistake,
         }
     }
@@ -101,6 +104,12 @@ impl Storage {
     pub(crate) fn calm_down(&mut self) {
         self.traits.slow_per_mille = 0;
         self.traits.fail_per_mille = 0;
+    }
+
+    /// Every sync is slow from now on.
+    pub(crate) fn slow_down(&mut self, conditions: Conditions) {
+        self.traits.sync_min = conditions.sync / 2;
+        self.traits.sync_max = conditions.sync;
     }
 
     pub(crate) fn write(&mut self, write: Write) -> Checked {
@@ -152,7 +161,7 @@ impl Storage {
             }
             Request::Read(read) => {
                 self.job = Job::Reading(read);
-                Some(self.rng.between(Duration::ZERO, self.traits.sync_min))
+                Some(self.rng.between(Duration::ZERO, self.longest_read))
             }
             Request::Write(first) => Some(self.start_batch(first, coverage)),
         }

@@ -159,7 +159,7 @@ impl World {
             let record_for_replay = Event::Arrival { message: old.clone(), sent: self.now };
             self.queue.push(self.now, record_for_replay);
         }
-        let [first, second] = self.network.send(link, self.now, &mut self.coverage);
+        let [first, second] = self.network.transmit(link, &message, self.now, &mut self.coverage);
         let sent = self.now;
         if let Some(at) = second {
             self.queue.push(at, Event::Arrival { message: message.clone(), sent });

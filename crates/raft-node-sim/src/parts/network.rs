@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::Time;
+use raft_core::{Body, Message, Time};
 
+use super::conditions::Conditions;
 use super::rng::Rng;
 
 /// The maximum number of nodes in a simulated cluster.
@@ -17,6 +18,9 @@ const HELD_BACK_PER_MILLE: u64 = 300;
 
 /// How many in a thousand questions first get the answer to an earlier one.
 const REPLAY_PER_MILLE: u64 = 300;
+
+/// The size of a message without its entries, including the headers of TCP and IP.
+const MESSAGE_OVERHEAD_BYTES: usize = 100;
 
 /// Where the link from one node to another lies.
 const fn place(from: usize, to: usize) -> usize {
@@ -148,6 +152,10 @@ pub struct Network {
     lags: [Duration; LINKS],
     /// When the latest message on each link arrives.
     latest: [Time; LINKS],
+    /// The bandwidth of each link, if that is limited.
+    bytes_per_second: Option<u32>,
+    /// When each link has transmitted all messages so far.
+    busy_until: [Time; LINKS],
 }
 
 impl Network {
@@ -168,7 +176,40 @@ impl Network {
             broken_at: [Time::ZERO; LINKS],
             lags: [Duration::ZERO; LINKS],
             latest: [Time::ZERO; LINKS],
+            bytes_per_second: None,
+            busy_until: [Time::ZERO; LINKS],
         }
+    }
+
+    /// Gives all links the round-trip time and the bandwidth of these conditions.
+    pub fn slow_down(&mut self, conditions: Conditions) {
+        self.delay_max = conditions.round_trip / 2;
+        self.delay_min = self.delay_max * 9 / 10;
+        self.bytes_per_second = Some(conditions.bytes_per_second);
+    }
+
+    /// Like [`send`](Self::send), but the message first waits for the link's bandwidth.
+    pub fn transmit(
+        &mut self,
+        (from, to): (usize, usize),
+        message: &Message,
+        now: Time,
+        observer: &mut impl Observer,
+    ) -> [Option<Time>; 2] {
+        let Some(bytes_per_second) = self.bytes_per_second else {
+            return self.send((from, to), now, observer);
+        };
+
+        let entry_bytes = match &message.body {
+            Body::Append { entries, .. } => entries.size_bytes(),
+            _ => 0,
+        };
+        let bytes = (MESSAGE_OVERHEAD_BYTES + entry_bytes) as u64;
+        let duration = Duration::from_secs(bytes) / bytes_per_second;
+
+        let link = place(from, to);
+        self.busy_until[link] = self.busy_until[link].max(now) + duration;
+        self.send((from, to), self.busy_until[link], observer)
     }
 
     /// Returns the arrival times of a message sent now: none, one or two.

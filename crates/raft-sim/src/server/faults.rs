@@ -121,7 +121,7 @@ impl World {
         self.schedule_end(lasts, FaultEnd::Links(links));
     }
 
-    fn strike_down(&mut self, at: usize, end: End, lasts: Duration) -> Checked {
+    pub(super) fn strike_down(&mut self, at: usize, end: End, lasts: Duration) -> Checked {
         if self.nodes[at].process.is_some() {
             self.end(at, end)?;
             self.schedule_end(lasts, FaultEnd::Start(at));
@@ -129,7 +129,7 @@ impl World {
         Ok(())
     }
 
-    fn pause(&mut self, at: usize, lasts: Duration) {
+    pub(super) fn pause(&mut self, at: usize, lasts: Duration) {
         // A server that stops must be gone when its next start is due.
         if let Some(process) = self.process(at).filter(|process| !process.is_stopping) {
             process.pause.get_or_insert_default();

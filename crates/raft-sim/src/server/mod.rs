@@ -38,6 +38,7 @@
 //! 9. Reads keep their revision and their memory budget (`verdicts`, `applying`).
 //! 10. History, alarms and the feature level follow the settings and the members (`ledger`,
 //!     `upgrade`, `aftermath`).
+//! 11. On slow hardware, the cluster elects a leader that stays and serves (`slow_hardware`).
 //!
 //! # The way through the code
 //!
@@ -73,6 +74,7 @@ mod read;
 mod recovery;
 mod schedule;
 mod sessions;
+mod slow_hardware;
 mod snapshots;
 mod threads;
 mod upgrade;

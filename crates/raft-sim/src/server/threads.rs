@@ -234,6 +234,10 @@ impl World {
     }
 
     pub(super) fn sync_time(&mut self, at: usize) -> Duration {
+        if let Some(conditions) = self.conditions {
+            return conditions.sync_time(&mut self.rng);
+        }
+
         // Both are drawn, so that a disk that is slow does not change everything that follows.
         let usual = self.rng.around(Duration::from_millis(1));
         let slow = self.rng.around(self.nodes[at].slow_sync.unwrap_or(usual));

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use kv_node::replica::Event;
 use raft_core::{Message, NodeId, Position, Time};
+use raft_node_sim::parts::conditions::Conditions;
 
 use super::Tally;
 use super::clients::Clients;
@@ -56,6 +57,8 @@ pub(super) struct World {
     pub(super) receipts: Vec<Receipt>,
     /// Once the trouble is over.
     pub(super) recovery: Option<Recovery>,
+    /// The slow hardware on which the run ends.
+    pub(super) conditions: Option<Conditions>,
     pub(super) tally: Tally,
     pub(super) trace: Trace,
     /// What the clock of the machine is taken to have shown at the beginning. What is asked of it
@@ -85,6 +88,7 @@ impl World {
             sent: 0,
             receipts: Vec::new(),
             recovery: None,
+            conditions: None,
             tally: Tally::default(),
             trace: Trace::new(is_traced),
             base: Instant::now(),
@@ -116,6 +120,7 @@ impl World {
         self.begin_recovery()?;
         while !self.happen()? {}
         self.aftermath()?;
+        self.run_on_slow_hardware()?;
         (0..self.nodes.len()).for_each(|at| self.count_reads(at));
         Ok(())
     }
@@ -175,7 +180,7 @@ impl World {
     pub(super) fn send(&mut self, message: &Message) {
         let link = (seat(message.from), seat(message.to));
         let sent = self.now;
-        let arrivals = self.network.send(link, self.now, &mut ());
+        let arrivals = self.network.transmit(link, message, self.now, &mut ());
         for at in arrivals.into_iter().flatten() {
             self.schedule.push(at, ScheduledEvent::Arrival { message: message.clone(), sent });
         }
