@@ -29,6 +29,8 @@ const ATTEMPTS_PER_WARNING: u64 = 3000;
 pub struct FileDisk {
     directory: Arc<PathBuf>,
     waits_for_descriptors: Arc<AtomicBool>,
+    #[cfg(target_os = "linux")]
+    free_space: Arc<crate::free_space::FreeSpace>,
 }
 
 impl FileDisk {
@@ -61,7 +63,12 @@ impl FileDisk {
     }
 
     fn new(path: PathBuf) -> Self {
-        Self { directory: Arc::new(path), waits_for_descriptors: Arc::default() }
+        Self {
+            directory: Arc::new(path),
+            waits_for_descriptors: Arc::default(),
+            #[cfg(target_os = "linux")]
+            free_space: Arc::default(),
+        }
     }
 
     /// From now on, this disk and its clones log a warning and wait while the process or the system
@@ -229,9 +236,7 @@ impl Disk for FileDisk {
 
     #[cfg(target_os = "linux")]
     fn free_bytes(&self) -> Option<u64> {
-        // Some file systems report no size at all.
-        let disk = rustix::fs::statvfs(&*self.directory).ok().filter(|disk| disk.f_blocks > 0)?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        self.free_space.bytes(&self.directory)
     }
 
     fn unique_number(&self) -> u64 {

@@ -64,6 +64,8 @@ mod disk;
 mod error;
 mod fields;
 mod file_disk;
+#[cfg(target_os = "linux")]
+mod free_space;
 mod hard_state_copy;
 mod index;
 pub mod inspect;
