@@ -105,5 +105,5 @@ pub use tables::revision_time::RevisionTime;
 pub use tables::timed::Clock;
 pub use value_log::{
     DRAFT_FILE, Defragmentation, MANIFEST_FILE, Position, ScrubProgress, StateDisk, Steps,
-    is_state_file,
+    is_state_file, limit_open_segments,
 };

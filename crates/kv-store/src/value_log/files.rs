@@ -1,13 +1,14 @@
 //! The files of a state: their names, and errors that name them.
 
-use std::fmt::Debug;
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_storage::{Access, Disk, DiskFile, FileDisk};
+use raft_storage::{Access, DiskFile, FileDisk};
 
+use super::any_disk::{AnyDisk, StateDisk};
+use super::descriptors::{self, Descriptors};
 use crate::error::StoreError;
 
 /// The file that lists all other files of a state. A directory without it has no state.
@@ -48,62 +49,6 @@ fn parse_segment_name(name: &str) -> Option<(u32, u64)> {
     (segment_name(id, number) == name).then_some((id, number))
 }
 
-/// A [`Disk`] that can hold a state: several threads read its files at the same time.
-pub trait StateDisk: Disk<File: Sync> + Sync {}
-
-impl<D: Disk<File: Sync> + Sync> StateDisk for D {}
-
-/// A [`StateDisk`] without its type, which would otherwise spread to the store and its users.
-trait AnyDisk: Debug + Send + Sync {
-    fn path_of(&self, name: &str) -> PathBuf;
-    fn names(&self) -> io::Result<Vec<String>>;
-    fn open_file(&self, name: &str, access: Access) -> io::Result<Box<dyn DiskFile + Sync>>;
-    fn create_file(&self, name: &str) -> io::Result<Box<dyn DiskFile + Sync>>;
-    fn rename_file(&self, from: &str, to: &str) -> io::Result<()>;
-    fn remove_file(&self, name: &str) -> io::Result<()>;
-    fn sync(&self) -> io::Result<()>;
-    fn random(&self) -> u64;
-    fn free(&self) -> Option<u64>;
-}
-
-impl<D: StateDisk> AnyDisk for D {
-    fn path_of(&self, name: &str) -> PathBuf {
-        self.path(name).into()
-    }
-
-    fn names(&self) -> io::Result<Vec<String>> {
-        self.list()
-    }
-
-    fn open_file(&self, name: &str, access: Access) -> io::Result<Box<dyn DiskFile + Sync>> {
-        Ok(Box::new(self.open(name, access)?))
-    }
-
-    fn create_file(&self, name: &str) -> io::Result<Box<dyn DiskFile + Sync>> {
-        Ok(Box::new(self.create(name)?))
-    }
-
-    fn rename_file(&self, from: &str, to: &str) -> io::Result<()> {
-        self.rename(from, to)
-    }
-
-    fn remove_file(&self, name: &str) -> io::Result<()> {
-        self.remove(name)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.sync_directory()
-    }
-
-    fn random(&self) -> u64 {
-        self.unique_number()
-    }
-
-    fn free(&self) -> Option<u64> {
-        self.free_bytes()
-    }
-}
-
 /// Opens the directory of a state. Creates it if necessary.
 pub(crate) fn directory(path: &Path) -> Result<FileDisk, StoreError> {
     FileDisk::create(path).map_err(|error| StoreError::system(path, io::Error::other(error)))
@@ -131,15 +76,18 @@ impl Drop for Lock {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Files(Arc<dyn AnyDisk>);
+pub(crate) struct Files {
+    disk: Arc<dyn AnyDisk>,
+    descriptors: &'static Descriptors,
+}
 
 impl Files {
     pub(crate) fn new(disk: impl StateDisk) -> Self {
-        Self(Arc::new(disk))
+        Self { disk: Arc::new(disk), descriptors: &descriptors::OF_PROCESS }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.0.path_of(name)
+        self.disk.path_of(name)
     }
 
     fn fault(&self, name: &str, error: io::Error) -> StoreError {
@@ -147,7 +95,9 @@ impl Files {
     }
 
     pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
-        self.0.names().map_err(|error| self.fault(MANIFEST_FILE, error))
+        let mut names = self.disk.names().map_err(|error| self.fault(MANIFEST_FILE, error))?;
+        names.retain(|name| !self.descriptors.is_removed(&self.path(name)));
+        Ok(names)
     }
 
     pub(crate) fn segment_names(&self) -> Result<Vec<String>, StoreError> {
@@ -160,8 +110,12 @@ impl Files {
 
     pub(crate) fn open(&self, name: &str, access: Access) -> Result<StateFile, StoreError> {
         let path = self.path(name);
-        match self.0.open_file(name, access) {
-            Ok(file) => Ok(StateFile::new(path, file)),
+        if self.descriptors.is_removed(&path) {
+            return Err(StoreError::damaged(&path, "it is missing"));
+        }
+
+        match self.disk.open_file(name, access) {
+            Ok(file) => Ok(self.state_file(name, access, file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(StoreError::damaged(&path, "it is missing"))
             }
@@ -186,24 +140,39 @@ impl Files {
     }
 
     pub(crate) fn create(&self, name: &str) -> Result<StateFile, StoreError> {
-        let file = self.0.create_file(name).map_err(|error| match error.kind() {
+        self.descriptors.cancel_removal(&self.path(name));
+
+        let file = self.disk.create_file(name).map_err(|error| match error.kind() {
             // The whole directory is gone.
             io::ErrorKind::NotFound => StoreError::Removed { file: self.path(MANIFEST_FILE) },
             _ => self.fault(name, error),
         })?;
-        Ok(StateFile::new(self.path(name), file))
+        Ok(self.state_file(name, Access::Write, file))
+    }
+
+    fn state_file(&self, name: &str, access: Access, file: Box<dyn DiskFile + Sync>) -> StateFile {
+        // The other files are few, and some of them are renamed while they are open.
+        let file = match parse_segment_name(name) {
+            Some(_) => self.descriptors.manage(&self.disk, name, access, file),
+            None => file,
+        };
+        StateFile::new(self.path(name), file)
     }
 
     /// Renames a file atomically. The new name is durable when this returns.
     pub(crate) fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
-        self.0.rename_file(from, to).map_err(|error| self.fault(from, error))?;
+        self.disk.rename_file(from, to).map_err(|error| self.fault(from, error))?;
         self.sync().map_err(StoreError::into_final)
     }
 
     /// Removes a file if it exists. A power failure may undo that until the next
     /// [`sync`](Self::sync).
     pub(crate) fn remove(&self, name: &str) -> Result<(), StoreError> {
-        match self.0.remove_file(name) {
+        if self.descriptors.defer_removal(&self.path(name)) {
+            return Ok(());
+        }
+
+        match self.disk.remove_file(name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.fault(name, error)),
             _ => Ok(()),
         }
@@ -229,13 +198,13 @@ impl Files {
 
     /// Makes all names durable.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        self.0.sync().map_err(|error| self.fault(MANIFEST_FILE, error))
+        self.disk.sync().map_err(|error| self.fault(MANIFEST_FILE, error))
     }
 
     /// Returns an id for a new manifest that no segment in the directory has.
     pub(super) fn unused_id(&self) -> Result<u32, StoreError> {
         let names = self.names()?;
-        let [a, b, c, d, ..] = self.0.random().to_le_bytes();
+        let [a, b, c, d, ..] = self.disk.random().to_le_bytes();
         let mut id = u32::from_le_bytes([a, b, c, d]);
         while names.iter().filter_map(|name| parse_segment_name(name)).any(|(used, _)| used == id) {
             id = id.wrapping_add(1);
@@ -245,7 +214,7 @@ impl Files {
 
     /// Returns the free space, or `u64::MAX` if the disk does not report it.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.0.free().unwrap_or(u64::MAX)
+        self.disk.free().unwrap_or(u64::MAX)
     }
 }
 
@@ -274,6 +243,7 @@ impl StateFile {
     pub(crate) fn fault(&self, error: io::Error) -> StoreError {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged("it is truncated"),
+            io::ErrorKind::NotFound => StoreError::Removed { file: self.path.clone() },
             _ => StoreError::system(&self.path, error),
         }
     }
@@ -341,4 +311,92 @@ impl Read for Stream<'_> {
 /// Converts a size in a file to one in memory.
 pub(crate) fn in_memory(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn with_open_segments(limit: usize) -> (TempDir, Files) {
+        let dir = TempDir::new().unwrap();
+        let disk = Arc::new(directory(dir.path()).unwrap());
+        let descriptors = Box::leak(Box::new(Descriptors::new(limit)));
+        (dir, Files { disk, descriptors })
+    }
+
+    fn count_open(dir: &TempDir) -> usize {
+        let dir = dir.path().canonicalize().unwrap();
+        let links = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let targets = links.filter_map(|link| fs::read_link(link.path()).ok());
+        targets.filter(|target| target.starts_with(&dir)).count()
+    }
+
+    fn write_segment(files: &Files, number: u8) -> StateFile {
+        let file = files.create(&segment_name(1, number.into())).unwrap();
+        file.write(&[number], 0).unwrap();
+        file.sync().unwrap();
+        file
+    }
+
+    #[test]
+    fn removed_segments_stay_readable_within_the_limit() {
+        let (dir, files) = with_open_segments(2);
+        let segments: Vec<_> = (0..5).map(|number| write_segment(&files, number)).collect();
+        let second_user = files.open(&segment_name(1, 4), Access::Read).unwrap();
+
+        files.remove_segments(|_, _| true).unwrap();
+        drop(second_user);
+        assert!(files.names().unwrap().is_empty());
+        assert!(files.open(&segment_name(1, 4), Access::Read).is_err());
+
+        for (number, segment) in (0..).zip(&segments) {
+            let mut content = [0];
+            segment.read(&mut content, 0).unwrap();
+            assert_eq!(content, [number]);
+        }
+        assert_eq!(count_open(&dir), 2);
+
+        drop(segments);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        let _next = write_segment(&files, 5);
+        assert_eq!(count_open(&dir), 1, "the descriptors are available again");
+    }
+
+    #[test]
+    fn a_segment_stays_open_from_a_write_to_its_sync_or_rollback() {
+        let (dir, files) = with_open_segments(0);
+        let segment = write_segment(&files, 0);
+        assert_eq!(count_open(&dir), 0);
+
+        segment.write(b"more", 1).unwrap();
+        segment.read(&mut [0], 0).unwrap();
+        assert_eq!(count_open(&dir), 1);
+
+        segment.truncate(1).unwrap();
+        assert_eq!(count_open(&dir), 0);
+    }
+
+    #[test]
+    fn a_deferred_removal_spares_a_new_segment_of_the_same_name() {
+        let (_dir, files) = with_open_segments(0);
+        let old = write_segment(&files, 0);
+        files.remove(&segment_name(1, 0)).unwrap();
+
+        write_segment(&files, 0);
+        drop(old);
+        assert_eq!(files.names().unwrap(), [segment_name(1, 0)]);
+    }
+
+    #[test]
+    fn a_closed_segment_that_another_program_removes_is_reported_as_removed() {
+        let (_dir, files) = with_open_segments(0);
+        let segment = write_segment(&files, 0);
+
+        fs::remove_file(&segment.path).unwrap();
+        assert!(matches!(segment.read(&mut [0], 0), Err(StoreError::Removed { .. })));
+    }
 }

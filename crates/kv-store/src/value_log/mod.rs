@@ -25,6 +25,7 @@
 //!   `remains`: reads what is left of a damaged one.
 //! * `files`, `manifest`, `segments`, `segment`, `frame`, `checkpoint`, `record`: the formats, from
 //!   the directory down. `docs/internals/formats/state.md` has every byte.
+//! * `any_disk`: the disk below the files. `descriptors`: how many of them stay open.
 //!
 //! # Invariants
 //!
@@ -42,11 +43,13 @@
 //! The exception is a full disk: then the writer waits for space, and the apply thread waits as
 //! well once too much is unwritten.
 
+mod any_disk;
 pub(crate) mod bit_flips;
 mod checkpoint;
 mod chores;
 mod collection;
 mod defragmentation;
+mod descriptors;
 mod draft;
 mod files;
 mod frame;
@@ -85,10 +88,12 @@ use crate::store::Options;
 use crate::tables::Tables;
 use crate::tables::journal::JournalRow;
 
+pub use self::any_disk::StateDisk;
 pub use self::checkpoint::Position;
 pub use self::chores::ScrubProgress;
 pub use self::defragmentation::Defragmentation;
-pub use self::files::{DRAFT_FILE, MANIFEST_FILE, StateDisk, is_state_file};
+pub use self::descriptors::limit_open_segments;
+pub use self::files::{DRAFT_FILE, MANIFEST_FILE, is_state_file};
 pub use self::steps::Steps;
 
 pub(crate) use self::checkpoint::{BadState, Checkpoint, State};
