@@ -270,6 +270,8 @@ impl Page<'_> {
         self.gauge(&["kv_store_memory_bytes"], help, store.memory_bytes)?;
         let help = "The same memory above which writes that add data are rejected";
         self.gauge(&["kv_store_memory_limit_bytes"], help, store.memory_limit_bytes)?;
+        let help = "The ID of the running voter with the lowest memory limit";
+        self.gauge(&["kv_store_memory_limit_node"], help, store.memory_limit_node)?;
         let help = "How far back the history reaches, at most to the start of this node";
         self.gauge(&["kv_store_history_seconds"], help, store.history_seconds)?;
         let help = "Overwritten and deleted versions retained";

@@ -129,9 +129,11 @@ pub struct StoreReport {
     pub history_bytes: u64,
     /// The memory for finding them, which `keep-memory` limits.
     pub history_memory_bytes: u64,
-    /// The counted memory of keys, leases and history, and the limit of the smallest voter.
+    /// The counted memory of keys, leases and history.
     pub memory_bytes: u64,
+    /// The limit of the smallest running voter, and the ID of that voter.
     pub memory_limit_bytes: u64,
+    pub memory_limit_node: u64,
     /// The oldest state that can be read is at least this old.
     pub history_seconds: u64,
     pub revision: u64,

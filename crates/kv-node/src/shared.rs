@@ -11,6 +11,7 @@ use crate::audit::AuditLog;
 use crate::auth::Tokens;
 use crate::clock::SharedClock;
 use crate::known_timeline::KnownTimeline;
+use crate::maintenance::RunningMembers;
 use crate::memory::ResponseMemory;
 use crate::settings::SettingsInForce;
 
@@ -28,6 +29,7 @@ pub struct Shared {
     pub tokens: Tokens,
     pub audit: AuditLog,
     pub activity: Activity,
+    pub running: RunningMembers,
 }
 
 impl Shared {
@@ -43,6 +45,7 @@ impl Shared {
             auth,
             has_complete_state: Arc::default(),
             tokens: Tokens::default(),
+            running: RunningMembers::default(),
         }
     }
 

@@ -101,6 +101,7 @@ pub struct Store {
     /// opened.
     pub(crate) member_changes: u64,
     pub(crate) memory_limit_bytes: u64,
+    pub(crate) memory_limit_member: u64,
     /// See [`end_at`](Self::end_at).
     pub(crate) final_revision: Option<Revision>,
     pub(crate) is_cut_short: bool,
@@ -233,6 +234,7 @@ impl Store {
             member_records: Arc::default(),
             member_changes: 0,
             memory_limit_bytes: u64::MAX,
+            memory_limit_member: 0,
             final_revision: None,
             is_cut_short: false,
         }

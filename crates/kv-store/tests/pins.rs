@@ -83,7 +83,7 @@ fn a_pin_outlasts_a_deletion_that_exceeds_its_allowance() {
 #[test]
 fn a_pin_is_lost_before_it_raises_the_memory_alarm() {
     let mut fed = filled();
-    fed.store.limit_memory(fed.store.memory_bytes() + (1 << 20));
+    fed.store.limit_memory(1, fed.store.memory_bytes() + (1 << 20));
     let (_pin, old) = (fed.store.pins().pin(), at(Range::key("a"), fed.revision()));
     for number in 0..2000 {
         let key = format!("{number:01000}");

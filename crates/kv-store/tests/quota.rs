@@ -80,7 +80,7 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
 fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be_put() {
     let mut fed = Fed::new();
     fed.raise_feature_level(FEATURE_LEVEL);
-    fed.store.limit_memory(100_000);
+    fed.store.limit_memory(3, 100_000);
     let mut keys = 0;
     while fed.store.due_alarm(u64::MAX, 1, false).is_none() {
         fed.put(&format!("key/{keys:0100}"), "");
@@ -99,7 +99,7 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
         fed.store.sweep(10).unwrap();
     }
     assert_eq!(fed.store.memory_bytes(), 0);
-    let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
+    let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 3 };
     assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), Some(disarm));
 }
 
@@ -114,7 +114,7 @@ fn the_history_that_is_always_left_does_not_hold_an_alarm_up() {
         // The keys take 92 % of the limit.
         let mut quota = fed.store.size_in_use() * 100 / 92;
         if is_of_memory {
-            fed.store.limit_memory(fed.store.memory_bytes() * 100 / 92);
+            fed.store.limit_memory(1, fed.store.memory_bytes() * 100 / 92);
             quota = u64::MAX;
         }
         while fed.store.due_alarm(quota, 1, true).is_none() {

@@ -114,6 +114,13 @@ fn raised(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
     Finding::new(None, problem, remedy).causing(State::RejectsWrites)
 }
 
+/// Returns the voter whose memory limit applies. A leader of version 0.2.0 does not report it.
+#[expect(clippy::cast_precision_loss, clippy::float_cmp, reason = "the metric is rounded alike")]
+fn smallest_voter(seen: &Observation, leader: Option<Leader>) -> Option<u64> {
+    let reported = seen.metric(leader?.id, "kv_store_memory_limit_node")?;
+    seen.voters().map(|node| node.member.id).find(|id| *id as f64 == reported)
+}
+
 /// Returns the cause of the `NOSPACE` alarm, which the alarm does not record, and its remedy.
 #[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "they are sizes")]
@@ -132,8 +139,10 @@ fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, &'stati
              run 'etcdctl alarm disarm'",
         )
     } else if let Some((used, limit)) = memory.filter(exceeds).map(texts) {
+        let voter = smallest_voter(seen, leader)
+            .map_or_else(|| "the smallest voter".into(), |id| format!("node {id}"));
         (
-            format!(": the keys take {used} of memory, and the smallest voter allows {limit}"),
+            format!(": the keys take {used} of memory, and {voter} allows {limit}"),
             "delete keys, or restart that node with more memory",
         )
     } else if quota.is_some() && memory.is_some() {

@@ -351,9 +351,19 @@ impl<H: Host> Applier<H> {
             // First, because the request may have come through the node that is now disconnected.
             self.removals.release(&membership);
             self.peers.follow(&membership);
-            let limit_bytes = self.memory_limit.of_cluster(self.store(), &membership.voters);
-            self.state.store_mut().limit_memory(limit_bytes);
+            self.follow_memory_limit(&membership.voters);
         }
+    }
+
+    fn follow_memory_limit(&mut self, voters: &[u64]) {
+        let store = self.state.store_mut();
+        let (member, bytes) = self.memory_limit.of_cluster(store, voters, &self.shared.running);
+
+        // A follower would otherwise compact for the lower limit when it is elected.
+        if bytes > store.memory_limit_bytes() {
+            self.notices.send(Notice::ExcessHistory(None));
+        }
+        store.limit_memory(member, bytes);
     }
 
     fn follow_settings(&mut self) {
@@ -450,6 +460,10 @@ impl<H: Host> Applier<H> {
         }
         self.retain_for_archive(now);
         if self.upkeep.starts_round(now) {
+            // No log entry tells that a voter has stopped or returned.
+            if let Ok(membership) = self.membership() {
+                self.follow_memory_limit(&membership.voters);
+            }
             self.report_quota(true);
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {

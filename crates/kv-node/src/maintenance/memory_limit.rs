@@ -1,11 +1,13 @@
 //! [`MemoryLimit`]: how much memory the state may take, on this node and in its cluster.
 //!
-//! Every node holds all keys, so the smallest voter decides. Its limit is in the log, because it
-//! must also count while that voter is down: otherwise it could not start again. A learner does not
-//! count, since the cluster does not depend on it.
+//! Every node holds all keys, so the smallest running voter decides. Members announce their limits
+//! in the log. A learner or a stopped voter does not count, since the cluster is working without
+//! it. The state may therefore outgrow such a member, which then needs more memory to start.
 
 use kv_proto::levels::MEMORY_LEVEL;
 use kv_store::Store;
+
+use super::running_members::RunningMembers;
 
 /// What a node needs besides its state while it is busy or catching up: buffers for the log, the
 /// store and the network, which the allocator does not return.
@@ -31,11 +33,19 @@ impl MemoryLimit {
         Self { own, bytes: bytes.unwrap_or(u64::MAX) }
     }
 
-    /// Returns the lowest limit of these voters, as far as it is known.
-    pub(crate) fn of_cluster(self, store: &Store, voters: &[u64]) -> u64 {
+    /// Returns the running voter with the lowest known limit, and that limit.
+    pub(crate) fn of_cluster(
+        self,
+        store: &Store,
+        voters: &[u64],
+        running: &RunningMembers,
+    ) -> (u64, u64) {
         let mut limits = store.memory_limits();
+        limits.retain(|id, _| running.contains(*id));
         limits.insert(self.own, self.bytes);
-        voters.iter().filter_map(|id| limits.get(id).copied()).min().unwrap_or(u64::MAX)
+        limits.retain(|id, _| voters.contains(id));
+
+        limits.into_iter().min_by_key(|(_, bytes)| *bytes).unwrap_or((self.own, u64::MAX))
     }
 
     /// Returns this node's limit if the cluster has another, or has none and may soon need it.
@@ -56,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_smallest_voter_counts_and_a_changed_limit_is_announced() {
+    fn the_smallest_running_voter_counts_and_a_changed_limit_is_announced() {
         let mut store = Store::new(Limits::default());
         let limit = |member, bytes| ClusterCommand::LimitMemory { member, bytes };
         let raise = ClusterCommand::RaiseFeatureLevel(MEMORY_LEVEL);
@@ -66,8 +76,10 @@ mod tests {
             store.apply(Position { term: 1, index }, &bytes).unwrap().result.unwrap();
         }
         let own = MemoryLimit::new(1, Some(900));
-        assert_eq!(own.of_cluster(&store, &[1, 2, 3]), 700);
-        assert_eq!(own.of_cluster(&store, &[1, 3]), 900);
+        let running = RunningMembers::default();
+        running.observe(raft_core::Time::ZERO, &[(2, true), (3, true), (4, false)].into());
+        assert_eq!(own.of_cluster(&store, &[1, 2, 3, 4], &running), (2, 700));
+        assert_eq!(own.of_cluster(&store, &[1, 3], &running), (1, 900));
         assert_eq!(own.unannounced(&store), Some(900));
         assert_eq!(MemoryLimit::new(2, Some(700)).unannounced(&store), None);
         assert_eq!(MemoryLimit::new(3, Some(900)).unannounced(&store), None, "it has ample");

@@ -6,6 +6,7 @@ mod digest_history;
 mod history_reach;
 mod memory_limit;
 mod revision_ages;
+mod running_members;
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use self::history_reach::HistoryReach;
 pub(crate) use self::memory_limit::MemoryLimit;
 pub use self::memory_limit::state_memory_bytes;
 use self::revision_ages::RevisionAges;
+pub use self::running_members::RunningMembers;
 use crate::replica::Notice;
 use crate::settings::SettingsInForce;
 
@@ -102,9 +104,10 @@ impl Upkeep {
         let (bytes, limit_bytes) = (store.memory_bytes(), store.memory_limit_bytes());
         if has_changed && matches!(due, Some(AlarmCommand::Raise { .. })) && bytes > limit_bytes {
             warn!(
-                "keys and history take all {} MiB of memory that the smallest voter has for them, \
-                 so writes that add data are rejected: delete keys, or give it more memory",
-                limit_bytes >> 20
+                "keys and history take all {} MiB of memory that node {} has for them, so writes \
+                 that add data are rejected: delete keys, or give that node more memory",
+                limit_bytes >> 20,
+                store.memory_limit_member()
             );
         }
         (has_changed || repeats && due.is_some()).then_some(Notice::Alarm(due))

@@ -70,7 +70,8 @@ pub struct NodeOptions {
     pub allow_origin: Option<Origins>,
 
     /// Number of threads that serve etcd's API. Half as many serve the native protocol
-    /// [default: the number of cores, within a container's CPU limit, and at most 32]
+    /// [default: the number of cores, within a container's CPU limit; at most 32, and at most 1/256
+    /// of the open file limit]
     #[arg(long, value_name = "N", value_parser = whole(1..=kv_gateway::MAX_THREADS))]
     pub client_threads: Option<usize>,
 

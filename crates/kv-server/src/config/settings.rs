@@ -245,7 +245,7 @@ impl Settings {
             etcd: options.etcd,
             tls: options.tls.load().map_err(SettingsError)?,
             allowed_origins: options.allow_origin.map_or_else(Vec::new, |it| it.0),
-            client_threads: options.client_threads.unwrap_or_else(usable_cores),
+            client_threads: options.client_threads.unwrap_or_else(default_client_threads),
             token_max_age: options.auth_token_max_age,
             memory_bytes: options.memory.or_else(super::memory::available_bytes),
             members,
@@ -463,6 +463,19 @@ fn usable_cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).min(kv_gateway::MAX_THREADS)
 }
 
+fn default_client_threads() -> usize {
+    let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    affordable_threads(usable_cores(), open_files)
+}
+
+/// Each thread takes file descriptors. Under a low limit, those are better spent on clients.
+fn affordable_threads(cores: usize, open_files: Option<u64>) -> usize {
+    const OPEN_FILES_PER_THREAD: usize = 256;
+
+    let open_files = open_files.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
+    cores.min(open_files / OPEN_FILES_PER_THREAD).max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -478,6 +491,12 @@ mod tests {
 
     fn refusal(flags: &str) -> String {
         settings(flags).expect_err(flags)
+    }
+
+    #[test]
+    fn a_low_open_file_limit_reduces_the_default_threads() {
+        let limits = [Some(100), Some(1024), Some(65_536), None];
+        assert_eq!(limits.map(|limit| affordable_threads(32, limit)), [1, 4, 32, 32]);
     }
 
     #[test]

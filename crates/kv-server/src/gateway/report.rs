@@ -17,6 +17,7 @@ use raft_core::{NodeId, RoleKind};
 use raft_net_tcp::PeerStats;
 use raft_node::replica::{DiskState, NodeStatus};
 use raft_node::{Histogram, Meters};
+use raft_storage::{Disk, FileDisk};
 
 use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::round_trips::RoundTrips;
@@ -27,6 +28,7 @@ use crate::startup::Ports;
 #[derive(Debug)]
 pub(crate) struct Reporter {
     pub(crate) data_dir: PathBuf,
+    pub(crate) disk: FileDisk,
     pub(crate) meters: Meters,
     pub(crate) clients: Arc<ClientCounters>,
     pub(crate) bounds: Bounds,
@@ -53,7 +55,7 @@ impl Reporter {
             store: StoreReport {
                 quota_bytes: Some(self.bounds.settings.get(Setting::Quota))
                     .filter(|bytes| *bytes < u64::MAX),
-                free_bytes: self.free_bytes(),
+                free_bytes: self.disk.free_bytes(),
                 ..StoreReport::default()
             },
             clients: self.clients(),
@@ -99,11 +101,6 @@ impl Reporter {
         let files = fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
         let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
         logs.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        let disk = rustix::fs::statvfs(&self.data_dir).ok()?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 
@@ -156,6 +153,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         history_bytes: stats.superseded_bytes,
         memory_bytes: store.memory_bytes(),
         memory_limit_bytes: store.memory_limit_bytes(),
+        memory_limit_node: store.memory_limit_member(),
         history_memory_bytes: store.history_memory_bytes(),
         history_seconds: history.as_secs(),
         // The files are written in the background, but no client expects them to be the smaller.

@@ -10,12 +10,14 @@
 //!   corrupt.
 //! * A node whose flags have changed proposes their values as settings of the cluster.
 //! * A node announces its name once after each start (`announce`).
-//! * A node announces its memory limit.
+//! * A node announces its memory limit. The responses with the digests tell it which members are
+//!   running, and so whose limits count.
 //! * A node passes on a new password for root from its data directory.
 //! * A node without a leader asks the others whether the members have changed.
 
 mod announce;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,6 +29,7 @@ use kv_client::{Answer, ConnectionError};
 use kv_node::maintenance::{Comparison, compare};
 use kv_node::peers::Peers;
 use kv_node::replica::Event;
+use kv_node::shared::Shared;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
@@ -55,6 +58,7 @@ pub(crate) struct Maintenance {
     pub(crate) calls: NodeCalls,
     /// The way to its state.
     pub(crate) events: handoff::Sender<Event>,
+    pub(crate) shared: Shared,
     /// The artificial delay of answers to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
@@ -273,7 +277,11 @@ impl Maintenance {
         if members.len() < 2 {
             return Comparison::default();
         }
-        let said = members.iter().filter_map(|member| self.ask(member)).collect();
+        let said: BTreeMap<_, _> = members.iter().filter_map(|member| self.ask(member)).collect();
+
+        let responses = members.iter().map(|member| (member.id, said.contains_key(&member.id)));
+        self.shared.running.observe(self.shared.clock.now(), &responses.collect());
+
         compare(self.node_id, members.len(), &said)
     }
 

@@ -129,6 +129,7 @@ impl Server {
 
     fn start_with(settings: &Settings, lobby: Lobby, port: RaftPort) -> Result<Self, StartError> {
         lobby.close_client_ports();
+        let open_files = descriptors::Shares::claim(settings);
         // Ports are opened first and threads started last, so a port that is in use leaves no
         // thread behind.
         let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
@@ -149,7 +150,7 @@ impl Server {
         }
         let defaults = memory_defaults(settings.memory_bytes);
         let in_force = SettingsInForce::new(&settings.flags.or(&defaults));
-        let bounds = bounds(&in_force, settings);
+        let bounds = bounds(&in_force, settings, &open_files);
         let memory = http.response_memory().clone();
         let shared = Shared {
             tokens: Tokens::with_max_age(settings.token_max_age),
@@ -183,6 +184,7 @@ impl Server {
         )?;
         let failures = clients.replies();
         let file = StateFile::of(settings)?;
+        let disk = file.disk.clone();
         let changed_flags = ChangedFlags::find(&settings.data_dir, &settings.flags);
         let peers = Peers::new(settings.node_id, settings.members.clone(), events.clone());
         let news = NodeNews { own_address: Some(own_address), changed_flags, peers: peers.clone() };
@@ -227,6 +229,7 @@ impl Server {
         );
         let reporter = Reporter {
             data_dir: settings.data_dir.clone(),
+            disk,
             meters: engine.meters().clone(),
             clients: Arc::clone(clients.counters()),
             bounds,
@@ -234,13 +237,13 @@ impl Server {
             watches: watches.clone(),
             ports: protection,
         };
-        let auth = shared.auth.clone();
+        let node = shared.clone();
         let parts = GatewayParts { inboxes, reporter, shared, pins, steps, report_requests };
         let gateway = parts.start(settings, identity, &engine, &clients, &calls)?;
         drop(lobby);
         let events = engine.events();
-        let maintenance = start_maintenance(settings, &calls, news, events, &watches)?;
-        let certificates = agent.map(|it| it.start(calls, events, auth));
+        let maintenance = start_maintenance(settings, &calls, news, events, &watches, &node)?;
+        let certificates = agent.map(|it| it.start(calls, events, node.auth));
         Ok(Self {
             _revision_time: start_recorder(settings, events.clone())?,
             _certificates: certificates.transpose()?,
@@ -474,18 +477,14 @@ fn start_recorder(settings: &Settings, events: Sender<Event>) -> io::Result<Reco
     })
 }
 
-/// Limits the number of clients to the file descriptors that the log and the other nodes leave.
-fn bounds(in_force: &SettingsInForce, settings: &Settings) -> Bounds {
-    let usual = Bounds::default();
-    // The limits of a process that belongs to another program are not ours to change.
-    let limit =
-        if settings.halt.has_host() { descriptors::limit() } else { descriptors::raise_limit() };
-    let max_connections =
-        descriptors::max_clients(limit, usual.max_connections, settings.client_threads);
-    let slow_after = settings.timing.election_timeout_max;
-    let first_reserved_descriptor = descriptors::first_reserved(limit);
-    let settings = in_force.clone();
-    Bounds { max_connections, first_reserved_descriptor, slow_after, settings, ..usual }
+fn bounds(in_force: &SettingsInForce, settings: &Settings, shares: &descriptors::Shares) -> Bounds {
+    Bounds {
+        max_connections: shares.clients,
+        first_reserved_descriptor: shares.first_reserved,
+        slow_after: settings.timing.election_timeout_max,
+        settings: in_force.clone(),
+        ..Bounds::default()
+    }
 }
 
 /// Describes the data directory, so that an operator notices a node that starts empty because of a
@@ -568,11 +567,13 @@ fn start_maintenance(
     news: NodeNews,
     events: &Sender<Event>,
     watches: &Watches,
+    shared: &Shared,
 ) -> io::Result<MaintenanceThread> {
     let (calls, events, watches) = (calls.clone(), events.clone(), watches.clone());
     let maintenance = Maintenance {
         node_id: settings.node_id,
         calls,
+        shared: shared.clone(),
         client_delay: settings.timing.client_delay,
         data_dir: settings.data_dir.clone(),
         announcement: settings.announcement.clone(),

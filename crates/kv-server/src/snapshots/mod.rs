@@ -20,7 +20,7 @@ pub(crate) use outbound::{OutboundSnapshots, Pieces};
 #[derive(Clone, Debug)]
 pub(crate) struct StateFile {
     pub(crate) dir: PathBuf,
-    disk: FileDisk,
+    pub(crate) disk: FileDisk,
     pub(crate) options: kv_store::Options,
     /// The members of the cluster while the state has none.
     pub(crate) bootstrap_members: ClusterConfig,

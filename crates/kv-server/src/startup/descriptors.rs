@@ -1,9 +1,11 @@
 //! The limit of open files and sockets of this process.
 //!
-//! The number of clients is limited so that many idle clients never prevent the log from opening
-//! its next file. The state keeps all its segments open, and their number changes. So clients are
-//! also kept off the highest descriptors. The system always assigns the lowest free one: a client
-//! that gets a high one shows that all lower ones are in use, by whatever part of the process.
+//! The limit is divided into [`Shares`] at the start, and neither clients nor the state can exceed
+//! theirs. So the log can always open its next file, and other nodes can always connect.
+//!
+//! The process may also have descriptors that the node does not know of, such as those of a program
+//! that embeds it. So clients are kept off the highest descriptors too. The system always assigns
+//! the lowest free one: a client that gets a high one shows that all lower ones are in use.
 //!
 //! If descriptors run out all the same, the log and the state
 //! [wait](raft_storage::FileDisk::wait_for_descriptors).
@@ -13,10 +15,11 @@ use std::os::fd::RawFd;
 use log::warn;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::clients::MIN_CLIENTS;
+use crate::clients::{Bounds, MIN_CLIENTS};
+use crate::config::Settings;
 
-/// Reserved for the log, the other nodes, and connections that are being opened or closed.
-const RESERVED: u64 = 256;
+/// Reserved for the log, the other nodes, the metrics port, and files that are open only briefly.
+const RESERVED: usize = 176;
 
 /// The number of threads for clients that `RESERVED` includes.
 const INCLUDED_THREADS: usize = 4;
@@ -24,17 +27,62 @@ const INCLUDED_THREADS: usize = 4;
 /// Reserved for each further one: its event queues, and connections that forward requests.
 const RESERVED_PER_THREAD: usize = 12;
 
-/// Reserved for the segments of a large state, as far as the limit is above the usual one.
-const RESERVED_FOR_STATE: u64 = 1024;
-const USUAL_LIMIT: u64 = 1024;
+/// Up to this limit, clients come first: a closed segment is only a little slower to read.
+const USUAL_LIMIT: usize = 1024;
+const MIN_SEGMENTS: usize = 16;
+
+/// Segments get half of the descriptors above the usual limit, until they have this many.
+const AMPLE_SEGMENTS: usize = 1024;
+
+/// The number of highest descriptors that no client gets.
+const HEADROOM: usize = 64;
+
+#[derive(Debug)]
+pub(crate) struct Shares {
+    pub(crate) clients: usize,
+    /// The number of the state's segments that may stay open.
+    segments: usize,
+    /// The lowest descriptor that is kept for the node itself.
+    pub(crate) first_reserved: RawFd,
+}
+
+impl Shares {
+    /// Raises the limit if the process is the node's own, divides it, and holds the state to its
+    /// share. Call it before the state is opened.
+    pub(crate) fn claim(settings: &Settings) -> Self {
+        let limit = if settings.halt.has_host() { limit() } else { raise_limit() };
+        let limit = limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
+
+        let shares = Self::of(limit, settings.client_threads);
+        kv_store::limit_open_segments(shares.segments);
+        shares
+    }
+
+    fn of(limit: usize, threads: usize) -> Self {
+        let reserved = RESERVED + RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS);
+        let shared = limit.saturating_sub(reserved);
+
+        let surplus = limit.saturating_sub(USUAL_LIMIT);
+        let for_segments = (surplus / 2).clamp(MIN_SEGMENTS, AMPLE_SEGMENTS);
+        let max_clients = Bounds::default().max_connections;
+        let clients = shared.saturating_sub(for_segments).clamp(MIN_CLIENTS, max_clients);
+
+        let first_reserved = limit - HEADROOM.min(limit / 4);
+        Self {
+            clients,
+            segments: shared.saturating_sub(clients),
+            first_reserved: first_reserved.try_into().unwrap_or(RawFd::MAX),
+        }
+    }
+}
 
 /// Returns the limit. `None` means no limit.
-pub(crate) fn limit() -> Option<u64> {
+fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
 /// Raises the limit as far as the system allows, and returns it. `None` means no limit.
-pub(crate) fn raise_limit() -> Option<u64> {
+fn raise_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let highest = Rlimit { current: limit.maximum, maximum: limit.maximum };
     match setrlimit(Resource::Nofile, highest) {
@@ -47,33 +95,21 @@ pub(crate) fn raise_limit() -> Option<u64> {
     }
 }
 
-/// Returns the number of clients to accept with a limit of open files: `wanted`, if possible.
-pub(crate) fn max_clients(limit: Option<u64>, wanted: usize, threads: usize) -> usize {
-    let Some(limit) = limit else { return wanted };
-    let reserved = RESERVED + RESERVED_FOR_STATE.min(limit.saturating_sub(USUAL_LIMIT) / 2);
-    let left = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
-    let left = left.saturating_sub(RESERVED_PER_THREAD * threads.saturating_sub(INCLUDED_THREADS));
-    wanted.min(left.max(MIN_CLIENTS))
-}
-
-/// Returns the lowest descriptor that is kept for the node itself.
-pub(crate) fn first_reserved(limit: Option<u64>) -> RawFd {
-    // The other half of the reserve is for what an idle node has open.
-    let first = limit.map(|limit| limit - (RESERVED / 2).min(limit / 4));
-    first.and_then(|first| first.try_into().ok()).unwrap_or(RawFd::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_the_rest_and_always_a_few() {
-        assert_eq!(max_clients(None, 1000, 2), 1000);
-        assert_eq!(max_clients(Some(1 << 20), 1000, 2), 1000);
-        assert_eq!(max_clients(Some(1024), 1000, 2), 768);
-        assert_eq!(max_clients(Some(1024), 1000, 32), 432);
-        assert_eq!(max_clients(Some(4096), 10_000, 2), 2816);
-        assert_eq!(max_clients(Some(200), 1000, 2), MIN_CLIENTS);
+    fn clients_and_segments_share_what_the_node_does_not_need() {
+        for (limit, threads, clients, segments) in [
+            (100, 2, MIN_CLIENTS, 0),
+            (1024, 4, 832, 16),
+            (1024, 32, 496, 16),
+            (4096, 4, 2896, 1024),
+            (65_536, 4, 16_384, 48_976),
+        ] {
+            let shares = Shares::of(limit, threads);
+            assert_eq!((shares.clients, shares.segments), (clients, segments), "{limit}");
+        }
     }
 }

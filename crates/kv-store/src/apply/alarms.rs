@@ -23,8 +23,8 @@ impl Store {
     }
 
     /// Returns the change of the alarms that `quota_bytes` and the [memory
-    /// limit](Self::limit_memory) call for. A new alarm names `member`. One for memory always
-    /// clears itself.
+    /// limit](Self::limit_memory) call for. An alarm for the quota names `member`. One for memory
+    /// names the member that lacks it, and always clears itself.
     pub fn due_alarm(
         &self,
         quota_bytes: u64,
@@ -45,7 +45,8 @@ impl Store {
         if !shrinks && exceeds(quota_bytes) {
             return Some(AlarmCommand::Raise { kind, member, clears_itself });
         }
-        let raise = AlarmCommand::Raise { kind, member, clears_itself: true };
+        let raise =
+            AlarmCommand::Raise { kind, member: self.memory_limit_member, clears_itself: true };
         (self.memory_bytes() > self.memory_limit_bytes).then_some(raise)
     }
 

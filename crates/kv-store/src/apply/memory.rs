@@ -24,10 +24,15 @@ impl Store {
         self.index.memory_bytes() + LEASE_BYTES * self.timed.leases.len() as u64
     }
 
-    /// Sets the [memory](Self::memory_bytes) above which an [alarm is due](Self::due_alarm). A
-    /// store opens without such a limit.
-    pub fn limit_memory(&mut self, bytes: u64) {
+    /// Sets the [memory](Self::memory_bytes) above which an [alarm is due](Self::due_alarm), and
+    /// the member whose limit that is. A store opens without such a limit.
+    pub fn limit_memory(&mut self, member: u64, bytes: u64) {
+        self.memory_limit_member = member;
         self.memory_limit_bytes = bytes;
+    }
+
+    pub fn memory_limit_member(&self) -> u64 {
+        self.memory_limit_member
     }
 
     pub fn memory_limit_bytes(&self) -> u64 {

@@ -263,7 +263,7 @@ fn stalled_handshakes_displace_each_other_and_no_client() {
     let mut cluster = Cluster::unstarted(1);
     // This leaves 64 connections for clients, of which each thread may have 8 in their handshake.
     let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -n 320 && exec \"$@\"", "sh"]);
+    limited.args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"]);
     let mut command = programs::wrap(limited, &cluster.command(1));
     command.args(files.flags());
     cluster.restart_as(1, command);

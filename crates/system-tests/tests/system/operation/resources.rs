@@ -5,14 +5,16 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use kv_client::{Client, Options};
-use kv_proto::{Put, Range, Rpc, RpcRequest};
+use kv_proto::{Put, Range, Rpc, RpcRequest, Watch};
 use kv_store::{Position, Store};
 use kv_testkit::native::RawClient;
 use kv_testkit::programs::single_node;
 use kv_testkit::workload::key;
 use kv_testkit::{
-    Cluster, Process, Signal, TIMEOUT, peak_memory_bytes, programs, wait_for, wait_until,
+    Cluster, Need, Process, Signal, TIMEOUT, peak_memory_bytes, programs, require, wait_for,
+    wait_until,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 use crate::storage::snapshots::SHORT_LOG;
@@ -48,7 +50,11 @@ fn fill_segments(client: &mut Client) {
 }
 
 #[test]
-fn clients_get_only_the_descriptors_that_a_large_state_leaves() {
+fn a_limit_of_1024_descriptors_serves_800_watchers_beside_a_large_state() {
+    require(Need::OpenFiles(4096));
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+
     let mut cluster = Cluster::start_with(1, &SHORT_LOG);
     cluster.client().put(b"first", b"value").unwrap();
     cluster.stop(1);
@@ -63,7 +69,49 @@ fn clients_get_only_the_descriptors_that_a_large_state_leaves() {
     }
     drop(store);
     let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -n 400; exec \"$0\" \"$@\""]);
+    limited.args(["-c", "ulimit -n 1024; exec \"$0\" \"$@\""]);
+    cluster.restart_as(1, programs::wrap(limited, &cluster.command(1)));
+
+    let address = cluster.client_address(1);
+    let mut client = cluster.client();
+    client.put(b"second", b"value").unwrap();
+    let mut watchers: Vec<_> = (0..800).map(|_| watch(&address, "watched")).collect();
+    let _surplus: Vec<_> = (0..250).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    cluster.wait_for_log(1, "are already connected");
+
+    fill_segments(&mut client);
+    client.put(b"watched", b"new value").unwrap();
+    for watcher in &mut watchers {
+        // Progress notifications may come first.
+        let mut frames = std::iter::from_fn(|| watcher.receive()).take(100);
+        assert!(frames.any(|frame| frame.windows(9).any(|bytes| bytes == b"new value")));
+    }
+
+    // The keys of the prepared segments begin with a zero.
+    assert!(client.range(&Range::prefix(b"\0")).unwrap().reply.kvs.len() > 200);
+    assert!(!cluster.log(1).contains(WAITING));
+}
+
+/// Opens a connection with one watch.
+fn watch(address: &str, key: &str) -> RawClient {
+    let mut request = Vec::new();
+    RpcRequest::new(1, 30_000, Rpc::Watch(Watch::key(key))).write(&mut request).unwrap();
+
+    let mut watcher = RawClient::greeted(address);
+    watcher.send(&request);
+    watcher.receive().expect("the watch is created");
+    watcher
+}
+
+#[test]
+fn clients_get_only_the_descriptors_that_the_rest_of_the_process_leaves() {
+    require(Need::Tool("bash"));
+    let mut cluster = Cluster::unstarted(1).with_flags(&SHORT_LOG);
+
+    // The inherited descriptors stand for those of a program that embeds the node.
+    let script = "ulimit -n 400; for _ in {1..240}; do exec {fd}</dev/null; done; exec \"$@\"";
+    let mut limited = Command::new("bash");
+    limited.args(["-c", script, "bash"]);
     cluster.restart_as(1, programs::wrap(limited, &cluster.command(1)));
 
     let mut client = cluster.client();
@@ -88,7 +136,7 @@ fn clients_get_only_the_descriptors_that_a_large_state_leaves() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_node_without_descriptors_waits_for_them_and_says_so() {
-    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    use rustix::process::{Pid, prlimit};
 
     // With its short segments, the log is the first to need a file. Otherwise the state is.
     for flags in [SHORT_LOG.as_slice(), &["--log-segment-size", "32MiB"]] {
@@ -115,7 +163,7 @@ fn a_node_without_descriptors_waits_for_them_and_says_so() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_follower_without_descriptors_waits_with_its_snapshot() {
-    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    use rustix::process::{Pid, prlimit};
 
     use crate::storage::snapshots::{MANY, installs, is_log_cut, put_many};
 

@@ -53,23 +53,28 @@ fn wait_long(what: &str, mut is_there: impl FnMut() -> bool) {
 }
 
 #[test]
-fn the_smallest_voter_limits_the_keys_also_while_it_is_down_and_a_deletion_clears_the_alarm() {
+fn the_smallest_voter_is_named_and_limits_the_keys_only_while_it_runs() {
     let mut cluster = Cluster::unstarted(3);
     (1..=2).for_each(|id| cluster.restart(id));
-    cluster.restart_with(3, &["--memory", "32MiB"]);
+    cluster.restart_with(3, &["--memory", "32MiB", "--never-lead"]);
     cluster.wait_for_features();
     let mut client = cluster.client();
     (0..2).for_each(|round| put_keys(&mut client, 128 * round, 4000, b"").unwrap());
-    let limit = |id| metrics(&cluster.client_address(id)).value("kv_store_memory_limit_bytes");
-    wait_until("the limit to be known", || (1..=2).all(|id| limit(id) < 9e6));
-    cluster.kill(3);
-    cluster.leader();
+    let limit = |cluster: &Cluster, id| {
+        metrics(&cluster.client_address(id)).value("kv_store_memory_limit_bytes")
+    };
+    wait_until("the limit to be known", || (1..=2).all(|id| limit(&cluster, id) < 9e6));
 
     // 8 MiB hold about 2000 of them. A busy leader may accept a few more before its alarm.
     let keys = fill(&mut client, 4000, b"", "NOSPACE");
     assert!((1900..3000).contains(&keys), "{keys}");
-    assert!((1..=2).any(|id| cluster.log(id).contains("memory that the smallest voter has")));
-    client.delete_with(ALL).unwrap();
+    cluster.wait_for_log(cluster.leader(), "memory that node 3 has");
+    let status = programs::cli(&cluster.endpoints()).arg("status").output().unwrap();
+    assert!(format!("{status:?}").contains("node 3 allows 8.0 MiB"), "{status:?}");
+
+    // The follower must drop the limit too, because it may be the next leader.
+    cluster.kill(3);
+    wait_until("the limit to be lifted", || (1..=2).all(|id| limit(&cluster, id) > 9e6));
     wait_for_ok("writes to resume", || client.put(b"after", b""));
 }
 

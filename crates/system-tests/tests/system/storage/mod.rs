@@ -11,5 +11,6 @@ mod memory;
 mod names;
 mod removed_files;
 mod repairs;
+mod reserved_blocks;
 pub(crate) mod snapshots;
 mod values;
