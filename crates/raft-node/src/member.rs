@@ -111,9 +111,21 @@ impl NodeCommand<'_> {
     }
 
     /// Encodes a submitted command.
-    pub(crate) fn submitted(Tag { run, number, term }: Tag, command: &[u8]) -> Command {
-        let tag = [run, number, term.get()].map(u64::to_le_bytes);
-        [&[SUBMITTED], tag.as_flattened(), command].concat().into()
+    pub(crate) fn submitted(tag: Tag, command: &[u8]) -> Command {
+        let mut bytes = Vec::new();
+        Self::append(&mut bytes, Some(tag), command);
+        bytes.into()
+    }
+
+    /// Appends a command for the state machine, which is a submitted one if it has a tag.
+    pub(crate) fn append(bytes: &mut Vec<u8>, tag: Option<Tag>, command: &[u8]) {
+        if let Some(Tag { run, number, term }) = tag {
+            bytes.push(SUBMITTED);
+            bytes.extend_from_slice([run, number, term.get()].map(u64::to_le_bytes).as_flattened());
+        } else {
+            bytes.push(FOR_STATE);
+        }
+        bytes.extend_from_slice(command);
     }
 
     pub(crate) fn is_submitted(command: &[u8]) -> bool {

@@ -17,7 +17,7 @@ use raft_net_tcp::Requests;
 
 use super::changes::Published;
 use super::comparison::Report;
-use super::envelope::{Envelope, seal, shortfall};
+use super::envelope::{Envelope, for_log, shortfall};
 use super::forwarding::{Forwarding, Responder, Verdict};
 use super::in_loop::{InLoop, Query, Response};
 use super::job::{Job, Outcome, Route};
@@ -175,7 +175,7 @@ impl<S: StateStore> Dispatcher<S> {
         done: impl FnOnce(Result<T, RequestError>) + Send + 'static,
     ) -> Arc<Job<S>> {
         let sealed = Envelope::of::<S>(command)
-            .and_then(|envelope| seal(envelope.as_ref(), NodeCommand::for_state(command)));
+            .and_then(|envelope| for_log(envelope.as_ref(), None, command));
         let request = |call| (call, route, self.deadline());
         match sealed {
             Ok(command) => self.begin(request(Call::Write(command)), convert, done),
@@ -262,7 +262,7 @@ impl<S: StateStore> Dispatcher<S> {
         let Some(tag) = lock(&self.submissions).begin(term, Arc::clone(job)) else {
             return self.retry(job, NO_LEADER);
         };
-        let command = match seal(envelope.as_ref(), NodeCommand::submitted(tag, command)) {
+        let command = match for_log(envelope.as_ref(), Some(tag), command) {
             Ok(command) => command,
             Err(why) => return self.fail_later(job, why),
         };

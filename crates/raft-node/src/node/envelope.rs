@@ -12,12 +12,16 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use super::levels::{ENVELOPES, covers, level_of, version_of, without_writers};
+use crate::member::{NodeCommand, Tag};
 use crate::replica::RequestError;
 use crate::state_store::StateStore;
 use crate::typed_hooks::Writer;
 
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
+
+/// Enough for an envelope without marks, and for the tag of a submitted command.
+const HEADER_BYTES: usize = 40;
 
 /// Version 0.2.0 has one mark for a whole command, and one for each step of this size in it.
 const BYTES_PER_MARK: usize = 3;
@@ -106,11 +110,15 @@ impl Envelope {
 
     /// Returns an encoded `NodeCommand` in this envelope.
     pub(super) fn seal(&self, command: &[u8]) -> Result<Command, RequestError> {
-        let mut bytes = vec![KIND];
-        let encoded = codec::encode(&mut bytes, self);
-        encoded.map_err(|error| RequestError::InvalidCommand(error.to_string()))?;
+        let mut bytes = Vec::new();
+        self.append_to(&mut bytes)?;
         bytes.extend_from_slice(command);
         Ok(bytes.into())
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), RequestError> {
+        bytes.push(KIND);
+        codec::encode(bytes, self).map_err(|error| RequestError::InvalidCommand(error.to_string()))
     }
 
     /// Returns true if `bytes` are a message of a comparison.
@@ -127,12 +135,18 @@ impl Envelope {
     }
 }
 
-/// Returns an encoded `NodeCommand` in its envelope, if it has one.
-pub(super) fn seal(envelope: Option<&Envelope>, command: Command) -> Result<Command, RequestError> {
-    match envelope {
-        Some(envelope) => envelope.seal(&command),
-        None => Ok(command),
+/// Encodes a command of the program for the log, in one buffer with its envelope and its tag.
+pub(super) fn for_log(
+    envelope: Option<&Envelope>,
+    tag: Option<Tag>,
+    command: &[u8],
+) -> Result<Command, RequestError> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + command.len());
+    if let Some(envelope) = envelope {
+        envelope.append_to(&mut bytes)?;
     }
+    NodeCommand::append(&mut bytes, tag, command);
+    Ok(bytes.into())
 }
 
 /// Explains that a node has a lower level than it needs.

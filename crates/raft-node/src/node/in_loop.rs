@@ -8,7 +8,7 @@ use raft_core::{ClusterConfig, Command, NodeId, Rejection, RoleChange, RoleKind,
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
-use super::envelope::{Envelope, Purpose, seal, shortfall};
+use super::envelope::{Envelope, Purpose, shortfall};
 use super::forwarding::Verdict;
 use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
 use super::lock;
@@ -110,8 +110,10 @@ impl<S: StateStore> InLoop<S> {
             (Some(Obstacle::Outdated(..)), None) => Verdict::OldMember,
             (Some(Obstacle::Silent(_)), None) => Verdict::UnmetMember,
             (Some(_), Some(envelope)) if envelope.can_be_downgraded() => {
-                let downgraded = envelope.downgraded(inner);
-                *command = seal(downgraded.as_ref(), inner.into()).map_err(Response::Failed)?;
+                *command = match envelope.downgraded(inner) {
+                    Some(envelope) => envelope.seal(inner).map_err(Response::Failed)?,
+                    None => inner.into(),
+                };
                 return self.check_members(command, status);
             }
             (Some(Obstacle::Outdated(member, has)), Some(_)) => {

@@ -31,6 +31,9 @@ const MARK: u8 = 0xc1;
 /// What a tick begins with: no key, and no MessagePack.
 const TICK: [u8; 3] = [MARK, 0, MARK];
 
+/// A command up to this size is encoded without growing its buffer.
+const USUAL_COMMAND_BYTES: usize = 512;
+
 /// An in-memory state whose commands, results and snapshots are Rust values. Start its node with
 /// [`Node::start_typed`].
 ///
@@ -127,7 +130,9 @@ impl<T: TypedState> Typed<T> {
             return Err(RequestError::InvalidCommand(why));
         };
 
-        let mut bytes = [&[MARK, length], key_bytes].concat();
+        let mut bytes = Vec::with_capacity(USUAL_COMMAND_BYTES);
+        bytes.extend_from_slice(&[MARK, length]);
+        bytes.extend_from_slice(key_bytes);
         rmp_serde::encode::write_named(&mut bytes, command).map_err(invalid)?;
         Ok(bytes)
     }
