@@ -8,15 +8,16 @@ mod parity;
 mod released;
 mod soak;
 mod torture;
+mod typed_cluster;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
 use xtask::failure::{self, Context, Failure};
-use xtask::workspace::{Profile, build_programs};
+use xtask::workspace::{Profile, build_programs, succeed};
 
-use crate::released::{RELEASES, Release};
+use crate::released::{RELEASES, Release, TYPED_NODE};
 
 #[derive(Parser, Debug)]
 #[command(bin_name = "cargo xtask")]
@@ -110,7 +111,8 @@ fn run(task: Task) -> Result<(), Failure> {
     }
 }
 
-/// Upgrades a plaintext cluster of this release, and a secure one if the release supports that.
+/// Upgrades a plaintext cluster of this release, and a secure one and one of `raft-node` if the
+/// release supports them.
 fn upgrade(release: &Release) -> Result<(), Failure> {
     let current = build_programs(Profile::Test)?;
     let released = released::programs(release)?;
@@ -118,6 +120,12 @@ fn upgrade(release: &Release) -> Result<(), Failure> {
     torture::upgrade::run(release, &released.server, &current.server)?;
     if release.feature_level >= torture::secure_upgrade::SINCE_LEVEL {
         torture::secure_upgrade::run(&released, &current)?;
+    }
+
+    if release.has_typed_node() {
+        succeed(Profile::Test.build_command(&[]).args(["--example", TYPED_NODE]))?;
+        let current = Profile::Test.directory()?.join("examples").join(TYPED_NODE);
+        typed_cluster::run(&released.server.with_file_name(TYPED_NODE), &current);
     }
     Ok(())
 }

@@ -23,6 +23,17 @@ pub(crate) struct Release {
     targets: &'static [&'static str],
 }
 
+impl Release {
+    /// Returns true for version 0.2.0, whose behaviour `typed_cluster` expects.
+    pub(crate) fn has_typed_node(&self) -> bool {
+        self.commit == "07a055ed"
+    }
+}
+
+/// A test program for `raft-node`, which is also built beside a release's own binaries.
+pub(crate) const TYPED_NODE: &str = "typed-node";
+const TYPED_NODE_SOURCE: &str = include_str!("../../raft-node/tests/released/typed-node.rs");
+
 /// The name of the package in `xtask/released/COMMIT`, if a release has one.
 const USERS: &str = "library-users";
 
@@ -123,17 +134,31 @@ pub(crate) const RELEASES: [Release; 4] = [FIRST, SECOND, THIRD, LATEST];
 
 /// Builds the binaries of a release, unless an earlier run has done that.
 pub(crate) fn programs(release: &Release) -> Result<Programs, Failure> {
-    let directory = releases::directory(release.commit, "sources")?.join("target/debug");
+    let copy = releases::directory(release.commit, "sources")?;
+    let directory = copy.join("target/debug");
     let programs = Programs::in_directory(&directory);
-    if programs.server.exists() && programs.cli.exists() {
+
+    let mut binaries = vec!["kv-server", "kv-cli"];
+    binaries.extend(release.has_typed_node().then_some(TYPED_NODE));
+    let added = copy.join("crates/raft-node/src/bin");
+    let typed_node = added.join(TYPED_NODE).with_extension("rs");
+
+    let is_outdated = fs::read_to_string(&typed_node).is_ok_and(|it| it != TYPED_NODE_SOURCE);
+    if !is_outdated && binaries.iter().all(|binary| directory.join(binary).exists()) {
         return Ok(programs);
+    }
+
+    releases::unpack(release.commit, "sources")?;
+    if release.has_typed_node() {
+        fs::create_dir_all(&added)
+            .and_then(|()| fs::write(&typed_node, TYPED_NODE_SOURCE))
+            .context(|| format!("cannot write {}", typed_node.display()))?;
     }
 
     // With the profile, features and build directory of the tests, the dependencies that both
     // versions have are already compiled.
-    let copy = releases::unpack(release.commit, "sources")?;
     write_manifest(&copy, &read_manifest(&copy)?)?;
-    let mut build = Profile::Test.build_command(&["kv-server", "kv-cli"]);
+    let mut build = Profile::Test.build_command(&binaries);
     build.args(["--locked", "--features", "raft-core/serde"]).env("CARGO_INCREMENTAL", "0");
 
     // Optimising the release's own crates would take longer than the tests gain from it.

@@ -1,0 +1,177 @@
+//! A cluster of a program with a typed state, in which one node has the `raft-node` of version
+//! 0.2.0. The program is `crates/raft-node/tests/released/typed-node.rs`.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use kv_testkit::{free_ports, wait_until};
+use tempfile::TempDir;
+
+/// Version 1 of the program, with the released crate.
+const RELEASED: u64 = 1;
+/// Version 1 with the current crate.
+const CURRENT: u64 = 2;
+/// Version 2 with the current crate. Its commands have a field that the others skip.
+const WIDE: u64 = 3;
+const NODES: [u64; 3] = [RELEASED, CURRENT, WIDE];
+
+/// Runs the test with these two builds of the program, and panics if it fails.
+pub(crate) fn run(released: &Path, current: &Path) {
+    let mut cluster = Cluster::new();
+    cluster.start(RELEASED, released, "narrow-1");
+    cluster.start(CURRENT, current, "narrow-1");
+    cluster.start(WIDE, current, "wide-2");
+
+    a_current_leader_accepts_every_key(&mut cluster);
+    all_nodes_reject_the_keys_that_a_released_leader_rejects(&mut cluster);
+    all_nodes_forget_the_same_keys(&mut cluster);
+    a_skipped_field_halts_no_released_node(&mut cluster);
+
+    cluster.start(RELEASED, current, "narrow-1");
+    cluster.assert_agreement();
+    cluster.start(WIDE, current, "wide-1");
+    a_forgotten_version_is_noticed_after_the_upgrade(&mut cluster);
+
+    println!("a typed state of raft-node has passed in a cluster with a released node");
+}
+
+fn a_current_leader_accepts_every_key(cluster: &mut Cluster) {
+    cluster.elect(CURRENT);
+    for (key, node) in (0..30).zip(NODES.into_iter().cycle()) {
+        cluster.assert_applied(node, &format!("once {key}"));
+    }
+
+    // The released node keeps the first results, and the current one keeps the last.
+    assert_eq!(cluster.ask(RELEASED, "once 0"), "1");
+    assert!(cluster.ask(CURRENT, "once 0").starts_with("ResultLost"));
+    assert_eq!(cluster.ask(CURRENT, "once 28"), "29");
+    cluster.assert_agreement();
+}
+
+fn all_nodes_reject_the_keys_that_a_released_leader_rejects(cluster: &mut Cluster) {
+    cluster.elect(RELEASED);
+    for node in NODES {
+        assert_eq!(cluster.ask(node, "once late"), "TooManyKeys");
+    }
+    cluster.assert_agreement();
+
+    cluster.elect(CURRENT);
+    cluster.assert_applied(RELEASED, "once late");
+    cluster.assert_agreement();
+}
+
+fn all_nodes_forget_the_same_keys(cluster: &mut Cluster) {
+    cluster.elect(WIDE);
+    cluster.count += 1;
+    let applied_again = cluster.count.to_string();
+
+    wait_until("the first key to expire", || cluster.ask(RELEASED, "once 0") == applied_again);
+    cluster.assert_agreement();
+}
+
+fn a_skipped_field_halts_no_released_node(cluster: &mut Cluster) {
+    for leader in NODES {
+        cluster.elect(leader);
+        // One byte of marks covers 24 bytes of a command.
+        for length in 0..24 {
+            cluster.assert_applied(WIDE, &format!("execute {}", "x".repeat(length)));
+        }
+        cluster.assert_agreement();
+    }
+}
+
+fn a_forgotten_version_is_noticed_after_the_upgrade(cluster: &mut Cluster) {
+    cluster.elect(WIDE);
+    // Entries record their writer once the leader has heard from all members.
+    wait_until("a follower to halt", || {
+        cluster.assert_applied(WIDE, "execute");
+        cluster.ask(CURRENT, "count") != cluster.count.to_string()
+    });
+
+    for node in [RELEASED, CURRENT] {
+        wait_until("the reason", || cluster.ask(node, "problem").contains("the same `VERSION`"));
+    }
+}
+
+struct Cluster {
+    nodes: BTreeMap<u64, Node>,
+    addresses: Vec<String>,
+    directory: TempDir,
+    /// How many commands should have been applied.
+    count: u64,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let ports = free_ports(NODES.len());
+        Self {
+            nodes: BTreeMap::new(),
+            addresses: ports.iter().map(|port| format!("127.0.0.1:{port}")).collect(),
+            directory: TempDir::new().expect("a temporary directory"),
+            count: 0,
+        }
+    }
+
+    /// Starts a node, after killing its previous process.
+    fn start(&mut self, id: u64, binary: &Path, program: &str) {
+        self.nodes.remove(&id);
+
+        let mut command = Command::new(binary);
+        command.arg(program).arg(id.to_string());
+        command.arg(self.directory.path().join(id.to_string())).args(&self.addresses);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+
+        let mut process = command.spawn().expect("the node starts");
+        let responses = BufReader::new(process.stdout.take().expect("the output is piped"));
+        self.nodes.insert(id, Node { process, responses });
+    }
+
+    fn ask(&mut self, id: u64, request: &str) -> String {
+        let node = self.nodes.get_mut(&id).expect("the node was started");
+        let requests = node.process.stdin.as_mut().expect("the input is piped");
+        writeln!(requests, "{request}").expect("the node is running");
+
+        let mut response = String::new();
+        node.responses.read_line(&mut response).expect("the node responds");
+        response.trim_end().to_owned()
+    }
+
+    fn elect(&mut self, leader: u64) {
+        wait_until("the leader change", || {
+            for node in NODES.into_iter().filter(|node| *node != leader) {
+                self.ask(node, &format!("transfer {leader}"));
+            }
+            NODES.into_iter().all(|node| self.ask(node, "leader") == leader.to_string())
+        });
+    }
+
+    #[track_caller]
+    fn assert_applied(&mut self, node: u64, request: &str) {
+        self.count += 1;
+        assert_eq!(self.ask(node, request), self.count.to_string(), "{request:?} at node {node}");
+    }
+
+    /// Checks the count of each node, and their digests, which include the remembered keys.
+    #[track_caller]
+    fn assert_agreement(&mut self) {
+        for node in NODES {
+            assert_eq!(self.ask(node, "count"), self.count.to_string(), "at node {node}");
+        }
+        assert_eq!(self.ask(CURRENT, "compare"), "1 distinct among 3");
+    }
+}
+
+struct Node {
+    process: Child,
+    responses: BufReader<ChildStdout>,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        _ = self.process.kill();
+        _ = self.process.wait();
+    }
+}
