@@ -3,7 +3,8 @@
 //! ```text
 //! frame   0: format version, term, index, voters, outgoing voters, learners, recorded members;
 //!            since 0.1.2, then the cluster id and the feature level;
-//!            since 0.2, then whether the log begins with the first state
+//!            since 0.2, then whether the log begins with the first state;
+//!            after 0.2.0, for a database, then the digest and the size of that state
 //! frames   : 0, then up to 256 KiB of the state
 //! last one : 1, then the length of the state in bytes
 //! ```
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::{ClusterConfig, Index, NodeId, Position, Snapshot, Term};
 use raft_net_tcp::SnapshotSource;
+use serde::{Deserialize, Serialize};
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
@@ -148,6 +150,15 @@ pub(crate) struct Checkpoint {
     pub(crate) feature_level: u32,
     /// Whether a node may replay the whole log, because that describes the first state.
     pub(crate) is_first_state_logged: bool,
+    /// The database with which the cluster began. Earlier releases do not keep this.
+    pub(crate) first_database: Option<StateSummary>,
+}
+
+/// What two states are compared by, if they are on different nodes.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StateSummary {
+    pub(crate) digest: u64,
+    pub(crate) size_bytes: u64,
 }
 
 impl Checkpoint {
@@ -155,7 +166,14 @@ impl Checkpoint {
     pub(crate) fn at_the_beginning(cluster_id: u64, members: ClusterConfig) -> Self {
         let at = Snapshot { at: Position::ORIGIN, cluster: Arc::new(members) };
         let (records, cluster_id) = (Records::default(), Some(cluster_id));
-        Self { at, records, cluster_id, feature_level: 0, is_first_state_logged: false }
+        Self {
+            at,
+            records,
+            cluster_id,
+            feature_level: 0,
+            is_first_state_logged: false,
+            first_database: None,
+        }
     }
 
     pub(crate) fn index(&self) -> Index {
@@ -182,6 +200,9 @@ impl Checkpoint {
         // Earlier releases ignore what follows the header.
         let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
         codec::encode(&mut bytes, &all).map_err(io::Error::other)?;
+        if let Some(summary) = &self.first_database {
+            codec::encode(&mut bytes, summary).map_err(io::Error::other)?;
+        }
         Ok(bytes)
     }
 
@@ -199,6 +220,10 @@ impl Checkpoint {
             codec::decode(rest).map_err(invalid)?
         };
         let is_first_state_logged = rest.first() == Some(&1);
+        let first_database = match rest {
+            [] | [_] => None,
+            [_, summary @ ..] => Some(codec::decode(summary).map_err(invalid)?.0),
+        };
         let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
         let cluster = ClusterConfig {
             voters: ids(voters),
@@ -208,7 +233,7 @@ impl Checkpoint {
         let at = Position::new(Term::new(term), Index::new(index));
         let at = Snapshot { at, cluster: Arc::new(cluster) };
         let records = Records::from_rows(records);
-        Ok(Self { at, records, cluster_id, feature_level, is_first_state_logged })
+        Ok(Self { at, records, cluster_id, feature_level, is_first_state_logged, first_database })
     }
 }
 
@@ -231,7 +256,7 @@ impl StateWriter {
         Ok(writer)
     }
 
-    fn write_frame(&mut self, metadata: &impl serde::Serialize, raw: &[u8]) -> io::Result<()> {
+    fn write_frame(&mut self, metadata: &impl Serialize, raw: &[u8]) -> io::Result<()> {
         self.frame.clear();
         write_frame(&mut self.frame, metadata, &[raw]).map_err(io::Error::other)?;
         self.file.write_all(&self.frame)

@@ -52,6 +52,8 @@ pub(super) struct Outlets<S: StateStore> {
 pub(super) struct StateBackend<S: StateStore> {
     replicated: Replicated<S>,
     own: NodeId,
+    /// Whether the data directory replaces a lost one.
+    has_rejoined: bool,
     started_with: BTreeMap<NodeId, Member>,
     /// The last index at which the state is durable, and at which it changed.
     stored: Index,
@@ -97,6 +99,7 @@ impl<S: StateStore> StateBackend<S> {
     pub(super) fn new(
         replicated: Replicated<S>,
         saved_bytes: u64,
+        has_rejoined: bool,
         settings: &Settings,
         file: StateFile,
         outlets: Outlets<S>,
@@ -105,6 +108,7 @@ impl<S: StateStore> StateBackend<S> {
         let mut backend = Self {
             replicated,
             own: settings.id,
+            has_rejoined,
             started_with: settings.members.clone(),
             stored,
             changed: stored,
@@ -188,7 +192,14 @@ impl<S: StateStore> StateBackend<S> {
             limit_bytes.saturating_add(step_bytes * rank)
         };
         self.unsaved_bytes > limit_bytes && self.unsaved_bytes > own_limit_bytes()
-            || self.stored == Index::ZERO && self.needs_snapshots()
+            || self.is_first_save_due()
+    }
+
+    /// The first entry cannot be compacted before a save. A database must be ready for that
+    /// whenever a member rejoins.
+    fn is_first_save_due(&self) -> bool {
+        let is_needed = self.needs_snapshots() || S::IS_DURABLE && self.applied() > Index::ZERO;
+        self.stored == Index::ZERO && is_needed
     }
 
     /// Finishes the save in progress, and begins the one that is due.
@@ -439,6 +450,12 @@ impl<S: StateStore> Backend for StateBackend<S> {
     fn install(&mut self, (): ()) -> Result<(), Problem> {
         let rejected = |error: io::Error| Problem::SnapshotRejected(error.to_string());
         let mut reader = self.file.open_incoming().map_err(rejected)?;
+
+        // An added member knows no members before its first snapshot.
+        if self.replicated.checkpoint.at.cluster.is_member(self.own) && !self.has_rejoined {
+            self.replicated.check_replaceable(&reader.checkpoint)?;
+        }
+
         self.replicated.load(&mut reader).map_err(rejected)?;
         // The older state must not replace this one in the file.
         self.saver = None;

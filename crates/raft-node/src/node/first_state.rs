@@ -11,14 +11,16 @@
 //! it halts only if the sizes leave no doubt, and otherwise reports another digest.
 //!
 //! The log of such a state in memory is cut as early as possible, so that emptied members are sent
-//! a snapshot. That of a database is not: the snapshot would overwrite what may be the only copy of
-//! a late founder's data.
+//! a snapshot. That of a database is kept for late founders until a member is added or rejoins
+//! (see `rejoin_filter`). A founder that starts after that accepts a snapshot only if its own
+//! database is equal to the cluster's first one, because it may hold the only copy of its data.
 
 use std::io::{self, Write};
 
 use log::warn;
 
 use crate::problem::Problem;
+use crate::saved_state::StateSummary;
 use crate::state_store::StateStore;
 
 /// The record must fit into an entry, and into the checkpoint in which earlier releases keep it.
@@ -29,32 +31,33 @@ const HEADER_BYTES: u64 = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FirstState {
-    digest: u64,
-    size_bytes: u64,
+    pub(super) summary: StateSummary,
     snapshot: Option<Vec<u8>>,
 }
 
 impl FirstState {
     pub(super) fn of<S: StateStore>(state: &S) -> io::Result<Self> {
         let snapshot = (!S::IS_DURABLE).then(Vec::new);
-        let mut first = Self { digest: state.content_digest()?, size_bytes: 0, snapshot };
+        let summary = StateSummary { digest: state.content_digest()?, size_bytes: 0 };
+        let mut first = Self { summary, snapshot };
         state.view()?.write(&mut first)?;
         Ok(first)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = [self.digest, self.size_bytes].map(u64::to_le_bytes).concat();
+        let StateSummary { digest, size_bytes } = self.summary;
+        let mut bytes = [digest, size_bytes].map(u64::to_le_bytes).concat();
         bytes.extend(self.snapshot.iter().flat_map(|snapshot| [1].iter().chain(snapshot)));
         bytes
     }
 
     /// Returns `None` for the record of an earlier release.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let ((digest, size_bytes), rest) = wire::codec::decode(bytes).ok()?;
-        Some(Self { digest, size_bytes, snapshot: rest.strip_prefix(&[1]).map(<[u8]>::to_vec) })
+        let (summary, rest) = wire::codec::decode(bytes).ok()?;
+        Some(Self { summary, snapshot: rest.strip_prefix(&[1]).map(<[u8]>::to_vec) })
     }
 
-    /// Returns false if the log must be cut.
+    /// Returns false if the log must be cut as early as possible.
     pub(super) fn allows_replay<S: StateStore>(&self) -> bool {
         self.snapshot.is_some() || S::IS_DURABLE
     }
@@ -65,7 +68,7 @@ impl FirstState {
         state: &mut S,
         own: &Self,
     ) -> Result<Option<Problem>, Problem> {
-        if own.digest == self.digest {
+        if own.summary.digest == self.summary.digest {
             return Ok(None);
         }
         if let Some(mut snapshot) = self.snapshot.as_deref().filter(|_| !S::IS_DURABLE) {
@@ -74,18 +77,38 @@ impl FirstState {
                 |why| Problem::Incompatible(format!("the cluster's first state: {why}"));
             return state.load(&mut snapshot, &[]).map(|()| None).map_err(unreadable);
         }
-        let smaller = own.size_bytes.min(self.size_bytes);
-        if own.size_bytes.abs_diff(self.size_bytes) > smaller + HEADER_BYTES {
+        own.check_size(self.summary)?;
+        Ok(Some(Problem::FirstStateInDoubt))
+    }
+
+    /// Checks that no data is lost if a snapshot replaces this database of a founder. `cluster`
+    /// describes the database from which the snapshot descends.
+    pub(super) fn check_replaceable(&self, cluster: StateSummary) -> Result<(), Problem> {
+        if self.summary.digest == cluster.digest || self.summary.size_bytes == 0 {
+            return Ok(());
+        }
+
+        self.check_size(cluster)?;
+        let why = "it would overwrite this node's database, which has another digest than the one \
+                   with which the cluster began. To accept the cluster's data, move this node's \
+                   database and data directory away, and restart it";
+        Err(Problem::SnapshotRejected(why.to_owned()))
+    }
+
+    /// Fails if the sizes leave no doubt that the states differ.
+    fn check_size(&self, other: StateSummary) -> Result<(), Problem> {
+        let smaller = self.summary.size_bytes.min(other.size_bytes);
+        if self.summary.size_bytes.abs_diff(other.size_bytes) > smaller + HEADER_BYTES {
             return Err(Problem::OtherFirstState);
         }
-        Ok(Some(Problem::FirstStateInDoubt))
+        Ok(())
     }
 }
 
 /// Measures a snapshot, and keeps a small one. It never fails: a `save` may panic on an error.
 impl Write for FirstState {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.size_bytes += bytes.len() as u64;
+        self.summary.size_bytes += bytes.len() as u64;
         self.snapshot.take_if(|all| all.len() + bytes.len() > MAX_SNAPSHOT_BYTES);
         self.snapshot.iter_mut().for_each(|all| all.extend_from_slice(bytes));
         Ok(bytes.len())

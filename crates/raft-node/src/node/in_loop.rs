@@ -4,7 +4,9 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
-use raft_core::{ClusterConfig, Command, NodeId, Rejection, RoleChange, RoleKind, Time};
+use raft_core::{
+    ClusterConfig, Command, Message, NodeId, Raft, Rejection, RoleChange, RoleKind, Time,
+};
 
 use super::changes::Published;
 use super::dispatcher::Waiter;
@@ -12,6 +14,7 @@ use super::envelope::{Envelope, Purpose, shortfall};
 use super::forwarding::Verdict;
 use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
 use super::lock;
+use super::rejoin_filter::RejoinFilter;
 use super::ticker::Ticker;
 use crate::member::NodeCommand;
 use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
@@ -55,6 +58,7 @@ pub(super) struct InLoop<S> {
     first_state: Vec<u8>,
     is_founding: bool,
     needs_snapshots: bool,
+    rejoins: RejoinFilter,
     levels: Arc<Mutex<Levels>>,
     ticker: Ticker,
     published: Arc<Published>,
@@ -73,6 +77,7 @@ impl<S: StateStore> InLoop<S> {
             first_state,
             is_founding: false,
             needs_snapshots: false,
+            rejoins: RejoinFilter::default(),
             levels,
             ticker: Ticker::default(),
             published,
@@ -181,11 +186,16 @@ impl<S: StateStore> Application for InLoop<S> {
     }
 
     fn needs_snapshots(&self) -> bool {
-        self.needs_snapshots
+        self.needs_snapshots || self.rejoins.is_snapshot_awaited
+    }
+
+    fn admits_message(&mut self, message: &Message, raft: &Raft) -> bool {
+        !S::IS_DURABLE || self.rejoins.admits(message, raft)
     }
 
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
         lock(&self.levels).on_introduced(peer, feature_level);
+        self.rejoins.on_introduced(peer, feature_level);
     }
 
     fn cluster_changed(&mut self, cluster: ClusterVersion) {

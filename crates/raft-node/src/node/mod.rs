@@ -18,6 +18,7 @@ mod in_loop;
 mod job;
 mod levels;
 mod pending;
+mod rejoin_filter;
 mod replicated;
 mod saver;
 mod start;

@@ -70,6 +70,19 @@ impl<S: StateStore> Replicated<S> {
         Ok(())
     }
 
+    /// Checks that a founder loses no data of its own to the snapshot with this checkpoint.
+    pub(super) fn check_replaceable(&mut self, snapshot: &Checkpoint) -> Result<(), Problem> {
+        // With the record that names the timeline, the first states have been compared.
+        let is_first_state = self.checkpoint.records.timeline().is_none();
+        let Some(cluster) = snapshot.first_database.filter(|_| is_first_state) else {
+            return Ok(());
+        };
+
+        let own = self.first.take().map_or_else(|| FirstState::of(&self.state), Ok);
+        let own = own.map_err(|error| Problem::StateFailed(error.to_string()))?;
+        self.first.insert(own).check_replaceable(cluster)
+    }
+
     /// Replaces the state. After an error it is unchanged.
     pub(super) fn load(&mut self, reader: &mut StateReader) -> io::Result<()> {
         Self::check_level(&reader.checkpoint)?;
@@ -78,6 +91,7 @@ impl<S: StateStore> Replicated<S> {
         let checkpoint = Checkpoint { cluster_id, ..reader.checkpoint.clone() };
         self.state.load(reader, &checkpoint.encode()?)?;
         self.checkpoint = checkpoint;
+        self.first = None;
         Ok(())
     }
 
@@ -87,8 +101,9 @@ impl<S: StateStore> Replicated<S> {
         let mut writers = Vec::new();
         let (mut changes_members, mut comparisons, mut warning) = (false, Vec::new(), None);
         let failed = |error: io::Error| Problem::StateFailed(error.to_string());
-        let Checkpoint { at, records, feature_level, is_first_state_logged, .. } =
-            &mut self.checkpoint;
+        let Checkpoint {
+            at, records, feature_level, is_first_state_logged, first_database, ..
+        } = &mut self.checkpoint;
         for entry in entries {
             at.at = entry.at;
             let (envelope, command) = match &entry.payload {
@@ -126,6 +141,7 @@ impl<S: StateStore> Replicated<S> {
                         let own = self.first.take().map_or_else(|| FirstState::of(&self.state), Ok);
                         warning = first.adopt(&mut self.state, &own.map_err(failed)?)?;
                         *is_first_state_logged = first.allows_replay::<S>();
+                        *first_database = S::IS_DURABLE.then_some(first.summary);
                     }
                     records.record(id, member, is_new);
                     changes_members = true;

@@ -25,6 +25,7 @@ use crate::clock::Clock;
 use crate::engine::{Engine, Parts};
 use crate::event_loop::unbounded_queues;
 use crate::peers::PeerSettings;
+use crate::rejoin::FIRST_BOOTS;
 use crate::replica::{Event, Replica, Request, RequestError};
 use crate::saved_state::{Checkpoint, StateFile};
 use crate::settings::Settings;
@@ -82,6 +83,7 @@ impl<S: StateStore> Node<S> {
         if at.at.index < opened.recovered.start.index {
             return Err(StartError::StateMissing { file: file.path().to_owned() });
         }
+        let has_rejoined = opened.recovered.hard_state.starts() >= FIRST_BOOTS;
         let saved_bytes = settle(&mut replicated, &file, saved_bytes)?;
         let floor = if settings.may_have_old_members { 0 } else { SUBMISSIONS };
         let levels = Levels::new(replicated.checkpoint.feature_level.max(floor));
@@ -129,7 +131,7 @@ impl<S: StateStore> Node<S> {
         // Until now, it has told empty nodes that this one has data.
         drop(inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
-            Ok(StateBackend::new(replicated, saved_bytes, &settings, file, outlets))
+            Ok(StateBackend::new(replicated, saved_bytes, has_rejoined, &settings, file, outlets))
         })?;
         Ok(Self::run(id, engine, dispatcher, published, progress)?)
     }

@@ -72,6 +72,11 @@ pub trait Application: Debug + Send + 'static {
         false
     }
 
+    /// Inspects a Raft message before the core does. Returns false to drop it.
+    fn admits_message(&mut self, _message: &raft_core::Message, _raft: &raft_core::Raft) -> bool {
+        true
+    }
+
     /// Handles a notification from the application's own threads.
     fn notice(&mut self, _notice: Self::Notice) {}
 

@@ -268,9 +268,17 @@ impl<A: Application> Replica<A> {
             Event::Message(message) if FullPeers::is_report(&message) => {
                 self.full_peers.on_report(now, &message, &self.raft);
             }
+            Event::Message(message) if !self.application.admits_message(&message, &self.raft) => {}
             Event::Message(message) => {
                 self.application.heard_from(message.from);
                 self.observe_first_election(now, &message);
+
+                // The core responds with the first entries, unless they are compacted by then.
+                let has_lost_entries = matches!(message.body, raft_core::Body::Recover { .. });
+                if has_lost_entries && self.application.needs_snapshots() {
+                    self.compact(now, effects);
+                }
+
                 let classify = |command: &[u8]| self.application.classify(command);
                 if let Some(message) = self.disk.admit(message, &classify) {
                     self.step(now, Input::Message(message), effects);

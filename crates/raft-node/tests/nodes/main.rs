@@ -13,6 +13,7 @@ mod probe;
 mod problems;
 mod released;
 mod requests;
+mod seeded_databases;
 mod slow;
 mod upgrades;
 

@@ -61,6 +61,13 @@ pub(crate) struct Probe<const IS_DURABLE: bool = false> {
     controls: Arc<Controls>,
 }
 
+impl<const IS_DURABLE: bool> Probe<IS_DURABLE> {
+    /// Returns a probe that no node has used yet.
+    pub(crate) fn with_count(count: u64) -> Self {
+        Self { count, controls: Arc::default() }
+    }
+}
+
 impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
     type Output = (u64, Index);
     const IS_DURABLE: bool = IS_DURABLE;
