@@ -20,6 +20,13 @@ pub fn digest_of(value: &(impl Serialize + ?Sized)) -> io::Result<u64> {
     Hasher::default().hash(value).map_err(io::Error::other)
 }
 
+/// Returns true if `value` has a `Some` that holds nothing, such as `Some(())`. Both MessagePack
+/// and [`digest_of`] take that for `None`.
+pub(crate) fn has_empty_some(value: &impl Serialize) -> bool {
+    let hasher = Hasher::default();
+    hasher.hash(value).is_ok() && hasher.has_empty_some.get()
+}
+
 /// Returns a hash of the bytes that `write` writes.
 pub(crate) fn digest_of_bytes(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,

@@ -76,6 +76,12 @@ pub enum Problem {
         /// The maximum that this node's timeouts allow for.
         longest: Duration,
     },
+    /// The program cannot restore the state that it has just saved. The node discards that save,
+    /// and continues. Its log grows until a later save can be restored.
+    SaveUnreadable(String),
+    /// A save or a backup is restored as another state than the one that was saved. The node uses
+    /// it nevertheless, and continues.
+    SaveDiffers,
 }
 
 impl Problem {
@@ -93,6 +99,8 @@ impl Problem {
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. }
             | Self::FirstStateInDoubt
+            | Self::SaveUnreadable(_)
+            | Self::SaveDiffers
             | Self::OtherCluster { .. }
             | Self::DistantPeer { .. }
             | Self::SnapshotRejected(_) => false,
@@ -127,6 +135,17 @@ impl fmt::Display for Problem {
                  leader. If the states differ, so do the replicas: move this node's data away, and \
                  start it with the leader's first state. If they are equal, implement \
                  `content_digest`"
+            ),
+            Self::SaveUnreadable(why) => write!(
+                f,
+                "the saved state cannot be read back: {why}. This node keeps its previous save, \
+                 and its log grows until the program can restore its state"
+            ),
+            Self::SaveDiffers => write!(
+                f,
+                "the saved state reads back differently, so a node that restarts may diverge. Look \
+                 for a field that is not restored, or a `Some` around a null, which becomes \
+                 `None`. If the states are equal, implement `content_digest`"
             ),
             Self::FileMissing(file) => {
                 write!(f, "{file} was removed, moved or replaced while this node was running")

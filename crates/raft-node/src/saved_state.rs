@@ -86,13 +86,23 @@ impl StateFile {
         checkpoint: &Checkpoint,
         write: impl FnOnce(&mut StateWriter) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let written = StateWriter::create(&self.new, checkpoint).and_then(|mut writer| {
-            write(&mut writer)?;
-            writer.finish()
-        });
-        let saved = written.and_then(|it| durable_fs::rename(&self.new, &self.path).map(|()| it));
-        // The disk may be full.
-        saved.inspect_err(|_| _ = fs::remove_file(&self.new))
+        let draft = self.draft(checkpoint, write)?;
+        let size_bytes = draft.size_bytes;
+        draft.commit().map(|()| size_bytes)
+    }
+
+    /// Writes a state durably beside the old one.
+    pub(crate) fn draft(
+        &self,
+        checkpoint: &Checkpoint,
+        write: impl FnOnce(&mut StateWriter) -> io::Result<()>,
+    ) -> io::Result<Draft> {
+        // The draft exists first, so that it removes the file after an error.
+        let mut draft = Draft { file: self.clone(), size_bytes: 0 };
+        let mut writer = StateWriter::create(&self.new, checkpoint)?;
+        write(&mut writer)?;
+        draft.size_bytes = writer.finish()?;
+        Ok(draft)
     }
 
     /// Removes the file, if there is one.
@@ -129,6 +139,32 @@ impl StateFile {
         // The open file stays what it is, even if another one takes its place.
         let pieces = Pieces { file, frames, next_to_check: 0, is_complete: false, is_damaged };
         Ok((reader.checkpoint.at, pieces))
+    }
+}
+
+/// A state file that has not replaced the old one yet. Dropping it frees its disk space.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    file: StateFile,
+    /// The size of the state, without the frames around it.
+    pub(crate) size_bytes: u64,
+}
+
+impl Draft {
+    pub(crate) fn open(&self) -> io::Result<StateReader> {
+        StateReader::open(&self.file.new)
+    }
+
+    /// Replaces the old file.
+    pub(crate) fn commit(self) -> io::Result<()> {
+        durable_fs::rename(&self.file.new, &self.file.path)
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // After a commit, there is no such file.
+        let _ = fs::remove_file(&self.file.new);
     }
 }
 

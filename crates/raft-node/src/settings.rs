@@ -69,6 +69,10 @@ pub struct Settings {
     /// of the state. Members wait for up to half as much again, so that they save at different
     /// times. A durable state is synced after this size alone. Default: 16 MiB.
     pub save_after_bytes: u64,
+    /// Whether every backup, and the first save after each start, is read back before it replaces
+    /// the previous one. That needs memory for a second copy of the state. It has no effect on a
+    /// state that implements [`StateStore`](crate::StateStore) directly. Default: true.
+    pub checks_saves: bool,
     /// The size of the commands that are queued in memory for a slow state machine. Further ones
     /// wait in the log on disk. Default: 64 MiB.
     pub max_queued_bytes: u64,
@@ -106,6 +110,7 @@ impl Settings {
             election_timeout: (core.election_timeout_min, core.election_timeout_max),
             log_retention: LogRetention::default(),
             save_after_bytes: 16 << 20,
+            checks_saves: true,
             max_queued_bytes: 64 << 20,
             problems: ProblemHandler::default(),
             security: Security::default(),

@@ -1,9 +1,12 @@
 //! [`StateMachine`]: a state that fits into memory.
 
+use std::any::Any;
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::digest::digest_of_bytes;
+use crate::pending_digest::{PendingDigest, custom_digest, default_digest};
 use crate::typed_hooks::TypedHooks;
 
 /// An in-memory state machine. It is identical on every node, because each applies the same
@@ -49,7 +52,8 @@ pub trait StateMachine: Sized + Send + 'static {
     /// If writing to `file` fails.
     fn save(&self, file: &mut impl Write) -> io::Result<()>;
 
-    /// Reads a snapshot that [`save`](Self::save) wrote, on this node or another.
+    /// Reads a snapshot that [`save`](Self::save) wrote, on this node or another. The node also
+    /// calls it to [check a save](crate::Settings::checks_saves), and then drops the result.
     ///
     /// # Errors
     ///
@@ -71,7 +75,37 @@ pub trait StateMachine: Sized + Send + 'static {
     ///
     /// If the state cannot be serialised.
     fn content_digest(&self) -> io::Result<u64> {
-        digest_of_bytes(|mut file| self.save(&mut file))
+        default_digest::<Self>(|mut file| self.save(&mut file))
+    }
+
+    /// See [`StateStore::pending_digest`](crate::StateStore::pending_digest). If the view is
+    /// [a copy of the state](View::of), the default hashes that copy in the background, also with
+    /// your own [`content_digest`](Self::content_digest).
+    ///
+    /// # Errors
+    ///
+    /// If the state cannot be serialised.
+    fn pending_digest(&self) -> io::Result<PendingDigest> {
+        let mut view = self.snapshot_view();
+        if let Some(Ok(copy)) = view.copy.take().map(Arc::downcast::<Mutex<Self>>) {
+            return Ok(PendingDigest::new(move || {
+                copy.lock().unwrap_or_else(PoisonError::into_inner).content_digest()
+            }));
+        }
+
+        // The view may hold a lock that the program's digest needs.
+        drop(view);
+        match custom_digest::<Self>(|| self.content_digest())? {
+            Some(digest) => Ok(PendingDigest::ready(digest)),
+            None => self.snapshot_view().into_digest(),
+        }
+    }
+
+    /// Returns the digest that a save must preserve. It never leaves the node, so it can be
+    /// stricter than the one that earlier releases compare.
+    #[doc(hidden)]
+    fn digest_to_preserve(&self) -> io::Result<PendingDigest> {
+        self.pending_digest()
     }
 }
 
@@ -79,7 +113,11 @@ pub trait StateMachine: Sized + Send + 'static {
 ///
 /// A view that owns its data is written on another thread while commands continue. It should be
 /// cheap to take: a clone of a persistent collection, pages behind `Arc`s, or a read transaction.
-pub struct View<'a>(pub(crate) Writer<'a>);
+pub struct View<'a> {
+    pub(crate) writer: Writer<'a>,
+    /// The state that [`View::of`] was given, in a `Mutex`, so that it can be hashed instead.
+    copy: Option<Arc<dyn Any + Send + Sync>>,
+}
 
 type WriteBorrowed<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + 'a>;
 pub(crate) type WriteDetached = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
@@ -92,7 +130,7 @@ pub(crate) enum Writer<'a> {
 impl<'a> View<'a> {
     /// Creates a view that borrows the state. Commands wait until it is written.
     pub fn blocking(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + 'a) -> Self {
-        Self(Writer::Blocking(Box::new(write)))
+        Self { writer: Writer::Blocking(Box::new(write)), copy: None }
     }
 
     /// Creates a view that is written in the background. Later commands must not change what it
@@ -100,12 +138,25 @@ impl<'a> View<'a> {
     pub fn background(
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> Self {
-        Self(Writer::Background(Box::new(write)))
+        Self { writer: Writer::Background(Box::new(write)), copy: None }
     }
 
     /// Creates a view that [saves](StateMachine::save) a copy of the state in the background.
     pub fn of(copy: impl StateMachine) -> Self {
-        Self::background(move |mut file| copy.save(&mut file))
+        let copy = Arc::new(Mutex::new(copy));
+        let shared = Arc::clone(&copy);
+        let view = Self::background(move |mut file| {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).save(&mut file)
+        });
+        Self { copy: Some(copy), ..view }
+    }
+
+    /// Returns the digest of the snapshot's bytes. A blocking view is hashed immediately.
+    pub(crate) fn into_digest(self) -> io::Result<PendingDigest> {
+        match self.writer {
+            Writer::Blocking(write) => digest_of_bytes(write).map(PendingDigest::ready),
+            Writer::Background(write) => Ok(PendingDigest::of_bytes(write)),
+        }
     }
 
     /// Writes the snapshot on this thread.
@@ -114,7 +165,7 @@ impl<'a> View<'a> {
     ///
     /// If writing to `file` fails.
     pub fn write(self, file: &mut dyn Write) -> io::Result<()> {
-        match self.0 {
+        match self.writer {
             Writer::Blocking(write) => write(file),
             Writer::Background(write) => write(file),
         }

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use raft_core::Index;
 
-use crate::digest::digest_of_bytes;
+use crate::pending_digest::{PendingDigest, custom_digest, default_digest};
 use crate::state_machine::{StateMachine, View};
 use crate::typed_hooks::TypedHooks;
 
@@ -34,6 +34,9 @@ pub trait StateStore: Send + 'static {
 
     #[doc(hidden)]
     const TYPED: Option<TypedHooks<Self, Self::Output>> = None;
+
+    #[doc(hidden)]
+    const READ_BACK: Option<ReadBackHooks<Self>> = None;
 
     /// See [`StateMachine::required_version`].
     fn required_version(_command: &[u8]) -> u16 {
@@ -70,7 +73,23 @@ pub trait StateStore: Send + 'static {
     ///
     /// If the state has failed.
     fn content_digest(&self) -> io::Result<u64> {
-        digest_of_bytes(|file| self.view()?.write(file))
+        default_digest::<Self>(|file| self.view()?.write(file))
+    }
+
+    /// Returns the [`content_digest`](Self::content_digest) for another thread to compute, so that
+    /// commands continue during [`compare_states`](crate::Node::compare_states).
+    ///
+    /// The default digest of a background view needs nothing more. Your own `content_digest`
+    /// borrows the state, so commands wait for it. If it is slow, implement this method too.
+    ///
+    /// # Errors
+    ///
+    /// If the state has failed.
+    fn pending_digest(&self) -> io::Result<PendingDigest> {
+        match custom_digest::<Self>(|| self.content_digest())? {
+            Some(digest) => Ok(PendingDigest::ready(digest)),
+            None => self.view()?.into_digest(),
+        }
     }
 
     /// For a [durable](Self::IS_DURABLE) state: makes all transactions durable, so that the log can
@@ -92,6 +111,15 @@ pub trait StateStore: Send + 'static {
     fn stored_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
         Err(unimplemented("stored_checkpoint"))
     }
+}
+
+/// How a node checks the saves of a [`StateMachine`].
+#[derive(Debug)]
+pub struct ReadBackHooks<S: ?Sized> {
+    /// Creates a second state from a snapshot.
+    pub(crate) restore: fn(&mut dyn Read) -> io::Result<Box<S>>,
+    /// Returns the digest that both states must have.
+    pub(crate) digest: fn(&S) -> io::Result<PendingDigest>,
 }
 
 /// A default that succeeded would lose data silently.
@@ -126,6 +154,10 @@ impl<S: StateMachine> StateStore for S {
     type Output = S::Answer;
     const VERSION: u16 = <S as StateMachine>::VERSION;
     const TYPED: Option<TypedHooks<Self, Self::Output>> = <S as StateMachine>::TYPED;
+    const READ_BACK: Option<ReadBackHooks<Self>> = Some(ReadBackHooks {
+        restore: |mut snapshot| S::restore(&mut snapshot).map(Box::new),
+        digest: S::digest_to_preserve,
+    });
 
     fn required_version(command: &[u8]) -> u16 {
         <S as StateMachine>::required_version(command)
@@ -133,6 +165,10 @@ impl<S: StateMachine> StateStore for S {
 
     fn content_digest(&self) -> io::Result<u64> {
         StateMachine::content_digest(self)
+    }
+
+    fn pending_digest(&self) -> io::Result<PendingDigest> {
+        StateMachine::pending_digest(self)
     }
 
     fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<S::Answer>> {

@@ -20,7 +20,7 @@ use super::envelope::Envelope;
 use super::in_loop::{InLoop, Notice, Query};
 use super::job::{Outcome, Route};
 use super::replicated::{Applied, Replicated};
-use super::saver::Saver;
+use super::save::{ReadBack, Save, Saved};
 use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
 use crate::backend::Backend;
@@ -29,8 +29,8 @@ use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Call, ClusterVersion, Event, PendingQuery};
 use crate::saved_state::{Pieces, StateFile};
 use crate::settings::Settings;
-use crate::state_machine::Writer;
 use crate::state_store::StateStore;
+use crate::task::{Cancellation, Task};
 
 /// How much an entry counts towards the next save, in addition to its size: its place in the log.
 const BYTES_PER_ENTRY: u64 = 32;
@@ -41,6 +41,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How often an idle node checks whether a save has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The maximum number of comparisons for which a node holds a view and a thread.
+const MAX_COMPARISONS: usize = 64;
+
 /// The other parts of the node that the backend reports to.
 pub(super) struct Outlets<S: StateStore> {
     pub(super) events: Sender<Event<InLoop<S>>>,
@@ -49,6 +52,7 @@ pub(super) struct Outlets<S: StateStore> {
     pub(super) progress: Arc<Mutex<Progress>>,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct StateBackend<S: StateStore> {
     replicated: Replicated<S>,
     own: NodeId,
@@ -66,7 +70,13 @@ pub(super) struct StateBackend<S: StateStore> {
     file: StateFile,
     /// `None` if the file is missing or damaged.
     contents: Option<Contents>,
-    saver: Option<Saver>,
+    saver: Option<Task<io::Result<Saved>>>,
+    checks_saves: bool,
+    /// Whether the last save could not be read back. An immediate retry would fail in the same way,
+    /// so only the growth of the log makes the next one due.
+    was_unreadable: bool,
+    /// The tasks that hash the state for a comparison.
+    comparisons: Vec<Task<()>>,
     /// The file must be written, however little has changed.
     needs_file: bool,
     /// When to try again, after the disk had no space for the file.
@@ -118,6 +128,9 @@ impl<S: StateStore> StateBackend<S> {
             file,
             contents: (!S::IS_DURABLE).then(|| Contents::at(stored)),
             saver: None,
+            checks_saves: settings.checks_saves,
+            was_unreadable: false,
+            comparisons: Vec::new(),
             needs_file: false,
             retry_at: None,
             prepared: None,
@@ -177,9 +190,12 @@ impl<S: StateStore> StateBackend<S> {
             || self.changed > Index::ZERO && !checkpoint.is_first_state_logged
     }
 
-    /// A new member must not be reached before the log can be cut.
+    /// A new member must not be reached before the log can be cut, unless it could not read a
+    /// snapshot, and the log has the whole state.
     fn delays_new_members(&self) -> bool {
-        self.stored == Index::ZERO && self.replicated.checkpoint.records.has_members()
+        let checkpoint = &self.replicated.checkpoint;
+        let must_replay = self.was_unreadable && checkpoint.is_first_state_logged;
+        self.stored == Index::ZERO && checkpoint.records.has_members() && !must_replay
     }
 
     fn is_save_due(&self) -> bool {
@@ -199,13 +215,13 @@ impl<S: StateStore> StateBackend<S> {
     /// whenever a member rejoins.
     fn is_first_save_due(&self) -> bool {
         let is_needed = self.needs_snapshots() || S::IS_DURABLE && self.applied() > Index::ZERO;
-        self.stored == Index::ZERO && is_needed
+        self.stored == Index::ZERO && is_needed && !self.was_unreadable
     }
 
     /// Finishes the save in progress, and begins the one that is due.
     fn advance_saves(&mut self) -> Result<(), Problem> {
         if let Some(saver) = self.saver.take_if(|saver| saver.is_finished()) {
-            self.on_file_written(saver.index, saver.finish())?;
+            self.on_file_written(saver.finish().flatten())?;
         }
         if S::IS_DURABLE && self.is_save_due() {
             self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
@@ -220,7 +236,7 @@ impl<S: StateStore> StateBackend<S> {
             }
         }
         let may_write = self.saver.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
-        if may_write && (self.needs_file || self.is_save_due()) {
+        if may_write && (self.needs_file && !self.was_unreadable || self.is_save_due()) {
             self.write_file()?;
         }
         Ok(())
@@ -232,31 +248,52 @@ impl<S: StateStore> StateBackend<S> {
             self.unsaved_bytes = 0;
         }
         lock(&self.outlets.progress).is_saving = true;
-        let Replicated { state, checkpoint, .. } = &self.replicated;
-        let saved = match state.view().map(|view| view.0) {
-            Ok(Writer::Blocking(write)) => self.file.save(checkpoint, |file| write(file)),
-            Ok(Writer::Background(write)) => {
-                match Saver::start(self.file.clone(), checkpoint.clone(), write) {
-                    Ok(saver) => {
-                        self.saver = Some(saver);
-                        return Ok(());
-                    }
-                    Err(error) => Err(error),
-                }
+
+        let saved = match self.begin_save() {
+            Ok(save) if save.is_slow() => {
+                let saver = Task::start("save", |cancellation| save.finish(cancellation));
+                self.saver = Some(saver.map_err(|error| failed("written", &error))?);
+                return Ok(());
             }
-            Err(error) => Err(error),
+            begun => begun.and_then(|save| save.finish(&Cancellation::default())),
         };
-        self.on_file_written(self.applied(), saved)
+        self.on_file_written(saved)
+    }
+
+    fn begin_save(&self) -> io::Result<Save<S>> {
+        let reads_back = self.checks_saves && !lock(&self.outlets.progress).has_readable_save;
+        Save::begin(&self.replicated, self.file.clone(), reads_back)
+    }
+
+    fn on_read_back(&mut self, read_back: &ReadBack) {
+        self.was_unreadable = matches!(read_back, ReadBack::Failed(_));
+        match read_back {
+            ReadBack::Skipped => return,
+            ReadBack::Equal => {}
+            ReadBack::Different => self.problems.report(&Problem::SaveDiffers),
+            ReadBack::Failed(why) => {
+                self.problems.report(&Problem::SaveUnreadable(why.to_string()));
+            }
+        }
+        lock(&self.outlets.progress).has_readable_save = !self.was_unreadable;
     }
 
     /// On a full disk, the node rejects commands until there is space.
-    fn on_file_written(&mut self, index: Index, saved: io::Result<u64>) -> Result<(), Problem> {
+    fn on_file_written(&mut self, saved: io::Result<Saved>) -> Result<(), Problem> {
         lock(&self.outlets.progress).is_saving = false;
         match saved {
-            Ok(length_bytes) => {
+            Ok(Saved { index, .. }) if S::IS_DURABLE => {
                 self.contents = Some(Contents::at(index));
-                if !S::IS_DURABLE {
-                    self.saved_bytes = length_bytes;
+                self.end_wait_for_space();
+            }
+            Ok(Saved { index, size_bytes, read_back }) => {
+                self.saved_bytes = size_bytes;
+                self.on_read_back(&read_back);
+                if self.was_unreadable {
+                    // A new member may have been waiting for this save.
+                    self.report_members();
+                } else {
+                    self.contents = Some(Contents::at(index));
                     self.on_stored(index);
                 }
                 self.end_wait_for_space();
@@ -264,6 +301,8 @@ impl<S: StateStore> StateBackend<S> {
             Err(error) if is_full(&error) => {
                 let is_news = self.retry_at.replace(Instant::now() + RETRY_PAUSE).is_none();
                 self.needs_file = !S::IS_DURABLE;
+                // The log does not grow while commands are rejected, so the retry must not wait.
+                self.was_unreadable = false;
                 if is_news && S::IS_DURABLE {
                     warn!("no disk space for a snapshot: another node waits until space is freed");
                 } else if is_news {
@@ -310,7 +349,7 @@ impl<S: StateStore> StateBackend<S> {
     }
 
     /// Takes part in a comparison of the states. A node that fails to do so has no digest in it.
-    fn compare(&self, tag: Option<Tag>, message: Message) {
+    fn compare(&mut self, tag: Option<Tag>, message: Message) {
         let dispatcher = &self.outlets.dispatcher;
         if let Some(tag) = tag {
             dispatcher.on_applied(tag, Outcome::Changed);
@@ -320,15 +359,35 @@ impl<S: StateStore> StateBackend<S> {
             Message::Request { id, unix_seconds } if is_recent(unix_seconds) => id,
             Message::Request { .. } => return,
         };
-        let digest = match self.replicated.state.content_digest() {
-            Ok(value) => StateDigest { version: S::VERSION, value },
-            Err(error) => return warn!("cannot hash the state for a comparison: {error}"),
-        };
-        let report = Report { id, member: self.own.get(), index: self.applied().get(), digest };
-        if let Ok(command) = Message::Report(report).command() {
-            let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
-            dispatcher.begin(request, |_| Ok(()), drop);
+        if let Err(error) = self.begin_report(id) {
+            warn_of_missing_digest(&error);
         }
+    }
+
+    /// Starts a task that hashes the current state, and submits the digest for a comparison.
+    fn begin_report(&mut self, id: u64) -> io::Result<()> {
+        self.comparisons.retain(|task| !task.is_finished());
+        if self.comparisons.len() >= MAX_COMPARISONS {
+            return Err(io::Error::other("too many comparisons are in progress"));
+        }
+
+        let pending = self.replicated.state.pending_digest()?;
+        let member = self.own.get();
+        let index = self.applied().get();
+        let dispatcher = Arc::clone(&self.outlets.dispatcher);
+
+        let task = Task::start("digest", move |cancellation| {
+            let digest = match pending.compute(cancellation) {
+                Ok(value) => StateDigest { version: S::VERSION, value },
+                Err(error) => return warn_of_missing_digest(&error),
+            };
+            if let Ok(command) = Message::Report(Report { id, member, index, digest }).command() {
+                let request = (Call::Write(command), Route::Submitted, dispatcher.deadline());
+                dispatcher.begin(request, |_| Ok(()), drop);
+            }
+        })?;
+        self.comparisons.push(task);
+        Ok(())
     }
 
     /// Returns true if the node has stopped long enough ago. A slow state machine may have hours of
@@ -403,7 +462,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
     }
 
     fn must_flush(&self) -> bool {
-        self.saver.as_ref().map_or_else(|| self.is_save_due(), Saver::is_finished)
+        self.saver.as_ref().map_or_else(|| self.is_save_due(), Task::is_finished)
     }
 
     fn flush(&mut self) -> Result<(), Problem> {
@@ -467,6 +526,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
             self.saved_bytes = reader.finish().map_err(|error| failed("read", &error))?;
             self.file.install_incoming().map_err(|error| failed("replaced", &error))?;
             (self.contents, self.needs_file) = (Some(Contents::at(index)), false);
+            self.was_unreadable = false;
             // The cancelled save may have been the retry after a full disk.
             self.end_wait_for_space();
         }
@@ -481,9 +541,18 @@ impl<S: StateStore> Backend for StateBackend<S> {
     /// Saves the state, so that the next start has it without waiting for a leader.
     fn stop(mut self) {
         self.saver = None;
-        if self.changed > self.stored
-            && let Err(error) = self.replicated.store(&self.file)
-        {
+        self.comparisons.clear();
+        if self.changed <= self.stored {
+            return;
+        }
+
+        let stored = if S::IS_DURABLE {
+            self.replicated.state.sync()
+        } else {
+            let saved = self.begin_save().and_then(|save| save.finish(&Cancellation::default()));
+            saved.map(|saved| self.on_read_back(&saved.read_back))
+        };
+        if let Err(error) = stored {
             warn!("cannot save the state, so the next start will replay the log: {error}");
         }
     }
@@ -494,6 +563,10 @@ impl<S: StateStore> Backend for StateBackend<S> {
 
 fn is_comparison(entry: &Entry) -> bool {
     matches!(&entry.payload, Payload::Command(command) if Envelope::has_comparison(command))
+}
+
+fn warn_of_missing_digest(error: &io::Error) {
+    warn!("cannot hash the state for a comparison: {error}");
 }
 
 fn failed(what: &str, error: &io::Error) -> Problem {

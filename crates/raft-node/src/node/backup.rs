@@ -8,18 +8,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::sync_channel;
 
+use log::warn;
 use raft_core::{ClusterConfig, Index, Position, Term};
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered, skip_damage};
 
 use super::levels::SUBMISSIONS;
 use super::replicated::Replicated;
+use super::save::{ReadBack, Save, Saved};
 use super::{Node, lock};
 use crate::member::{Member, Records, TIMELINE};
+use crate::problem::Problem;
 use crate::replica::RequestError;
 use crate::saved_state::{Checkpoint, StateFile};
 use crate::settings::Settings;
-use crate::state_machine::Writer;
 use crate::state_store::StateStore;
+use crate::task::Cancellation;
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 4 << 20;
@@ -35,28 +38,36 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If there is no leader, or the file cannot be written.
+    /// If there is no leader, or the file cannot be written or
+    /// [read back](Settings::checks_saves). An earlier file at this path then stays in place.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<Index, BackupError> {
         // An earlier backup must not replace a later one.
         let (path, _turn) = (path.as_ref(), lock(&self.backups));
-        let (file, (sender, begun)) = (StateFile::at(path), sync_channel(1));
-        let read = self.read_replicated(move |Replicated { state, checkpoint, .. }| {
-            let checkpoint = checkpoint.clone();
-            let rest = state.view().and_then(|view| match view.0 {
-                Writer::Background(write) => Ok(Some(write)),
-                Writer::Blocking(write) => file.save(&checkpoint, |it| write(it)).map(|_| None),
-            });
-            _ = sender.send((checkpoint, rest));
+        let file = StateFile::at(path);
+        let reads_back = self.checks_saves;
+        let (sender, begun) = sync_channel(1);
+        let read = self.read_replicated(move |replicated| {
+            _ = sender.send(Save::begin(replicated, file, reads_back));
         });
         let read = read.wait();
+
         // The channel is closed if the closure never runs. Otherwise it may outlast the timeout.
-        let Ok((checkpoint, rest)) = begun.recv() else {
+        let Ok(save) = begun.recv() else {
             return Err(BackupError::Request(read.err().unwrap_or(RequestError::Panicked)));
         };
-        if let Some(write) = rest.map_err(in_file(path))? {
-            StateFile::at(path).save(&checkpoint, |it| write(it)).map_err(in_file(path))?;
+        let saved = save.and_then(|save| save.finish(&Cancellation::default()));
+        let Saved { index, read_back, .. } = saved.map_err(in_file(path))?;
+
+        match read_back {
+            ReadBack::Skipped | ReadBack::Equal => {}
+            ReadBack::Different => self.problems.report(&Problem::SaveDiffers),
+            ReadBack::Failed(why) => {
+                // The node's next save would have the same fault.
+                lock(&self.progress).has_readable_save = false;
+                return Err(BackupError::Unreadable(why.to_string()));
+            }
         }
-        Ok(checkpoint.index())
+        Ok(index)
     }
 }
 
@@ -147,15 +158,28 @@ pub struct Recovery {
 ///
 /// # Errors
 ///
-/// If the node is running, or its files cannot be read, or the backup cannot be written.
+/// If the node is running, or its files cannot be read, or the backup cannot be written or read
+/// back.
 pub fn recover<S: StateStore>(
     dir: impl AsRef<Path>,
     state: S,
     backup: impl AsRef<Path>,
 ) -> Result<Recovery, BackupError> {
     let (replicated, log) = replay(dir.as_ref(), state).map_err(in_file(dir.as_ref()))?;
-    replicated.save(&StateFile::at(backup.as_ref())).map_err(in_file(backup.as_ref()))?;
     let Position { term: last_term, index: last } = replicated.checkpoint.at.at;
+    let save = Save::begin(&replicated, StateFile::at(backup.as_ref()), true);
+    if S::READ_BACK.is_some() {
+        // The state that is read back needs the memory.
+        drop(replicated);
+    }
+
+    let saved = save.and_then(|save| save.finish(&Cancellation::default()));
+    match saved.map_err(in_file(backup.as_ref()))?.read_back {
+        ReadBack::Skipped | ReadBack::Equal => {}
+        ReadBack::Different => warn!("{}", Problem::SaveDiffers),
+        ReadBack::Failed(why) => return Err(BackupError::Unreadable(why.to_string())),
+    }
+
     let has_lost_entries = log.damage.is_some() || log.hard_state.recovering;
     Ok(Recovery { committed: log.commit, last, last_term, has_lost_entries })
 }
@@ -221,6 +245,8 @@ pub enum BackupError {
     SameName(String),
     /// The node is not an initial member of the new cluster.
     NoMember,
+    /// The program cannot restore the state that it has written, so the backup was discarded.
+    Unreadable(String),
 }
 
 impl fmt::Display for BackupError {
@@ -228,6 +254,9 @@ impl fmt::Display for BackupError {
         match self {
             Self::Request(why) => write!(f, "cannot take a backup: {why}"),
             Self::File { path, source } => write!(f, "cannot use {}: {source}", path.display()),
+            Self::Unreadable(why) => {
+                write!(f, "no backup was taken, because the state cannot be read back: {why}")
+            }
             Self::NotEmpty(dir) => {
                 write!(f, "{} holds a node already: restore to a new directory", dir.display())
             }

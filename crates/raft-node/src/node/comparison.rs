@@ -115,7 +115,8 @@ impl<S: StateStore> Node<S> {
     /// Lets every member [hash](StateStore::content_digest) its state at the same log index, and
     /// returns the digests. It works on any node, and finds an `apply` that is not deterministic.
     ///
-    /// Commands wait while the states are hashed. A member that is down, or needs longer than
+    /// Commands continue meanwhile if the state has a background view: see
+    /// [`StateStore::pending_digest`]. A member that is down, or needs longer than
     /// [`Settings::timeout`](crate::Settings::timeout), has no digest.
     ///
     /// # Errors

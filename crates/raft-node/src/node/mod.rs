@@ -20,7 +20,7 @@ mod levels;
 mod pending;
 mod rejoin_filter;
 mod replicated;
-mod saver;
+mod save;
 mod start;
 mod status;
 mod submissions;
@@ -77,6 +77,7 @@ pub struct Node<S: StateStore> {
     is_dropped: Arc<AtomicBool>,
     /// Held during a backup.
     backups: Mutex<()>,
+    checks_saves: bool,
     /// The thread that waits for the engine, and the timer, which ends after it.
     threads: Vec<JoinHandle<()>>,
 }
@@ -207,7 +208,7 @@ impl<S: StateStore> Node<S> {
     pub fn status(&self) -> Result<Status, RequestError> {
         let request = (Call::Local(Query::Status), Route::Once, self.dispatcher.deadline());
         // Read first, so that it is not ahead of the core's indexes.
-        let Progress { applied, saved, is_saving, saves } = *lock(&self.progress);
+        let Progress { applied, saved, is_saving, saves, .. } = *lock(&self.progress);
         let members = self.published.current().members;
         let pending = self.request(request, |outcome| match outcome {
             Outcome::Status(node) => Ok(*node),

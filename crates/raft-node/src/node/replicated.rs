@@ -186,15 +186,13 @@ impl<S: StateStore> Replicated<S> {
         Ok(outputs)
     }
 
-    /// Writes the state to `file` on this thread, and returns its size.
-    pub(super) fn save(&self, file: &StateFile) -> io::Result<u64> {
-        let view = self.state.view()?;
-        file.save(&self.checkpoint, |file| view.write(file))
-    }
-
     /// Makes the state durable on this thread, and returns the size of what was written to `file`.
     pub(super) fn store(&mut self, file: &StateFile) -> io::Result<u64> {
-        if S::IS_DURABLE { self.state.sync().map(|()| 0) } else { self.save(file) }
+        if S::IS_DURABLE {
+            return self.state.sync().map(|()| 0);
+        }
+        let view = self.state.view()?;
+        file.save(&self.checkpoint, |file| view.write(file))
     }
 }
 

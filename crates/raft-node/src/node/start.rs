@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use log::{error, info, warn};
-use raft_core::{Index, NodeId, Raft, RoleKind, Time};
+use raft_core::{Index, Raft, RoleKind, Time};
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Options, discard_damage};
 
@@ -133,12 +133,12 @@ impl<S: StateStore> Node<S> {
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
             Ok(StateBackend::new(replicated, saved_bytes, has_rejoined, &settings, file, outlets))
         })?;
-        Ok(Self::run(id, engine, dispatcher, published, progress)?)
+        Ok(Self::run(&settings, engine, dispatcher, published, progress)?)
     }
 
     /// Starts the threads that outlive the engine.
     fn run(
-        id: NodeId,
+        settings: &Settings,
         engine: Engine<StateBackend<S>>,
         dispatcher: Arc<Dispatcher<S>>,
         published: Arc<Published>,
@@ -147,7 +147,7 @@ impl<S: StateStore> Node<S> {
         dispatcher.connect(&engine.requests());
         // If a thread cannot be started, dropping this stops the others.
         let mut node = Self {
-            id,
+            id: settings.id,
             raft_address: engine.raft_address(),
             meters: engine.meters().clone(),
             events: engine.events().clone(),
@@ -157,6 +157,7 @@ impl<S: StateStore> Node<S> {
             progress,
             is_dropped: Arc::new(AtomicBool::new(false)),
             backups: Mutex::default(),
+            checks_saves: settings.checks_saves,
             threads: Vec::new(),
         };
         let (problems, timer) = (node.problems.clone(), Arc::clone(&dispatcher));

@@ -36,6 +36,8 @@ pub(super) struct Progress {
     pub(super) saved: Index,
     pub(super) is_saving: bool,
     pub(super) saves: u64,
+    /// Whether a save was read back since the start, and since the last unreadable backup.
+    pub(super) has_readable_save: bool,
 }
 
 /// The metrics of a node. They display in the Prometheus text format, so `to_string` returns the

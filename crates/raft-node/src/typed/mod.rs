@@ -17,8 +17,9 @@ use serde::de::DeserializeOwned;
 
 use self::decoding::decode;
 use self::results::{Identity, Limits, Results, Saved, Tick};
-use crate::digest::{digest_of, length_of};
+use crate::digest::{digest_of, has_empty_some, length_of};
 use crate::node::{Node, Pending};
+use crate::pending_digest::PendingDigest;
 use crate::replica::RequestError;
 use crate::settings::Settings;
 use crate::start_error::StartError;
@@ -302,6 +303,22 @@ impl<T: TypedState> StateMachine for Typed<T> {
     /// The results are left out: each version of a program encodes its own.
     fn content_digest(&self) -> io::Result<u64> {
         digest_of(&(self.state.content_digest()?, self.results.keys().collect::<Vec<_>>()))
+    }
+
+    fn pending_digest(&self) -> io::Result<PendingDigest> {
+        let Some(copy) = self.state.cheap_copy() else {
+            return self.content_digest().map(PendingDigest::ready);
+        };
+        let keys: Vec<String> = self.results.keys().map(String::from).collect();
+        Ok(PendingDigest::new(move || digest_of(&(copy.content_digest()?, keys))))
+    }
+
+    fn digest_to_preserve(&self) -> io::Result<PendingDigest> {
+        let digest = |state: &T| digest_of(&(state.content_digest()?, has_empty_some(state)));
+        match self.state.cheap_copy() {
+            Some(copy) => Ok(PendingDigest::new(move || digest(&copy))),
+            None => digest(&self.state).map(PendingDigest::ready),
+        }
     }
 }
 

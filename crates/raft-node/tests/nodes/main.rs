@@ -1,6 +1,7 @@
 //! Nodes in this process: what they save, send each other, and say when they cannot.
 
 mod backups;
+mod comparisons;
 #[allow(dead_code, reason = "only the state is tested here")]
 #[path = "../../examples/disk-map.rs"]
 mod disk_map;
@@ -11,6 +12,7 @@ mod once;
 mod pki;
 mod probe;
 mod problems;
+mod read_back;
 mod released;
 mod requests;
 mod seeded_databases;
@@ -196,8 +198,8 @@ fn a_state_is_saved_and_the_next_start_goes_on_from_there() {
         expected += &text;
         assert_eq!(cluster.write(&text), expected.len());
     }
+    wait_until("the state is saved", || cluster.nodes[&1].status().unwrap().saved.get() > 0);
     let status = cluster.nodes[&1].status().unwrap();
-    assert!(status.saved.get() > 0, "the commands were larger than the state");
     assert!(status.saved <= status.applied);
     cluster.stop(1);
     cluster.start_node(1, |_| {});

@@ -1,0 +1,137 @@
+//! Comparisons of states that are hashed in the background.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use raft_node::{Batch, StateMachine, StateStore, Typed, TypedState, View};
+use serde::{Deserialize, Serialize};
+
+use crate::probe::Gate;
+use crate::{Cluster, TIMEOUT, wait_until};
+
+/// Lets a test hold a state while it is being hashed.
+#[derive(Default)]
+struct Hashing {
+    has_begun: AtomicBool,
+    gate: Gate,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Count {
+    value: u64,
+    #[serde(skip)]
+    hashing: Arc<Hashing>,
+}
+
+impl Count {
+    fn slow_value(&self) -> u64 {
+        self.hashing.has_begun.store(true, Ordering::SeqCst);
+        self.hashing.gate.pass();
+        self.value
+    }
+}
+
+impl TypedState for Count {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, (): ()) {
+        self.value += 1;
+    }
+
+    fn cheap_copy(&self) -> Option<Self> {
+        Some(self.clone())
+    }
+
+    fn content_digest(&self) -> io::Result<u64> {
+        Ok(self.slow_value())
+    }
+}
+
+#[derive(Clone)]
+struct Machine(Count);
+
+impl StateMachine for Machine {
+    type Answer = ();
+
+    fn apply(&mut self, _: &[u8]) {
+        self.0.value += 1;
+    }
+
+    fn save(&self, file: &mut impl Write) -> io::Result<()> {
+        write!(file, "{}", self.0.value)
+    }
+
+    fn restore(file: &mut impl Read) -> io::Result<Self> {
+        let value = io::read_to_string(file)?.parse().map_err(io::Error::other)?;
+        Ok(Self(Count { value, ..Count::default() }))
+    }
+
+    fn snapshot_view(&self) -> View<'_> {
+        View::of(self.clone())
+    }
+
+    fn content_digest(&self) -> io::Result<u64> {
+        Ok(self.0.slow_value())
+    }
+}
+
+/// Has the default digest.
+struct Store(Count);
+
+impl StateStore for Store {
+    type Output = ();
+
+    fn apply_committed(&mut self, batch: &Batch<'_>) -> io::Result<Vec<()>> {
+        Ok(batch.commands().map(|_| self.0.value += 1).collect())
+    }
+
+    fn view(&self) -> io::Result<View<'_>> {
+        let copy = self.0.clone();
+        Ok(View::background(move |file| write!(file, "{}", copy.slow_value())))
+    }
+
+    fn load(&mut self, snapshot: &mut dyn Read, _: &[u8]) -> io::Result<()> {
+        self.0.value = io::read_to_string(snapshot)?.parse().map_err(io::Error::other)?;
+        Ok(())
+    }
+}
+
+/// Checks that a command completes during a comparison, and does not change its result.
+fn write_during_comparison<S: StateStore>(wrap: fn(Count) -> S) {
+    let count = Count::default();
+    let hashing = Arc::clone(&count.hashing);
+    let cluster = Cluster::of(1, move |_| wrap(count.clone()), |it| it.timeout = TIMEOUT);
+    let node = &cluster.nodes[&1];
+    let command = Typed::<Count>::encode(None, &()).unwrap();
+    node.propose(command.clone()).unwrap();
+    let expected = node.read(|state| state.content_digest().unwrap()).unwrap();
+
+    let comparison = std::thread::scope(|scope| {
+        let closed = hashing.gate.close();
+        hashing.has_begun.store(false, Ordering::SeqCst);
+        let comparison = scope.spawn(|| node.compare_states().unwrap());
+        wait_until("the state is being hashed", || hashing.has_begun.load(Ordering::SeqCst));
+
+        node.propose(command).unwrap();
+        drop(closed);
+        comparison.join().unwrap()
+    });
+    assert_eq!(comparison.digests[&node.id()].unwrap().value, expected);
+}
+
+#[test]
+fn a_comparison_blocks_no_write_to_a_store_with_a_background_view() {
+    write_during_comparison(Store);
+}
+
+#[test]
+fn a_comparison_blocks_no_write_to_a_state_machine_whose_view_is_a_copy() {
+    write_during_comparison(Machine);
+}
+
+#[test]
+fn a_comparison_blocks_no_write_to_a_typed_state_with_a_cheap_copy() {
+    write_during_comparison(Typed::new);
+}
