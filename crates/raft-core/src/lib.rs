@@ -80,7 +80,8 @@
 //!
 //! With more nodes, [`Action::Send`] goes to the network, [`Input::Message`] comes from it, and the
 //! loop waits for a message, the disk, a client or the deadline. The `counter` example runs three
-//! nodes on threads and is meant to be copied; `election` traces an election step by step.
+//! nodes on threads, and `election` traces an election step by step. `sharded-map` is a complete
+//! driver to copy: several groups on tokio, with TCP, files, snapshots and restarts.
 //!
 //! # Guarantees
 //!
