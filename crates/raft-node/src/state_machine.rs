@@ -20,8 +20,7 @@ pub trait StateMachine: Sized + Send + 'static {
     type Answer: Send + 'static;
 
     /// The version of the program's commands, which members exchange. Increase it when you add a
-    /// command, or a part of one: see [Changing commands and
-    /// states](crate#changing-commands-and-states).
+    /// command, or a part of one: see [Upgrades](crate::guide::upgrades).
     const VERSION: u16 = 0;
 
     #[doc(hidden)]

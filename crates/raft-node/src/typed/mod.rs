@@ -39,7 +39,7 @@ const USUAL_COMMAND_BYTES: usize = 512;
 /// [`Node::start_typed`].
 ///
 /// The log and the other nodes keep values of these types. Before you change the types,
-/// read [Changing commands and states](crate#changing-commands-and-states).
+/// read [Upgrades](crate::guide::upgrades).
 pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     /// A change of the state. Large data belongs in a string or in `serde_bytes`, because serde
     /// encodes a plain `Vec<u8>` one byte at a time.
