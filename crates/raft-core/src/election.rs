@@ -61,7 +61,7 @@ impl Raft {
 
         // Check-quorum: the other nodes may have elected another leader by now.
         let quorum_heard_at = self.quorum_heard_at();
-        if self.now.since(quorum_heard_at) > self.silence_timeout() {
+        if self.now.since(quorum_heard_at) > self.silence_timeout().max(self.congestion_timeout()) {
             self.backoff.on_election(self.now, &self.config);
             out.push(Action::Trace(Event::QuorumLost { term }));
             return self.become_follower(term, None, out);

@@ -255,11 +255,19 @@ impl Progress {
         }
     }
 
-    /// The size of the entries in flight; of a probe, which is one message, nothing is known.
+    /// The size of the entries in flight, without those of a probe.
     pub(crate) fn inflight_bytes(&self) -> usize {
         match &self.mode {
             Mode::Probe { .. } | Mode::Snapshot => 0,
             Mode::Replicate(inflight) => inflight.bytes,
+        }
+    }
+
+    /// Like [`Progress::inflight_bytes`], but includes a large probe.
+    pub(crate) fn unacknowledged_bytes(&self) -> usize {
+        match self.mode {
+            Mode::Probe { large: Some((_, bytes)), .. } => bytes,
+            _ => self.inflight_bytes(),
         }
     }
 

@@ -62,3 +62,33 @@ fn bytes_from_another_node_than_the_leader_postpone_no_election() {
 
     assert_eq!(cluster.status(n(2)).role, RoleKind::PreCandidate);
 }
+
+#[test]
+fn a_leader_waits_longer_for_responses_only_while_large_appends_are_in_flight() {
+    for (bytes, role) in [(100, RoleKind::Follower), (200_000, RoleKind::Leader)] {
+        let mut cluster = led_by_1();
+        cluster.propose(n(1), &[&"x".repeat(bytes)]);
+        cluster.persist_everywhere();
+
+        cluster.advance(8 * STEP);
+        assert_eq!(cluster.status(n(1)).role, role, "{bytes} bytes");
+
+        cluster.advance(40 * STEP);
+        assert_ne!(cluster.status(n(1)).role, RoleKind::Leader);
+    }
+}
+
+#[test]
+fn a_follower_that_has_timed_out_supports_no_election_once_bytes_arrive_again() {
+    let mut cluster = led_by_1();
+    let term = cluster.status(n(1)).term;
+    cluster.cut_between(&[2], &[3]);
+    trickle(&mut cluster, 1, &[3]);
+    trickle(&mut cluster, 1, &[2]);
+    cluster.heal();
+
+    trickle(&mut cluster, 1, &[2]);
+    cluster.settle_among(&[n(2), n(3)]);
+
+    assert_eq!(cluster.status(n(3)).term, term);
+}

@@ -10,6 +10,10 @@ const PONGS_PER_SILENCE: u32 = 3;
 /// bytes. On a congested link, TCP delivers nothing while it replaces a lost packet.
 const STALLS_PER_SILENCE: u32 = 5;
 
+/// The allowed stall grows by this multiple of the time for which the frame has been arriving. So
+/// only a link that has proven to be slow can delay a failover by much.
+const STALL_GROWTH: u32 = 4;
+
 /// What the reader has found after one read, which may have timed out.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Received {
@@ -24,13 +28,14 @@ pub(crate) struct Received {
 pub(crate) struct ReadProgress {
     keepalive_interval: Duration,
     last_pong: Instant,
-    /// When to report the incomplete frame next, if there is one.
-    next_report: Option<Instant>,
+    /// When the incomplete frame began, if there is one.
+    frame_start: Option<Instant>,
+    last_report: Instant,
 }
 
 impl ReadProgress {
     pub(crate) fn new(now: Instant, keepalive_interval: Duration) -> Self {
-        Self { keepalive_interval, last_pong: now, next_report: None }
+        Self { keepalive_interval, last_pong: now, frame_start: None, last_report: now }
     }
 
     /// Returns true if the peer needs a pong. Those without a ping are rare, because they distort
@@ -59,17 +64,22 @@ impl ReadProgress {
         silence_timeout: Duration,
     ) -> bool {
         if received.message || !received.partial_frame {
-            self.next_report = None;
+            self.frame_start = None;
         }
-        if !received.partial_frame || received.silence > silence_timeout / STALLS_PER_SILENCE {
+        if !received.partial_frame {
+            return false;
+        }
+
+        let frame_start = *self.frame_start.get_or_insert(now);
+        let arrived_for = (now - frame_start).saturating_sub(received.silence);
+        if received.silence > silence_timeout / STALLS_PER_SILENCE + arrived_for * STALL_GROWTH {
             return false;
         }
 
         // On a fast link, the frame is complete before its first report.
-        let next_report = self.next_report.get_or_insert(now + self.keepalive_interval);
-        let is_due = now >= *next_report;
+        let is_due = now >= self.last_report.max(frame_start) + self.keepalive_interval;
         if is_due {
-            *next_report = now + self.keepalive_interval;
+            self.last_report = now;
         }
         is_due
     }
@@ -97,10 +107,16 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_reported_while_it_grows_and_for_a_second_after_it_has_stalled() {
+    fn a_frame_is_reported_while_it_grows_and_may_stall_for_longer_the_slower_it_is() {
         let growing = Received { partial_frame: true, ..Received::default() };
         assert_eq!(count(|_| growing), (2, 199));
         assert_eq!(count(|silence| Received { silence, ..growing }), (0, 40));
+
+        let stalls_later = |elapsed: Duration| Received {
+            silence: elapsed.saturating_sub(20 * INTERVAL),
+            ..growing
+        };
+        assert_eq!(count(stalls_later), (0, 20 + 40 + 80));
     }
 
     #[test]
