@@ -237,8 +237,8 @@ impl Raft {
     }
 
     /// Returns how long this node waits for a step that needs a disk, such as a transfer of
-    /// leadership. On fast hardware, that is [`Config::election_timeout_max`]. The timeout is longer
-    /// after repeated elections, and at a leader whose commits are slow.
+    /// leadership. On fast hardware, that is [`Config::election_timeout_max`]. The timeout is
+    /// longer after repeated elections, and at a leader whose commits are slow.
     pub fn progress_timeout(&self) -> Duration {
         let allowance = match &self.role {
             Role::Leader(leader) => leader.commit_time.allowance(),
