@@ -70,8 +70,9 @@ pub struct Settings {
     /// times. A durable state is synced after this size alone. Default: 16 MiB.
     pub save_after_bytes: u64,
     /// Whether every backup, and the first save after each start, is read back before it replaces
-    /// the previous one. That needs memory for a second copy of the state. It has no effect on a
-    /// state that implements [`StateStore`](crate::StateStore) directly. Default: true.
+    /// the previous one. That needs memory for a second copy of the state. It applies to a typed
+    /// state, and to a [self-contained](crate::StateMachine::IS_SELF_CONTAINED) state machine.
+    /// Default: true.
     pub checks_saves: bool,
     /// The size of the commands that are queued in memory for a slow state machine. Further ones
     /// wait in the log on disk. Default: 64 MiB.

@@ -23,6 +23,11 @@ pub trait StateMachine: Sized + Send + 'static {
     /// command, or a part of one: see [Upgrades](crate::guide::upgrades).
     const VERSION: u16 = 0;
 
+    /// Whether the node may [restore](Self::restore) a second state beside the running one, and
+    /// drop it, to [check a save](crate::Settings::checks_saves). Set it unless that would affect
+    /// something outside of that state, such as a global variable or a file.
+    const IS_SELF_CONTAINED: bool = false;
+
     #[doc(hidden)]
     const TYPED: Option<TypedHooks<Self, Self::Answer>> = None;
 
@@ -51,8 +56,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// If writing to `file` fails.
     fn save(&self, file: &mut impl Write) -> io::Result<()>;
 
-    /// Reads a snapshot that [`save`](Self::save) wrote, on this node or another. The node also
-    /// calls it to [check a save](crate::Settings::checks_saves), and then drops the result.
+    /// Reads a snapshot that [`save`](Self::save) wrote, on this node or another.
     ///
     /// # Errors
     ///

@@ -154,10 +154,14 @@ impl<S: StateMachine> StateStore for S {
     type Output = S::Answer;
     const VERSION: u16 = <S as StateMachine>::VERSION;
     const TYPED: Option<TypedHooks<Self, Self::Output>> = <S as StateMachine>::TYPED;
-    const READ_BACK: Option<ReadBackHooks<Self>> = Some(ReadBackHooks {
-        restore: |mut snapshot| S::restore(&mut snapshot).map(Box::new),
-        digest: S::digest_to_preserve,
-    });
+    const READ_BACK: Option<ReadBackHooks<Self>> = if S::IS_SELF_CONTAINED {
+        Some(ReadBackHooks {
+            restore: |mut snapshot| S::restore(&mut snapshot).map(Box::new),
+            digest: S::digest_to_preserve,
+        })
+    } else {
+        None
+    };
 
     fn required_version(command: &[u8]) -> u16 {
         <S as StateMachine>::required_version(command)

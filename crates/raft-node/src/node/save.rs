@@ -3,8 +3,8 @@
 //! A file that cannot be restored is discarded. One that is restored with another digest is kept
 //! and reported, because the digest may cover something that the program does not save on purpose.
 //!
-//! Only a `StateMachine` is read back. Any other state is loaded in place, so the node cannot
-//! create a second one.
+//! Only a self-contained `StateMachine` is read back. Restoring any other state could overwrite
+//! the running one.
 
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -247,6 +247,7 @@ fn write<W: Write + ?Sized>(file: &mut W, value: &impl Serialize) -> io::Result<
 impl<T: TypedState> StateMachine for Typed<T> {
     type Answer = Result<T::Output, RequestError>;
 
+    const IS_SELF_CONTAINED: bool = true;
     const VERSION: u16 = T::VERSION;
     const TYPED: Option<TypedHooks<Self, Self::Answer>> = Some(TypedHooks {
         inspect: Self::inspect,

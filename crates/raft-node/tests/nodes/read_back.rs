@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, Weak};
 
 use raft_node::{NodeId, Problem, ProblemHandler, StateMachine, StateStore, Typed, TypedState};
 use serde::{Deserialize, Serialize};
@@ -179,6 +180,7 @@ struct Letters(Vec<u8>);
 
 impl StateMachine for Letters {
     type Answer = ();
+    const IS_SELF_CONTAINED: bool = true;
 
     fn apply(&mut self, command: &[u8]) {
         self.0.extend(command);
@@ -207,4 +209,45 @@ fn a_loss_or_a_panic_in_restore_is_reported_but_another_order_is_not() {
     assert!(problem_after(b"abc").is_none());
     assert!(matches!(problem_after(b"abc?"), Some(Problem::SaveDiffers)));
     assert!(matches!(problem_after(b"abc!"), Some(Problem::SaveUnreadable(_))));
+}
+
+/// How the rest of a program finds the current [`Published`] state.
+static CURRENT: Mutex<Weak<Mutex<Vec<u8>>>> = Mutex::new(Weak::new());
+
+struct Published(Arc<Mutex<Vec<u8>>>);
+
+impl Published {
+    fn new(text: Vec<u8>) -> Self {
+        let text = Arc::new(Mutex::new(text));
+        *CURRENT.lock().unwrap() = Arc::downgrade(&text);
+        Self(text)
+    }
+}
+
+impl StateMachine for Published {
+    type Answer = ();
+
+    fn apply(&mut self, command: &[u8]) {
+        self.0.lock().unwrap().extend(command);
+    }
+
+    fn save(&self, file: &mut impl Write) -> io::Result<()> {
+        file.write_all(&self.0.lock().unwrap())
+    }
+
+    fn restore(file: &mut impl Read) -> io::Result<Self> {
+        Ok(Self::new(io::read_to_string(file)?.into_bytes()))
+    }
+}
+
+#[test]
+fn a_restore_with_side_effects_is_not_called_for_a_check() {
+    let (cluster, _) = single_node(|| Published::new(Vec::new()));
+    let node = &cluster.nodes[&1];
+    node.propose(b"a").unwrap();
+    node.backup(cluster.dir(9)).unwrap();
+    node.propose(b"b").unwrap();
+
+    let current = CURRENT.lock().unwrap().upgrade().expect("the running state is published");
+    assert_eq!(*current.lock().unwrap(), b"ab");
 }
