@@ -29,7 +29,7 @@ const MAX_AGE: Duration = Duration::from_mins(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// The index after which the states were hashed.
+    /// The index after which the states were hashed, or zero if no member has reported.
     pub index: Index,
     /// The digest of each member, or `None` if it has not reported in time.
     pub digests: BTreeMap<NodeId, Option<StateDigest>>,
@@ -65,6 +65,14 @@ impl fmt::Display for Comparison {
         if self.is_equal() {
             return write!(f, "all states are equal at index {}", self.index);
         }
+        if self.digests.values().all(Option::is_none) {
+            return write!(
+                f,
+                "the states were not all compared: no member has reported in time. A large state \
+                 needs `compare_states_within`"
+            );
+        }
+
         let verdict = if self.has_diverged() { "differ" } else { "were not all compared" };
         write!(f, "the states {verdict} at index {}", self.index)?;
         self.digests.iter().try_for_each(|(id, digest)| match digest {
@@ -117,24 +125,36 @@ impl<S: StateStore> Node<S> {
     ///
     /// Commands continue meanwhile if the state has a background view: see
     /// [`StateStore::pending_digest`]. A member that is down, or needs longer than
-    /// [`Settings::timeout`](crate::Settings::timeout), has no digest.
+    /// [`Settings::timeout`](crate::Settings::timeout), has no digest. For a large state, use
+    /// [`compare_states_within`](Self::compare_states_within).
     ///
     /// # Errors
     ///
     /// If there is no leader, or a member may run a release of this crate without this call.
     pub fn compare_states(&self) -> Result<Comparison, RequestError> {
-        let (id, deadline) = (seed(self.id), self.dispatcher.deadline());
+        self.compare_states_within(self.dispatcher.timeout())
+    }
+
+    /// Like [`compare_states`](Self::compare_states), but waits up to `timeout` for the digests.
+    /// A member that needs longer still finishes its hash, so an immediate retry adds to its load.
+    ///
+    /// # Errors
+    ///
+    /// As for `compare_states`.
+    pub fn compare_states_within(&self, timeout: Duration) -> Result<Comparison, RequestError> {
+        let begun = Instant::now();
+        let id = seed(self.id);
         let command = Message::Request { id, unix_seconds: unix_seconds() }.command()?;
         let (sender, reports) = mpsc::channel();
         self.dispatcher.expect_reports(id, Some(sender));
-        let request = (Call::Write(command), Route::Submitted, deadline);
+        let request = (Call::Write(command), Route::Submitted, self.dispatcher.deadline());
         let compared = self.request(request, |_| Ok(())).wait().map(|()| {
             let members = self.published.current().members.into_keys();
             let mut comparison =
                 Comparison { index: Index::ZERO, digests: members.map(|id| (id, None)).collect() };
             while comparison.digests.values().any(Option::is_none)
                 && let Ok(Report { member, index, digest, .. }) =
-                    reports.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+                    reports.recv_timeout(timeout.saturating_sub(begun.elapsed()))
             {
                 comparison.index = Index::new(index);
                 comparison.digests.insert(NodeId::new(member), Some(digest));

@@ -148,6 +148,10 @@ impl<S: StateStore> Dispatcher<S> {
         Instant::now() + self.timeout
     }
 
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Begins a request: see [`Job::new`].
     pub(super) fn begin<T>(
         self: &Arc<Self>,

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use raft_node::{Batch, StateMachine, StateStore, Typed, TypedState, View};
 use serde::{Deserialize, Serialize};
@@ -134,4 +135,28 @@ fn a_comparison_blocks_no_write_to_a_state_machine_whose_view_is_a_copy() {
 #[test]
 fn a_comparison_blocks_no_write_to_a_typed_state_with_a_cheap_copy() {
     write_during_comparison(Typed::new);
+}
+
+#[test]
+fn a_comparison_can_wait_longer_than_a_request() {
+    let count = Count::default();
+    let hashing = Arc::clone(&count.hashing);
+    let empty = move |_: &_| Store(count.clone());
+    let cluster = Cluster::of(1, empty, |it| it.timeout = Duration::from_secs(1));
+    let node = &cluster.nodes[&1];
+
+    // On a busy machine, any request may miss the short timeout.
+    wait_until("only the longer comparison has a digest", || {
+        std::thread::scope(|scope| {
+            let closed = hashing.gate.close();
+            let long = scope.spawn(|| node.compare_states_within(TIMEOUT / 4));
+
+            // Two calls in a row hold the hash for twice the request timeout.
+            let are_incomplete = (0..2).all(|_| {
+                node.compare_states().is_ok_and(|it| it.to_string().contains("no member has"))
+            });
+            drop(closed);
+            long.join().unwrap().is_ok_and(|it| it.is_equal()) && are_incomplete
+        })
+    });
 }
