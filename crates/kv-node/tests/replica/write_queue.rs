@@ -119,7 +119,8 @@ fn queued_writes_fail_as_not_applied_when_the_leader_rejects_writes() {
     let fill = |cluster: &mut Cluster| cluster.set_room(1, Room::Low);
     let depose = |cluster: &mut Cluster| {
         cluster.cut_off(1);
-        cluster.pass(Duration::from_secs(1));
+        // A leader with large appends in flight allows for a congested link.
+        cluster.pass(Duration::from_millis(2500));
     };
     for trouble in [&stop as &dyn Fn(&mut Cluster), &fill, &depose] {
         let mut cluster = flooded(4);

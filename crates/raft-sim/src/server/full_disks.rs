@@ -85,7 +85,9 @@ mod tests {
         for _ in 0..puts {
             world.ask_of(leader, What::Write(put), second)?;
         }
-        world.pass(second)?;
+        while world.leader().is_some() {
+            world.happen()?;
+        }
         // The others cannot reach each other, so neither of them is elected.
         world.network.heal(all);
         world.network.cut(Links::between(|from| from != leader, |to| to != leader));
