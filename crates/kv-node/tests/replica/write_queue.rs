@@ -114,6 +114,37 @@ fn a_write_that_is_queued_at_its_deadline_times_out_and_is_never_applied() {
 }
 
 #[test]
+fn a_long_pause_of_the_disk_fails_no_queued_write() {
+    let mut cluster = Cluster::new(1).led_by(1);
+    cluster.hold_disk(1);
+    (100..112).for_each(|request| cluster.put_from(1, GREEDY, request, MIB));
+
+    cluster.pass(Duration::from_millis(4500));
+    cluster.set_sync_time(1, 20);
+    cluster.release_disk(1);
+    cluster.pass(Duration::from_millis(400));
+
+    assert!((100..112).all(|request| cluster.answer(1, request).is_ok()));
+}
+
+#[test]
+fn under_a_lasting_overload_the_disk_works_for_writes_that_succeed() {
+    let mut cluster = Cluster::new(1).led_by(1);
+    cluster.set_sync_time(1, 500);
+
+    // That is twice what the window lets through.
+    for request in 0..120 {
+        cluster.put_from(1, GREEDY, request, MIB);
+        cluster.pass(Duration::from_millis(125));
+    }
+
+    let late = 40..75;
+    let errors: Vec<_> = late.clone().filter_map(|it| cluster.answer(1, it).err()).collect();
+    assert!(errors.len() + 15 <= late.count(), "{errors:?}");
+    assert!(errors.iter().all(|error| error.outcome() == Outcome::NotApplied), "{errors:?}");
+}
+
+#[test]
 fn queued_writes_fail_as_not_applied_when_the_leader_rejects_writes() {
     let stop = |cluster: &mut Cluster| cluster.stop(1);
     let fill = |cluster: &mut Cluster| cluster.set_room(1, Room::Low);

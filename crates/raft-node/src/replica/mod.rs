@@ -42,6 +42,7 @@ mod full_peers;
 pub mod log_retention;
 mod member_change;
 mod pending;
+mod queue_pace;
 mod removal_check;
 mod requests;
 mod slow_disk;

@@ -9,7 +9,8 @@
 //! with the time that a small write takes when it has the log to itself.
 //!
 //! A write is checked when it leaves the queue. Until then it has had no effect, so it fails as
-//! *not applied* if its deadline passes, the queue overflows, or the node stops leading.
+//! *not applied* if its deadline passes, the queue overflows, or the node stops leading. The queue
+//! overflows if it has too many bytes, or more writes than it can serve before their deadlines.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use pacing::FairQueue;
 use raft_core::{Command, Entries, Index, Time};
 
+use super::queue_pace::QueuePace;
 use super::requests::LONGEST_TIMEOUT;
 use super::{Application, Call, Deadline, Effect, Replica, Request, RequestError};
 
@@ -61,6 +63,7 @@ pub(super) struct WriteQueue<W> {
     /// The commit times of the latest such writes. The shortest counts, so that a stall does not.
     commit_times: VecDeque<Duration>,
     growth: u32,
+    pace: QueuePace,
     /// The size of the writes that have passed the queue since one has left it.
     express_bytes: u64,
     next_check: Time,
@@ -101,6 +104,7 @@ impl<W> Default for WriteQueue<W> {
             sampled: None,
             commit_times: VecDeque::new(),
             growth: 1,
+            pace: QueuePace::default(),
             express_bytes: 0,
             next_check: Time::ZERO,
             next_wake: None,
@@ -246,6 +250,7 @@ impl<A: Application> Replica<A> {
         self.write_queue.next_wake = None;
         self.follow_extra_bytes();
         if self.write_queue.waiting.is_empty() {
+            self.write_queue.pace = QueuePace::default();
             return;
         }
         if now >= self.write_queue.next_check {
@@ -261,8 +266,16 @@ impl<A: Application> Replica<A> {
                 self.time_out(now, write, effects);
                 continue;
             }
-            self.write_queue.express_bytes = 0;
+            if self.must_give_way(now, write.deadline) {
+                self.fail(write.waiter, RequestError::Busy, effects);
+                continue;
+            }
+
             let QueuedWrite { waiter, command, deadline } = write;
+            let bytes = self.application.extra_bytes(&waiter).saturating_add(command.len() as u64);
+            self.write_queue.pace.on_released(now, bytes, self.window_bytes());
+            self.write_queue.express_bytes = 0;
+
             let timeout = deadline.expires_at.since(now);
             self.on_request(now, Request { waiter, timeout, call: Call::Write(command) }, effects);
         }
@@ -279,6 +292,22 @@ impl<A: Application> Replica<A> {
         queue.next_wake = (!queue.waiting.is_empty()).then_some(wake);
     }
 
+    /// Returns true if a write's turn has come too late, and other writes can fill the window.
+    /// Under a lasting overload, every write would otherwise enter the log just before its
+    /// deadline, and none would succeed.
+    fn must_give_way(&self, now: Time, deadline: Deadline) -> bool {
+        let waited = now.since(deadline.asked_at);
+        let left = deadline.expires_at.since(now);
+
+        // The second round is a margin, because rounds vary.
+        let is_late = left < waited && left < 2 * self.write_queue.pace.round();
+        is_late && self.write_queue.waiting.bytes() as u64 >= self.window_bytes()
+    }
+
+    fn window_bytes(&self) -> u64 {
+        self.backlog.window_bytes().saturating_mul(self.write_queue.growth.into())
+    }
+
     fn time_out(&self, now: Time, write: QueuedWrite<A::Waiter>, effects: &mut Vec<Effect<A>>) {
         let waited = now.since(write.deadline.asked_at);
         self.fail(write.waiter, RequestError::TimedOut { waited, may_be_applied: false }, effects);
@@ -287,10 +316,9 @@ impl<A: Application> Replica<A> {
     /// Returns true if further writes must wait. A node that rejects writes does so without delay,
     /// and the deletions that a full disk needs must not wait for entries that it blocks.
     fn is_window_full(&self) -> bool {
-        let WriteQueue { logged_bytes, proposed_bytes, growth, .. } = self.write_queue;
-        let window_bytes = self.backlog.window_bytes().saturating_mul(growth.into());
+        let WriteQueue { logged_bytes, proposed_bytes, .. } = self.write_queue;
         let bytes = logged_bytes + proposed_bytes + self.backlog.queued_bytes();
-        bytes.saturating_add(self.write_queue.extra_bytes()) >= window_bytes
+        bytes.saturating_add(self.write_queue.extra_bytes()) >= self.window_bytes()
             && self.is_active_leader()
             && !self.lacks_space()
             && !self.backlog.is_overloaded()
