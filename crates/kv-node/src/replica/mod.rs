@@ -586,9 +586,9 @@ impl Application for KvApplication {
         self.ticks.follow_log(Index::new(self.last_index), last, has_queued_writes);
     }
 
-    fn may_redirect(&self, query: &Query) -> bool {
+    fn redirect_after(&self, query: &Query, timeout: Duration) -> Duration {
         // An inspection, such as a readiness probe, is about this node's own state.
-        !matches!(query, Query::Inspect(..))
+        if matches!(query, Query::Inspect(..)) { timeout } else { Duration::ZERO }
     }
 
     fn due_change(&mut self, now: Time, members: &ClusterConfig) -> Option<ConfigChange> {

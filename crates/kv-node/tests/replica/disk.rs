@@ -264,8 +264,6 @@ fn nodes_with_little_space_accept_the_first_entry_of_a_leader_before_a_refused_c
     cluster.answer(leader, 2).expect("it is committed when there is room");
 }
 
-/// A follower with a full disk stays behind until it has space. A read there must not wait for its
-/// whole timeout, because the leader can answer it.
 #[test]
 fn a_probe_of_a_follower_that_is_behind_waits_until_its_deadline() {
     let mut cluster = Cluster::with_leader(1);
@@ -280,6 +278,8 @@ fn a_probe_of_a_follower_that_is_behind_waits_until_its_deadline() {
     assert!(cluster.wait_for_answer(2, 0) >= timeout);
 }
 
+/// A follower with a full disk stays behind until it has space. A read there must not wait for its
+/// whole timeout, because the leader can answer it.
 #[test]
 fn a_read_on_a_follower_that_cannot_catch_up_is_redirected() {
     let mut cluster = Cluster::with_leader(1);

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::{
     ClusterConfig, Command, Message, NodeId, Raft, Rejection, RoleChange, RoleKind, Time,
@@ -153,9 +154,10 @@ impl<S: StateStore> Application for InLoop<S> {
         Response::Failed(why)
     }
 
-    /// A read runs the program's code on this node's state.
-    fn may_redirect(&self, _: &Query) -> bool {
-        false
+    /// A read runs the program's code on this node's state, so it waits for that. But programs
+    /// rely on the error that names the leader, which must arrive before the request times out.
+    fn redirect_after(&self, _: &Query, timeout: Duration) -> Duration {
+        timeout / 10 * 9
     }
 
     /// A member with a full disk must be replaceable.

@@ -143,7 +143,8 @@ impl<S: StateStore> Node<S> {
     ///
     /// # Errors
     ///
-    /// If there is no leader, this node does not catch up within the timeout, or `read` panics.
+    /// If there is no leader, this node stays behind for most of the timeout, the request times
+    /// out, or `read` panics.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,

@@ -117,11 +117,10 @@ pub trait Application: Debug + Send + 'static {
     /// that was passed to the state machine, and whether writes wait for their [turn](Self::flow).
     fn writes_committed(&mut self, _last: Index, _has_queued_writes: bool) {}
 
-    /// Returns whether the leader could serve this linearizable read instead. If so, a follower
-    /// that stays behind for four election timeouts fails it with [`RequestError::Elsewhere`].
-    /// Otherwise the read waits until its deadline.
-    fn may_redirect(&self, _query: &Self::Query) -> bool {
-        true
+    /// Returns how much of its timeout a linearizable read waits on a follower that is behind,
+    /// before it fails with [`RequestError::Elsewhere`]. The minimum is four election timeouts.
+    fn redirect_after(&self, _query: &Self::Query, _timeout: Duration) -> Duration {
+        Duration::ZERO
     }
 
     /// Called in place of [`due_command`](Self::due_command) while full disks reject ordinary

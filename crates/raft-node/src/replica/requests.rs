@@ -62,11 +62,12 @@ impl<A: Application> Replica<A> {
             }
             // Lease reads are not enabled: they get the stronger guarantee of a confirmed read.
             Call::Read(query) => {
-                let may_redirect = !self.was_leader && self.application.may_redirect(&query);
+                let min_wait = FOLLOWER_READ_TIMEOUTS * self.election_timeout_max;
+                let wait = self.application.redirect_after(&query, timeout).max(min_wait);
+
                 let ticket = self.pending.add(waiter, now, timeout, RequestKind::Read(query));
-                if may_redirect {
-                    let timeout = FOLLOWER_READ_TIMEOUTS * self.election_timeout_max;
-                    self.pending.redirect_at(ticket, now + timeout);
+                if !self.was_leader {
+                    self.pending.redirect_at(ticket, now + wait);
                 }
                 self.step(now, Input::Read(ticket, ReadMode::Confirmed), effects);
             }

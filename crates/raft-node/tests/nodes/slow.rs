@@ -32,7 +32,7 @@ fn the_commands_for_a_slow_follower_wait_on_its_disk() {
 }
 
 #[test]
-fn a_read_on_a_slow_follower_waits_until_its_deadline() {
+fn a_read_on_a_slow_follower_waits_for_it_to_catch_up() {
     let election_timeout = Duration::from_millis(300);
     let (cluster, controls) = probes(3, |settings| {
         settings.timeout = TIMEOUT;
@@ -58,6 +58,36 @@ fn a_read_on_a_slow_follower_waits_until_its_deadline() {
     drop(closed);
 
     assert_eq!(read.wait(), Ok(5));
+}
+
+/// Programs send such a read to the node that the error names.
+#[test]
+fn a_read_on_a_follower_that_stays_behind_names_the_leader() {
+    let election_timeout = Duration::from_millis(300);
+    let (cluster, controls) = probes(3, |settings| {
+        settings.timeout = TIMEOUT;
+        settings.max_queued_bytes = 1;
+        if settings.id.get() == 3 {
+            settings.never_leads = true;
+            settings.timeout = 5 * election_timeout;
+            settings.heartbeat_interval = election_timeout / 10;
+            settings.election_timeout = (election_timeout / 10 * 9, election_timeout);
+        }
+    });
+    let follower = &cluster.nodes[&3];
+    wait_until("it serves reads", || follower.read(|_| ()).is_ok());
+
+    let _closed = controls[2].apply.close();
+    for _ in 0..5 {
+        let (_, index) = cluster.nodes[&1].submit(b"x").wait().unwrap();
+        let is_stored = || follower.status().is_ok_and(|it| it.node.raft.durable >= index);
+        wait_until("it stores that", is_stored);
+    }
+
+    // On a busy machine, the timeout may come first.
+    wait_until("it names the leader", || {
+        matches!(follower.read(|_| ()), Err(raft_node::RequestError::Elsewhere(_)))
+    });
 }
 
 #[test]
