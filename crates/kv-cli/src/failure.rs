@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     Incomplete(String),
     /// A command did a part of its work. Contains how to do the rest.
     Partial(Box<Failure>, String),
+    /// An alarm has rejected a write. Contains the cause of the alarm and its remedy.
+    Alarm(Box<Failure>, String),
     /// A migration has failed after it started, so the cluster rejects other writes.
     Unfinished(Box<Failure>),
     /// The cluster can neither read nor write, according to its status.
@@ -87,7 +89,9 @@ impl Failure {
             Self::Save(_) | Self::Source(_) | Self::NoQuorum | Self::Lost | Self::Interrupted => {
                 ExitCode::Unavailable
             }
-            Self::Partial(failure, _) | Self::Unfinished(failure) => failure.exit_code(),
+            Self::Partial(failure, _) | Self::Alarm(failure, _) | Self::Unfinished(failure) => {
+                failure.exit_code()
+            }
             // The command ran, but the caller cannot see its result.
             Self::Output(_) | Self::Program(_) => ExitCode::Unknown,
         }
@@ -130,6 +134,7 @@ impl fmt::Display for Failure {
                 Self::Comparison(found) => write!(f, "{found}; {rest}"),
                 _ => write!(f, "{failure}; {rest}"),
             },
+            Self::Alarm(failure, cause) => write!(f, "{failure}\nCause: {cause}"),
             Self::Unfinished(failure) => write!(
                 f,
                 "{failure}\nThe import is unfinished, and the cluster rejects other writes. Run \

@@ -1,5 +1,6 @@
 //! Commands that inspect and administer the cluster.
 
+pub(crate) mod alarm;
 pub(crate) mod certificate;
 pub(crate) mod demo;
 pub(crate) mod doctor;

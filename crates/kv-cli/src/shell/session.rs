@@ -19,7 +19,8 @@ use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    certificate, demo, doctor, keyring, leader, members, refresh, settings, status, top, trace,
+    alarm, certificate, demo, doctor, keyring, leader, members, refresh, settings, status, top,
+    trace,
 };
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
@@ -204,7 +205,7 @@ impl Session {
         };
         // Printed before any message on standard error.
         written(out.flush())?;
-        code.map(|()| 0)
+        code.map(|()| 0).map_err(|failure| alarm::explain(failure, &mut self.client))
     }
 
     /// Returns a client for commands that need threads in the background.

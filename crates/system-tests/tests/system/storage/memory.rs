@@ -69,8 +69,13 @@ fn the_smallest_voter_is_named_and_limits_the_keys_only_while_it_runs() {
     let keys = fill(&mut client, 4000, b"", "NOSPACE");
     assert!((1900..3000).contains(&keys), "{keys}");
     cluster.wait_for_log(cluster.leader(), "memory that node 3 has");
-    let status = programs::cli(&cluster.endpoints()).arg("status").output().unwrap();
-    assert!(format!("{status:?}").contains("node 3 allows 8.0 MiB"), "{status:?}");
+    for command in [["status"].as_slice(), &["put", "key", "value"]] {
+        // The leader's metrics are omitted if they are late.
+        wait_until("kv-cli to name the voter", || {
+            let output = programs::cli(&cluster.endpoints()).args(command).output().unwrap();
+            format!("{output:?}").contains("node 3 allows 8.0 MiB")
+        });
+    }
 
     // The follower must drop the limit too, because it may be the next leader.
     cluster.kill(3);

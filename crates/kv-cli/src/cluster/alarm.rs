@@ -1,0 +1,27 @@
+//! Adds the cause of the `NOSPACE` alarm to the error of a write that the alarm has rejected.
+//!
+//! The error is a replicated result, so a node cannot add which limit was reached, or whose.
+
+use kv_client::Client;
+use kv_client::kv_proto::RpcError;
+use kv_client::kv_proto::admin::Alarm;
+use kv_doctor::{State, Verdict};
+
+use super::health;
+use crate::failure::Failure;
+
+/// Returns the failure unchanged if it has another reason, or if the cause cannot be found.
+pub(crate) fn explain(failure: Failure, client: &mut Client) -> Failure {
+    let Failure::Write(error) = &failure else { return failure };
+    if error.rpc_error() != Some(RpcError::Alarm(Alarm::NoSpace)) {
+        return failure;
+    }
+
+    let Ok(seen) = health::observe(client) else { return failure };
+    let findings = Verdict::of(&seen).findings;
+    let Some(cause) = findings.iter().find(|it| it.effect == State::RejectsWrites) else {
+        return failure;
+    };
+
+    Failure::Alarm(Box::new(failure), format!("{}; {}", cause.problem, cause.remedy))
+}
