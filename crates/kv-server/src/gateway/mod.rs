@@ -258,3 +258,15 @@ impl Node for GatewayEntrance {
         self.shared.settings.get(setting)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::TimingMode;
+
+    #[test]
+    fn a_request_has_at_least_the_seven_seconds_of_etcd() {
+        assert_eq!(request_timeout(&TimingMode::Fast.timing()), Duration::from_secs(7));
+        assert_eq!(request_timeout(&TimingMode::Debug.timing()), Duration::from_secs(11));
+    }
+}
