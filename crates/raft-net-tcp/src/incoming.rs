@@ -2,7 +2,7 @@
 //! which performs the handshake, then reads messages and answers pings, or receives a snapshot.
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -418,7 +418,7 @@ fn read_messages(
             tell(link.peer);
         }
 
-        match frames.fill(&mut stream) {
+        match frames.fill(&mut Stepwise(stream)) {
             Ok(0) => return CloseReason::Closed,
             Ok(count) => {
                 link.counters.received_bytes.add(count);
@@ -428,6 +428,16 @@ fn read_messages(
             Err(error) if handshake::is_interruption(&error) => silence += interval,
             Err(error) => return CloseReason::Io(error),
         }
+    }
+}
+
+/// A reader that also returns in the middle of a TLS record. On a slow link, one record takes
+/// longer than an election timeout, and its progress must be reported meanwhile.
+struct Stepwise<'a>(&'a dyn Transport);
+
+impl Read for Stepwise<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.receive_step(buffer)
     }
 }
 

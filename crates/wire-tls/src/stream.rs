@@ -127,6 +127,38 @@ impl Stream {
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
+    /// Returns the outcome of a read, or `None` if that needs more bytes from the socket.
+    fn take_plaintext(&self, input: &mut Input, buffer: &mut [u8]) -> Option<io::Result<usize>> {
+        // Requests that were sent before the revocation, but not read yet, are dropped too.
+        if let Some(why) = self.distrust.get() {
+            return Some(Err(why.clone().into()));
+        }
+        if input.plaintext.is_empty() {
+            let end = input.end.clone()?;
+            return Some(end.map(|()| 0).map_err(Into::into));
+        }
+
+        let outcome = input.plaintext.read(buffer);
+        if input.plaintext.is_empty() {
+            input.plaintext.clear();
+            input.plaintext.shrink_to(KEPT_BYTES);
+        }
+        Some(outcome)
+    }
+
+    /// Reads the socket once, and decrypts the records that are complete.
+    fn read_socket(&self, input: &mut Input) -> io::Result<()> {
+        #[expect(clippy::large_stack_arrays, reason = "an idle connection keeps no buffer")]
+        let mut ciphertext = [0; CHUNK_BYTES];
+        match (&*self.socket).read(&mut ciphertext)? {
+            // Many clients close without saying so in TLS. Every protocol above has lengths, so it
+            // notices a truncated message.
+            0 => input.end = Some(Ok(())),
+            count => self.decrypt(&ciphertext[..count], input),
+        }
+        Ok(())
+    }
+
     fn decrypt(&self, mut ciphertext: &[u8], input: &mut Input) {
         let mut session = lock(&self.session);
         loop {
@@ -201,30 +233,21 @@ impl Transport for Stream {
     fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut input = lock(&self.input);
         loop {
-            // Requests that were sent before the revocation, but not read yet, are dropped too.
-            if let Some(why) = self.distrust.get() {
-                return Err(why.clone().into());
+            if let Some(outcome) = self.take_plaintext(&mut input, buffer) {
+                return outcome;
             }
-            if !input.plaintext.is_empty() {
-                let count = input.plaintext.read(buffer)?;
-                if input.plaintext.is_empty() {
-                    input.plaintext.clear();
-                    input.plaintext.shrink_to(KEPT_BYTES);
-                }
-                return Ok(count);
-            }
-            if let Some(end) = input.end.clone() {
-                return end.map(|()| 0).map_err(Into::into);
-            }
-            #[expect(clippy::large_stack_arrays, reason = "an idle connection keeps no buffer")]
-            let mut ciphertext = [0; CHUNK_BYTES];
-            match (&*self.socket).read(&mut ciphertext)? {
-                // Many clients close without saying so in TLS. Every protocol above has lengths, so
-                // it notices a truncated message.
-                0 => input.end = Some(Ok(())),
-                count => self.decrypt(&ciphertext[..count], &mut input),
-            }
+            self.read_socket(&mut input)?;
         }
+    }
+
+    fn receive_step(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut input = lock(&self.input);
+        if let Some(outcome) = self.take_plaintext(&mut input, buffer) {
+            return outcome;
+        }
+
+        self.read_socket(&mut input)?;
+        self.take_plaintext(&mut input, buffer).unwrap_or(Err(ErrorKind::Interrupted.into()))
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<usize> {

@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use wire::transport::Transport;
 use wire_tls::Stream;
@@ -89,4 +90,26 @@ fn a_large_write_begins_with_a_record_that_fits_into_one_packet() {
     receiver.socket().read_exact(&mut header).unwrap();
     let record_bytes = u16::from_be_bytes([header[3], header[4]]);
     assert!((1000..1200).contains(&record_bytes), "{record_bytes}");
+}
+
+#[test]
+fn a_step_of_reading_does_not_wait_for_the_rest_of_a_record() {
+    let [sender, receiver] = ends();
+    receiver.socket().set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+
+    // Takes a record off the wire, to send it again in two parts.
+    sender.send(b"slow").unwrap();
+    let mut header = [0; 5];
+    receiver.socket().read_exact(&mut header).unwrap();
+    let mut body = vec![0; u16::from_be_bytes([header[3], header[4]]).into()];
+    receiver.socket().read_exact(&mut body).unwrap();
+
+    let mut plaintext = [0; 4];
+    sender.socket().write_all(&header).unwrap();
+    let error = receiver.receive_step(&mut plaintext).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Interrupted);
+
+    sender.socket().write_all(&body).unwrap();
+    receiver.receive_step(&mut plaintext).unwrap();
+    assert_eq!(&plaintext, b"slow");
 }

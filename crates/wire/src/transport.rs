@@ -24,6 +24,17 @@ pub trait Transport: fmt::Debug + Send + Sync {
     /// If the socket fails, or the other side violates the transport's protocol.
     fn receive(&self, buffer: &mut [u8]) -> io::Result<usize>;
 
+    /// Like [`receive`](Self::receive), but reads the socket at most once. The socket's timeout
+    /// then limits the whole call, even while an encrypted record arrives slowly.
+    ///
+    /// # Errors
+    ///
+    /// See [`receive`](Self::receive). Also `Interrupted` if bytes have arrived that cannot be
+    /// decoded yet.
+    fn receive_step(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.receive(buffer)
+    }
+
     /// Writes once, like [`Write::write`].
     ///
     /// # Errors
