@@ -276,10 +276,11 @@ fn accept_caller(
         return None;
     }
     shared.introduce(peer);
+    let link = claimed?;
     if let Some(Profile { run, .. }) = hello.profile {
         report_duplicate(shared, peer, run, remote, &hello.client_address);
+        link.reconnect_if_restarted(run);
     }
-    let link = claimed?;
     link.set_client_address(handshake::non_empty(reachable(&hello.client_address, remote.ip())));
     link.note_release(hello.details.as_ref());
     if let (Some(details), Some(_)) = (&hello.details, &shared.discoverer) {
@@ -302,7 +303,9 @@ fn check_place(link: &Link, hello: &Hello) -> Result<(), Refusal> {
     };
     match &*lock(&link.process) {
         // A restart changes the run, but not the address.
-        Some((known, at)) if link.is_connected() && *known != run && *at != details.address => {
+        Some((known, Some(at)))
+            if link.is_connected() && *known != run && *at != details.address =>
+        {
             let sentence = format!(
                 "two processes are running as {}, and the one at {at} is connected: stop the one \
                  with a copy of the other's data directory",

@@ -223,7 +223,7 @@ pub(crate) struct Link {
     /// The address that the owner has set. A changed flag may outrank it.
     pub(crate) recorded: Mutex<String>,
     /// The run and the announced address of the process that this node has last connected to.
-    pub(crate) process: Mutex<Option<(u64, String)>>,
+    pub(crate) process: Mutex<Option<(u64, Option<String>)>>,
     /// `None` if the owner has made it a peer.
     pub(crate) guest: Mutex<Option<Guest>>,
     /// The latest handshake of the peer had no details.
@@ -360,6 +360,18 @@ impl Link {
         self.host_check_shutdown.trigger();
         self.outbound_snapshot.stop();
         self.inbound_snapshot.stop();
+    }
+
+    /// Reconnects if the connection leads to another run of the peer than the one that has just
+    /// called. A peer that restarts at a new IP address may never close its old connections.
+    pub(crate) fn reconnect_if_restarted(&self, run: u64) {
+        let process = lock(&self.process);
+        let has_restarted = process.as_ref().is_some_and(|(known, _)| *known != run);
+
+        if has_restarted && self.is_connected() {
+            self.socket_shutdown.end_current();
+            self.host_check_shutdown.end_current();
+        }
     }
 
     /// Stores the address from the peer's handshake.

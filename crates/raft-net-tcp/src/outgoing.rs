@@ -224,8 +224,8 @@ fn open_at(
                 link.resolver.confirm(host_port, address);
                 link.note_release(details.as_ref());
                 if purpose == Purpose::Messages {
-                    *lock(&link.process) =
-                        profile.zip(details).map(|(it, at)| (it.run, at.address));
+                    let announced = details.map(|details| details.address);
+                    *lock(&link.process) = profile.map(|profile| (profile.run, announced));
                 }
                 shared.introduce(link.peer);
                 let client_address = client_address.map(|it| reachable(&it, address.ip()));

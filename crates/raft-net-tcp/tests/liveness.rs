@@ -165,3 +165,16 @@ fn a_blocked_write_continues_while_the_peer_replies() {
 
     slow.stream.read_exact(&mut vec![0; 7 << 20]).expect("the entry, on the first connection");
 }
+
+#[test]
+fn a_call_from_a_restarted_peer_replaces_the_connection_to_its_earlier_run() {
+    // The earlier run keeps its end open, like a host that has disappeared.
+    let (_nobody, nowhere) = listener();
+    let earlier = Node::start(config(2, &[(1, nowhere)]));
+    let one = Node::start(config(1, &[(2, earlier.address())]));
+    one.wait_connected(id(2));
+
+    let _restarted = Node::start(config(2, &[(1, one.address())]));
+    one.wait_unreachable(id(2));
+    one.wait_connected(id(2));
+}
