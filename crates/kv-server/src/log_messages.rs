@@ -72,7 +72,7 @@ fn other_directory(own: NodeId, peer: NodeId, members: &Members, dir: &Path) -> 
 fn distant_peer(own: NodeId, peer: NodeId, round_trip: Duration, longest: Duration) -> String {
     format!(
         "the round trip from {own} to {peer} takes up to {round_trip:?}, but this node's timeouts \
-         only allow for {longest:?}: elections may never succeed; start every node with {}",
+         only allow for {longest:?}: the leader may change often; start every node with {}",
         Timing::flags_for(round_trip)
     )
 }

@@ -67,7 +67,7 @@ pub enum Problem {
     /// The state machine rejected a snapshot from the leader. Its state is unchanged, and the
     /// leader sends a snapshot again.
     SnapshotRejected(String),
-    /// The round-trip time to a peer is so long that elections may never succeed.
+    /// The round-trip time to a peer is so long that the leader may change often.
     DistantPeer {
         /// The other node.
         peer: NodeId,
@@ -177,7 +177,7 @@ impl fmt::Display for Problem {
             Self::DistantPeer { peer, round_trip, longest } => write!(
                 f,
                 "the round trip to {peer} takes up to {round_trip:?}, but this node's timeouts \
-                 allow for only {longest:?}: elections may never succeed"
+                 allow for only {longest:?}: the leader may change often"
             ),
         }
     }
