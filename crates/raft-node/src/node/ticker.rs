@@ -12,7 +12,8 @@ pub(super) struct Ticker {
     pub(super) is_full: bool,
     /// A typed command is about to be proposed. An idle cluster writes no ticks.
     pub(super) has_command: bool,
-    /// When this leader's last tick was proposed, or else its term began.
+    /// When this leader's last tick was proposed. The time before its first tick does not count:
+    /// keys that were added beside a member of version 0.1.2 would age by all of it at once.
     last_at: Option<Time>,
     /// What that tick has said.
     was_full: Option<bool>,
@@ -26,7 +27,7 @@ impl Ticker {
 
     /// Returns the elapsed time and whether the table is full, if a tick is due.
     pub(super) fn due(&mut self, now: Time) -> Option<(Duration, bool)> {
-        let elapsed = now.since(*self.last_at.get_or_insert(now));
+        let elapsed = now.since(self.last_at.unwrap_or(now));
         let has_command = std::mem::take(&mut self.has_command);
         let is_wanted = has_command || self.is_full || self.was_full == Some(true);
         let has_news = elapsed >= TICK_INTERVAL || self.was_full != Some(self.is_full);
@@ -40,7 +41,10 @@ impl Ticker {
 
 #[cfg(test)]
 mod tests {
+    use serde::{Deserialize, Serialize};
+
     use super::*;
+    use crate::{StateMachine, Typed, TypedState};
 
     fn due(ticker: &mut Ticker, millis: u64, has_command: bool) -> Option<u128> {
         ticker.has_command = has_command;
@@ -48,13 +52,46 @@ mod tests {
     }
 
     #[test]
-    fn ticks_precede_commands_and_count_only_the_time_of_this_term() {
+    fn ticks_precede_commands_and_count_only_the_time_since_the_first_of_this_term() {
         let mut ticker = Ticker::default();
         let steps = [(500, false), (9000, false), (9500, true), (9600, true), (10_500, true)];
         let ticks = steps.map(|(millis, has_command)| due(&mut ticker, millis, has_command));
-        assert_eq!(ticks, [None, None, Some(9000), None, Some(1000)]);
+        assert_eq!(ticks, [None, None, Some(0), None, Some(1000)]);
         ticker.on_elected();
         assert_eq!(due(&mut ticker, 99_000, true), Some(0));
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Count(u64);
+
+    impl TypedState for Count {
+        type Command = ();
+        type Output = u64;
+        const REMEMBERED_KEYS: usize = 1;
+
+        fn apply(&mut self, (): ()) -> u64 {
+            self.0 += 1;
+            self.0
+        }
+    }
+
+    #[test]
+    fn a_key_from_just_before_the_first_tick_is_young() {
+        let command = |key| Typed::<Count>::encode(Some(key), &()).unwrap();
+        let tick = Typed::<Count>::TYPED.unwrap().tick;
+        let mut count = Typed::new(Count(0));
+
+        // For an hour, a member of version 0.1.2 keeps this leader from proposing ticks.
+        let mut ticker = Ticker::default();
+        assert_eq!(ticker.due(Time::ZERO), None);
+        assert_eq!(count.apply(&command("first")), Ok(1));
+
+        for (second, key, expected) in [(3600, "second", 2), (3601, "first", 1)] {
+            ticker.has_command = true;
+            let (elapsed, is_full) = ticker.due(Time::ZERO + Duration::from_secs(second)).unwrap();
+            _ = count.apply(&tick(elapsed, is_full).unwrap());
+            assert_eq!(count.apply(&command(key)), Ok(expected));
+        }
     }
 
     #[test]
