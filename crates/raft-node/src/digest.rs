@@ -37,8 +37,21 @@ pub(crate) fn digest_of_bytes(
 
 /// Returns the number of bytes that `write` writes.
 pub(crate) fn length_of(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<u64> {
-    let mut checksum = Checksum::default();
-    write(&mut checksum).map(|()| checksum.length)
+    let mut length = Length(0);
+    write(&mut length).map(|()| length.0)
+}
+
+struct Length(u64);
+
+impl Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -70,6 +83,7 @@ impl Write for Checksum {
 }
 
 /// Hashes two numbers in order, with the finaliser of SplitMix64.
+#[inline]
 fn combine(first: u64, second: u64) -> u64 {
     let mix = |number: u64| {
         let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -119,6 +133,7 @@ enum Kind {
     Unordered = 6,
 }
 
+#[inline]
 fn scalar(kind: Kind, value: u64, is_blank: bool) -> Part {
     Part { hash: combine(kind as u64, value), is_blank }
 }
@@ -142,6 +157,7 @@ impl<'a> Compound<'a> {
         Self { hasher, kind, variant, sum: Part { hash: 0, is_blank: true }, key: 0 }
     }
 
+    #[inline]
     fn add(&mut self, hash: u64, is_blank: bool) {
         self.sum.is_blank &= is_blank;
         self.sum.hash = if self.kind == Kind::Unordered {
@@ -188,6 +204,7 @@ impl<'a> Compound<'a> {
 /// Defines methods that pass their number on to the one for a wider type.
 macro_rules! widen {
     ($wide:ident: $($method:ident($narrow:ty)),*) => {$(
+        #[inline]
         fn $method(self, value: $narrow) -> Result<Part, Error> {
             self.$wide(value.into())
         }
@@ -219,6 +236,7 @@ impl<'a> Serializer for &'a Hasher {
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "both halves are hashed")]
+    #[inline]
     fn serialize_u128(self, value: u128) -> Result<Part, Error> {
         Ok(scalar(Kind::Integer, combine((value >> 64) as u64, value as u64), value == 0))
     }

@@ -14,6 +14,8 @@ type Readable<T> = Result<T, String>;
 
 /// What a node does for a [`Typed`](crate::Typed) state `S` with results `O`, and for no other.
 pub struct TypedHooks<S: ?Sized, O> {
+    /// Decodes a command of this node. Returns its required version, and what its entry records.
+    pub(crate) describe: fn(&[u8]) -> Readable<(u16, Writer)>,
     /// Decodes a command without applying it.
     pub(crate) inspect: fn(&[u8]) -> Readable<Inspection<'_>>,
     /// Decodes a command, [checks](Writer::check) it against its writer, and applies it.
@@ -61,11 +63,19 @@ pub(crate) struct Writer {
     version: u16,
     /// How many fields the writer skips itself, for example because of `skip_deserializing`.
     skipped: u32,
+    /// The fingerprint of a command with an idempotency key, so that only one node computes it.
+    fingerprint: Option<u64>,
 }
 
 impl Writer {
-    pub(crate) fn new(version: u16, skipped: &[&str]) -> Self {
-        Self { version, skipped: skipped.len().try_into().unwrap_or(u32::MAX) }
+    pub(crate) fn new(version: u16, skipped: &[&str], fingerprint: Option<u64>) -> Self {
+        Self { version, skipped: skipped.len().try_into().unwrap_or(u32::MAX), fingerprint }
+    }
+
+    /// Returns the command's fingerprint for a program of this `version`. Another version than the
+    /// writer's may see other fields, and must compute its own.
+    pub(crate) fn fingerprint_for(self, version: u16) -> Option<u64> {
+        self.fingerprint.filter(|_| version == self.version)
     }
 
     /// Checks that a program of this `version`, which has skipped these fields, may apply the

@@ -21,7 +21,7 @@ use crate::typed_hooks::Writer;
 const KIND: u8 = 3;
 
 /// Enough for an envelope without marks, and for the tag of a submitted command.
-const HEADER_BYTES: usize = 40;
+const HEADER_BYTES: usize = 64;
 
 /// Version 0.2.0 has one mark for a whole command, and one for each step of this size in it.
 const BYTES_PER_MARK: usize = 3;
@@ -57,10 +57,9 @@ impl Envelope {
             return Ok((level > ENVELOPES).then_some(Self { level, purpose: Purpose::Plain }));
         };
 
-        let inspection = (typed.inspect)(command).map_err(RequestError::InvalidCommand)?;
-        let level = level_for(inspection.required_version);
-        let writer = Writer::new(S::VERSION, &inspection.skipped);
-        Ok(Some(Self { level, purpose: Purpose::Typed(writer) }))
+        let (required_version, writer) =
+            (typed.describe)(command).map_err(RequestError::InvalidCommand)?;
+        Ok(Some(Self { level: level_for(required_version), purpose: Purpose::Typed(writer) }))
     }
 
     pub(super) fn is_typed(&self) -> bool {

@@ -97,8 +97,10 @@ impl<S: StateStore> Replicated<S> {
 
     /// Applies entries. After an error the state may be half changed.
     pub(super) fn apply(&mut self, entries: &[Entry]) -> Result<Applied<S::Output>, Problem> {
-        let (mut indexes, mut tags, mut commands) = (Vec::new(), Vec::new(), Vec::new());
-        let mut writers = Vec::new();
+        let mut indexes = Vec::with_capacity(entries.len());
+        let mut tags = Vec::with_capacity(entries.len());
+        let mut commands = Vec::with_capacity(entries.len());
+        let mut writers = Vec::with_capacity(entries.len());
         let (mut changes_members, mut comparisons, mut warning) = (false, Vec::new(), None);
         let failed = |error: io::Error| Problem::StateFailed(error.to_string());
         let Checkpoint {

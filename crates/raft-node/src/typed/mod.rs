@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::decoding::decode;
-use self::results::{Identity, Limits, Results, Saved, Tick};
+use self::results::{Identity, Limits, Results, Saved, Tick, fingerprint_of};
 use crate::digest::{digest_of, has_empty_some, length_of};
 use crate::node::{Node, Pending};
 use crate::pending_digest::PendingDigest;
@@ -138,6 +138,14 @@ impl<T: TypedState> Typed<T> {
         Ok(bytes)
     }
 
+    fn describe(command: &[u8]) -> Result<(u16, Writer), String> {
+        let (key, value) = split(command).ok_or(NOT_TYPED)?;
+        let (command, skipped) = decode(value)?;
+
+        let fingerprint = if key.is_empty() { None } else { fingerprint_of(&command) };
+        Ok((T::required_version(&command), Writer::new(T::VERSION, &skipped, fingerprint)))
+    }
+
     fn inspect(command: &[u8]) -> Result<Inspection<'_>, String> {
         let (_, value) = split(command).ok_or(NOT_TYPED)?;
         let (command, skipped) = decode(value)?;
@@ -187,7 +195,10 @@ impl<T: TypedState> Typed<T> {
         if key.is_empty() {
             return Ok(Ok(self.state.apply(command)));
         }
-        Ok(self.apply_once(key, Identity::of(value, &command), command))
+
+        let recorded = writer.and_then(|writer| writer.fingerprint_for(T::VERSION));
+        let fingerprint = recorded.or_else(|| fingerprint_of(&command));
+        Ok(self.apply_once(key, Identity::new(value, fingerprint), command))
     }
 
     fn apply_tick(&mut self, tick: &[u8]) -> Result<T::Output, RequestError> {
@@ -250,6 +261,7 @@ impl<T: TypedState> StateMachine for Typed<T> {
     const IS_SELF_CONTAINED: bool = true;
     const VERSION: u16 = T::VERSION;
     const TYPED: Option<TypedHooks<Self, Self::Answer>> = Some(TypedHooks {
+        describe: Self::describe,
         inspect: Self::inspect,
         apply: Self::try_apply,
         reencode: Self::reencode,
@@ -369,6 +381,8 @@ impl<T: TypedState> Node<Typed<T>> {
 
 #[cfg(test)]
 mod tests {
+    use std::marker::PhantomData;
+
     use serde::Deserialize;
 
     use super::*;
@@ -445,6 +459,46 @@ mod tests {
         let mut later = Typed::<Later>::restore(&mut &saved[..]).unwrap();
         let result = later.apply(&Typed::<Later>::encode(Some("key"), &700).unwrap());
         assert!(result.is_err_and(|why| why == RequestError::KeyReused && why.may_be_applied()));
+    }
+
+    /// Counts its commands `C`, as version `V` of a program.
+    #[derive(Serialize, Deserialize)]
+    struct Count<C, const V: u16>(u64, PhantomData<fn(C)>);
+
+    impl<C: Serialize + DeserializeOwned + 'static, const V: u16> TypedState for Count<C, V> {
+        type Command = C;
+        type Output = u64;
+        const VERSION: u16 = V;
+
+        fn apply(&mut self, _: C) -> u64 {
+            self.0 += 1;
+            self.0
+        }
+    }
+
+    #[test]
+    fn a_retry_is_recognised_whichever_version_has_written_it() {
+        #[derive(Serialize, Deserialize)]
+        struct Old {
+            amount: u8,
+        }
+        #[derive(Serialize, Deserialize)]
+        struct New {
+            #[serde(alias = "amount")]
+            cents: u8,
+        }
+
+        let mut count = Typed::new(Count::<New, 1>(0, PhantomData));
+        let first = Typed::<Count<Old, 0>>::encode(Some("key"), &Old { amount: 5 }).unwrap();
+        let (_, writer) = Typed::<Count<Old, 0>>::describe(&first).unwrap();
+        assert_eq!(count.try_apply(&first, Some(writer)), Ok(Ok(1)));
+
+        for (cents, expected) in [(5, Ok(1)), (6, Err(RequestError::KeyReused))] {
+            let retry = Typed::<Count<New, 1>>::encode(Some("key"), &New { cents }).unwrap();
+            let (_, writer) = Typed::<Count<New, 1>>::describe(&retry).unwrap();
+            assert_eq!(count.apply(&retry), expected);
+            assert_eq!(count.try_apply(&retry, Some(writer)), Ok(expected));
+        }
     }
 
     #[test]

@@ -69,14 +69,17 @@ struct Clock {
 pub(super) struct Identity {
     /// The checksum of the command's bytes, which is all that version 0.1.2 has saved.
     checksum: u32,
-    /// A hash that is equal for equal commands, also after one has gained a blank field.
     fingerprint: Option<u64>,
 }
 
+/// Returns a hash that is equal for equal commands, also after one has gained a blank field.
+pub(super) fn fingerprint_of(command: &impl Serialize) -> Option<u64> {
+    Hasher { omits_blank_fields: true, ..Hasher::default() }.hash(command).ok()
+}
+
 impl Identity {
-    pub(super) fn of(bytes: &[u8], command: &impl Serialize) -> Self {
-        let hasher = Hasher { omits_blank_fields: true, ..Hasher::default() };
-        Self { checksum: wire::checksum(bytes), fingerprint: hasher.hash(command).ok() }
+    pub(super) fn new(bytes: &[u8], fingerprint: Option<u64>) -> Self {
+        Self { checksum: wire::checksum(bytes), fingerprint }
     }
 
     pub(super) fn matches(self, other: Self) -> bool {
@@ -442,9 +445,9 @@ mod tests {
             fee: u64,
         }
 
-        let old = Identity::of(b"old", &Old { amount: 5 });
-        assert!(old.matches(Identity::of(b"new", &New { amount: 5, fee: 0 })));
-        assert!(!old.matches(Identity::of(b"new", &New { amount: 5, fee: 1 })));
+        let old = Identity::new(b"old", fingerprint_of(&Old { amount: 5 }));
+        assert!(old.matches(Identity::new(b"new", fingerprint_of(&New { amount: 5, fee: 0 }))));
+        assert!(!old.matches(Identity::new(b"new", fingerprint_of(&New { amount: 5, fee: 1 }))));
     }
 
     #[test]
