@@ -195,13 +195,8 @@ fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
             return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
         }
     }
-    preallocation::make(
-        disk,
-        FIRST_SEGMENT,
-        options.segment_sectors(),
-        &preallocation::Urgency::default(),
-    )
-    .map_err(failed)?;
+    preallocation::make_with(disk, FIRST_SEGMENT, options.segment_sectors(), |_| Ok(()))
+        .map_err(failed)?;
     let log = disk.unique_number();
     HardStateCopyWriter::create(
         disk,

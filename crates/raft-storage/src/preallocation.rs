@@ -76,12 +76,12 @@ pub(crate) fn make<D: Disk>(
 ) -> io::Result<SegmentFile<D::File>> {
     let begin = |_: &D::File| Ok(());
     let file =
-        make_file(disk, &new_file_name(number), &file_name(number), sectors, urgency, begin)?;
+        make_file(disk, &new_file_name(number), &file_name(number), sectors, Some(urgency), begin)?;
     Ok(SegmentFile { number, sectors, file })
 }
 
-/// Creates a segment like [`make`], and lets `begin` write over the zeros before the file gets its
-/// name. So an existing segment is replaced atomically.
+/// Creates a segment for a log that is not running, and lets `begin` write over the zeros before
+/// the file gets its name. So an existing segment is replaced atomically.
 pub(crate) fn make_with<D: Disk>(
     disk: &D,
     number: u32,
@@ -89,7 +89,7 @@ pub(crate) fn make_with<D: Disk>(
     begin: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<SegmentFile<D::File>> {
     let (new_name, name) = (new_file_name(number), file_name(number));
-    let file = make_file(disk, &new_name, &name, sectors, &Urgency::default(), begin)?;
+    let file = make_file(disk, &new_name, &name, sectors, None, begin)?;
     Ok(SegmentFile { number, sectors, file })
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn make_reserve<D: Disk>(
     sectors: u32,
     urgency: &Urgency,
 ) -> io::Result<D::File> {
-    make_file(disk, NEW_RESERVE_FILE, RESERVE_FILE, sectors, urgency, |_| Ok(()))
+    make_file(disk, NEW_RESERVE_FILE, RESERVE_FILE, sectors, Some(urgency), |_| Ok(()))
 }
 
 /// Opens the existing reserve. Removes it instead if it has another size, holds anything but zeros,
@@ -164,7 +164,7 @@ fn make_file<D: Disk>(
     new_name: &str,
     name: &str,
     sectors: u32,
-    urgency: &Urgency,
+    urgency: Option<&Urgency>,
     begin: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<D::File> {
     let file = disk.create(new_name)?;
@@ -183,17 +183,18 @@ fn make_file<D: Disk>(
     Ok(file)
 }
 
-fn fill<F: DiskFile>(file: &F, size_bytes: u64, urgency: &Urgency) -> io::Result<()> {
+/// Fills a file with zeros. `urgency` is that of the running log, if there is one.
+fn fill<F: DiskFile>(file: &F, size_bytes: u64, urgency: Option<&Urgency>) -> io::Result<()> {
     file.allocate(size_bytes)?;
     // File systems that cannot reserve space leave the size as it was. There, only writing the
     // zeros proves that the space exists, so the loop must not stop early.
     let is_reserved = file.size_bytes()? >= size_bytes;
     let zeros = vec![0; CHUNK_BYTES.min(usize::try_from(size_bytes).unwrap_or(usize::MAX))];
     let mut written = 0;
-    while written < size_bytes && !(is_reserved && urgency.is_set()) {
+    while written < size_bytes && !(is_reserved && urgency.is_some_and(Urgency::is_set)) {
         let now = zeros.len().min(usize::try_from(size_bytes - written).unwrap_or(usize::MAX));
-        // Each chunk but the last is synced here; the caller syncs the last one.
-        if written > 0 {
+        // Only a running log gains from small syncs. The caller syncs the last chunk.
+        if written > 0 && urgency.is_some() {
             file.sync()?;
         }
         file.write_at(&zeros[..now], written)?;
@@ -258,7 +259,7 @@ mod tests {
     fn zeros_are_synced_a_chunk_at_a_time() {
         for (size_bytes, expected) in [(16 << 20, CHUNK_BYTES), (8192, 8192)] {
             let file = Counts::default();
-            fill(&file, size_bytes, &Urgency::default()).expect("it takes all");
+            fill(&file, size_bytes, Some(&Urgency::default())).expect("it takes all");
             assert_eq!(file.written.get() as u64, size_bytes);
             assert_eq!(file.most_unsynced.get(), expected);
         }
@@ -276,7 +277,7 @@ mod tests {
                 urgency: (3 * CHUNK_BYTES, urgency.clone()),
                 ..Counts::default()
             };
-            fill(&file, 16 << 20, &urgency).expect("it takes all");
+            fill(&file, 16 << 20, Some(&urgency)).expect("it takes all");
             assert_eq!(file.written.get(), expected, "reserves: {reserves}");
             assert_eq!(file.size_bytes().expect("it is known"), 16 << 20);
         }

@@ -429,3 +429,12 @@ fn a_preallocated_segment_is_used_after_a_restart() {
         ["write 00000002.log", "write witness", "sync 00000002.log", "sync witness"]
     );
 }
+
+#[test]
+fn the_first_segment_takes_one_sync_whatever_its_size() {
+    let disk = new_disk();
+    open(&disk, &options(3 * 2048));
+
+    let syncs = disk.take_history().into_iter().filter(|call| call == "sync 00000001.tmp");
+    assert_eq!(syncs.count(), 1);
+}
