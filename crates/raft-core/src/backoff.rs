@@ -8,8 +8,8 @@
 //! 2. The wait for the result of a vote grows by at most [`MAX_VOTE_EXTENSION`].
 //! 3. The wait for a silent leader grows only until the minimum timeout is [`MAX_SILENCE`].
 //!    Heartbeats need no disk, and this wait decides how long a real failover takes.
-//! 4. The back-off halves after each [`HALF_LIFE`] in which the configured timeout would have been
-//!    long enough.
+//! 4. Once there is a leader, the back-off drops to the limit of rule 3. It then halves after each
+//!    [`HALF_LIFE`] in which the configured timeout would have been long enough.
 //!
 //! A pre-vote that fails does not count, so a partitioned node does not back off. Read leases, and
 //! the promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
@@ -55,6 +55,9 @@ impl Backoff {
     }
 
     fn decay(&mut self, now: Time, silence: Duration, configured: Duration) {
+        // The election has succeeded, so the long wait for votes is no longer needed.
+        self.timeout = self.timeout.min(MAX_SILENCE.max(configured));
+
         if silence > configured {
             // Without the back-off, this silence could have caused an election.
             self.calm_since = now;

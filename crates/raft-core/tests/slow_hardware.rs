@@ -155,11 +155,31 @@ fn the_back_off_lasts_while_it_is_needed_and_then_decays() {
         assert!(survives_silence(&mut cluster, 800 * MILLISECOND));
     }
 
-    cluster.run(Duration::from_mins(7));
+    cluster.run(Duration::from_mins(4));
     for node in cluster.nodes.values() {
         assert_eq!(node.raft.as_ref().unwrap().progress_timeout(), CONFIGURED_MAX);
     }
     assert!(!survives_silence(&mut cluster, 400 * MILLISECOND));
+}
+
+#[test]
+fn successful_elections_do_not_make_a_lost_vote_expensive() {
+    let mut cluster = backed_off();
+    let leader = cluster.leader().unwrap();
+    let candidate = n(leader.get() % 3 + 1);
+    cluster.crash(leader, 0);
+
+    cluster.time_out(candidate);
+    cluster.deliver_kind("PreVote");
+    cluster.deliver_kind("PreVoteReply");
+    cluster.persist_everywhere();
+    cluster.deliver_kind("Vote");
+    cluster.persist_everywhere();
+    cluster.network.lose_all_to(candidate);
+    assert_eq!(cluster.status(candidate).role, RoleKind::Candidate);
+
+    cluster.run(4 * SECOND);
+    assert!(cluster.leader().is_some());
 }
 
 #[test]

@@ -35,8 +35,9 @@ const MAX_ELECTIONS: u64 = 20;
 /// before the faults ended may take a good part of it.
 const MAX_TIMEOUTS: u32 = 40;
 
-/// The longest extra wait for the result of a vote, after the faults have made a node back off.
-const MAX_BACKOFF: Duration = Duration::from_secs(20);
+/// The extra time for nodes that the faults have made back off. A few messages are still lost, so
+/// this allows for three campaigns that fail.
+const MAX_BACKOFF: Duration = Duration::from_mins(1);
 
 /// So many times the longest election timeout it takes until everybody follows the leader, once
 /// nothing is lost; and so many more it is watched.
