@@ -21,9 +21,6 @@ use crate::storage::End;
 use crate::violation::{Checked, check};
 use crate::world::World;
 
-/// More snapshots than this, received and not installed, are forgotten, oldest first.
-const MAX_RECEIVED: usize = 4;
-
 /// Senders that are not told that a snapshot arrived, though it did, in a thousand.
 const UNTOLD_PER_MILLE: u64 = 100;
 
@@ -191,11 +188,13 @@ impl World {
         if self.scenario.has(DriverMutation::SnapshotWithoutMembers) {
             snapshot.cluster = std::sync::Arc::new(crate::node::bootstrap_members(&self.scenario));
         }
-        let received = &mut self.nodes[to].received;
-        if received.len() == MAX_RECEIVED {
-            received.remove(0);
+
+        // A running node has decided on each earlier snapshot. A paused node may still want any.
+        let node = &mut self.nodes[to];
+        if !node.is_paused {
+            node.received.clear();
         }
-        received.push(content.clone());
+        node.received.push(content.clone());
         self.input(to, Input::Message(request.message(snapshot)))
     }
 }
