@@ -117,7 +117,9 @@ impl World {
         let node = &self.nodes[at];
         let is_saved =
             node.saved.applied.index >= request.at_least && self.snapshot_sender.rng.coin();
-        let content = if is_saved { node.saved.clone() } else { node.machine.clone() };
+        // A node that joined later knows no members before it has applied the first change.
+        let has_members = !node.saved.cluster.voters.is_empty();
+        let content = if is_saved && has_members { &node.saved } else { &node.machine }.clone();
         let reaches = content.applied.index >= request.at_least;
         check(reaches, "a snapshot reaches where the log begins", || {
             format!("{} is to send {request:?}, and applied {}", node.id, content.applied)
