@@ -11,8 +11,9 @@
 //! 4. Once there is a leader, the back-off drops to the limit of rule 3. It then halves after each
 //!    [`HALF_LIFE`] in which the configured timeout would have been long enough.
 //!
-//! A pre-vote that fails does not count, so a partitioned node does not back off. Read leases, and
-//! the promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
+//! A pre-vote that fails counts only if the leader interrupts it. So a follower on a jittery link
+//! backs off, and a partitioned node does not. Read leases, and the promise that they rely on,
+//! always use the configured timeout: see [`lease`](crate::lease).
 
 use core::time::Duration;
 
@@ -37,7 +38,7 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Notes an election, or the resignation of a leader that will cause one.
+    /// Notes an election, a needless attempt at one, or the resignation of a leader.
     pub(crate) fn on_election(&mut self, now: Time, config: &Config) {
         let configured = config.election_timeout_min;
         let limit = configured.saturating_add(MAX_VOTE_EXTENSION);

@@ -337,6 +337,11 @@ impl Raft {
     /// Does the rest of [`Raft::follow`], where this node did not follow `from` before.
     #[cold]
     fn follow_newcomer(&mut self, from: NodeId, out: &mut Vec<Action>) -> bool {
+        // The timeout was a false alarm. It has deposed nobody, but has failed this node's reads.
+        if matches!(self.role, Role::PreCandidate(_)) && self.leader_heard_at.is_some() {
+            self.backoff.on_election(self.now, &self.config);
+        }
+
         match &mut self.role {
             Role::Follower(follower) if follower.leader.is_none() => {
                 follower.leader = Some(from);

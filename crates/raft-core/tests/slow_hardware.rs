@@ -207,3 +207,18 @@ fn a_partitioned_follower_does_not_back_off() {
 
     assert_eq!(cluster.nodes[&n(3)].raft.as_ref().unwrap().progress_timeout(), CONFIGURED_MAX);
 }
+
+#[test]
+fn a_follower_on_a_jittery_link_stops_timing_out() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(n(1));
+
+    for gap in 0..20 {
+        cluster.isolate(n(3));
+        cluster.run(400 * MILLISECOND);
+        assert!(gap < 10 || cluster.status(n(3)).leader == Some(n(1)), "gap {gap}");
+
+        cluster.heal();
+        cluster.run(SECOND);
+    }
+}
