@@ -206,9 +206,12 @@ impl Raft {
         self.send_in_term(term, from, Body::PreVoteReply { granted }, out);
 
         // On a slow network, the pre-votes of two nodes often cross. Both would succeed, and split
-        // the real vote. So the node with the older log, or else the higher id, withdraws.
+        // the real vote. So the node with the older log, or else the higher id, withdraws. It does
+        // so once per term, because a sender that cannot hear the replies would ask for ever.
         let has_priority = last > self.log.last() || from < self.config.id;
-        if granted && has_priority && matches!(self.role, Role::PreCandidate(_)) {
+        let may_withdraw = matches!(self.role, Role::PreCandidate(_)) && !self.has_withdrawn;
+        if granted && has_priority && may_withdraw {
+            self.has_withdrawn = true;
             self.become_follower(self.term(), None, out);
         }
     }

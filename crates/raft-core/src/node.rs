@@ -48,6 +48,8 @@ pub struct Raft {
     pub(crate) backoff: Backoff,
     /// Since when a new term or vote has been waiting for the disk.
     pub(crate) term_write_since: Option<Time>,
+    /// Whether this node has given up a pre-vote in this term in favour of another node's.
+    pub(crate) has_withdrawn: bool,
     pub(crate) proposals: Proposals,
     /// Reads that may be answered once everything up to their index has been handed out.
     pub(crate) ready_reads: VecDeque<(Index, Ticket)>,
@@ -156,6 +158,7 @@ impl Raft {
             election_timer: ElectionTimer::due_at(now, &config),
             backoff: Backoff::default(),
             term_write_since: None,
+            has_withdrawn: false,
             role,
             proposals: Proposals::default(),
             ready_reads: VecDeque::new(),
@@ -326,6 +329,7 @@ impl Raft {
     pub(crate) fn set_hard_state(&mut self, term: Term, vote: Option<NodeId>) {
         self.term_write_since = Some(self.now);
         if term != self.hard_state.term {
+            self.has_withdrawn = false;
             // What still waits for the disk would arrive in a term that is over.
             self.held.forget_ended_term();
         }

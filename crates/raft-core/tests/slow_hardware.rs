@@ -222,3 +222,20 @@ fn a_follower_on_a_jittery_link_stops_timing_out() {
         cluster.run(SECOND);
     }
 }
+
+#[test]
+fn the_pre_votes_of_a_deaf_node_do_not_block_the_election() {
+    let mut cluster = Cluster::new(3);
+    cluster.settle();
+    cluster.cut((n(2), n(1)));
+    cluster.cut((n(3), n(1)));
+
+    for _ in 0..2 {
+        cluster.campaign(n(2));
+        cluster.campaign(n(1));
+        cluster.deliver_kind("PreVote");
+        cluster.settle();
+    }
+
+    assert_eq!(cluster.leader(), Some(n(2)));
+}
