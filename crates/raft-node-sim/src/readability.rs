@@ -371,7 +371,8 @@ mod tests {
         }
         let reserve = || Second::Reserve { at: Some(1), speed: Speed::Normal };
         let release = |at| Second::Release { at, speed: Speed::Normal };
-        let (some, none) = (|| release(Some(1)), || release(None));
+        let some = || release(Some(1));
+        let none = || release(None);
         for batch in [vec![some()], vec![some(), none()], vec![reserve(), some()]] {
             assert_eq!(read_as::<Vec<First>, _>(&batch), Ok(()));
         }

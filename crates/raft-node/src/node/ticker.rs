@@ -13,7 +13,7 @@ pub(super) struct Ticker {
     /// A typed command is about to be proposed. An idle cluster writes no ticks.
     pub(super) has_command: bool,
     /// When this leader's last tick was proposed. The time before its first tick does not count:
-    /// keys that were added beside a member of version 0.1.2 would age by all of it at once.
+    /// keys that were added beside a member of version 0.1.2 would suddenly age by all of it.
     last_at: Option<Time>,
     /// What that tick has said.
     was_full: Option<bool>,
