@@ -1,4 +1,4 @@
-//! Durable renames and directory syncs: file names that survive a power loss.
+//! Atomic writes, durable renames and directory syncs: files that survive a power loss.
 //!
 //! Syncing a file makes its contents durable, but not its name. For that, the directory has to be
 //! synced. Two kinds of directories cannot be synced, and this crate does not treat that as an
@@ -10,13 +10,22 @@
 //!    these, [`sync_name`] syncs the file once more. ext4, xfs and btrfs write its new name with
 //!    it, although no standard requires that.
 //!
-//! This crate does not make file contents durable. Sync a file before you rename it.
+//! [`AtomicWrite`] makes both the contents and the name of a file durable. The functions only make
+//! names durable: sync a file before you [`rename`] it.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
+
+mod atomic_write;
+mod error;
+mod file_system;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+
+pub use crate::atomic_write::{AtomicWrite, Draft};
+pub use crate::error::{os_error, path_error};
+pub use crate::file_system::{FileSystem, Os};
 
 /// Makes the names in a directory durable, as far as possible (see the crate's documentation).
 ///
