@@ -1,22 +1,22 @@
 //! [`FileDisk`]: a directory of the file system.
 
 use std::collections::hash_map::RandomState;
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
+use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, Hasher};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use durable_fs::{FileSystem, Os};
 use rustix::io::Errno;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::OpenError;
 
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
+pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// The time between two attempts to get a file descriptor.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
@@ -27,7 +27,7 @@ const ATTEMPTS_PER_WARNING: u64 = 3000;
 /// A directory in the file system. The files that the log creates are readable only by their owner.
 #[derive(Clone, Debug)]
 pub struct FileDisk {
-    directory: Arc<PathBuf>,
+    pub(crate) directory: Arc<PathBuf>,
     waits_for_descriptors: Arc<AtomicBool>,
     #[cfg(target_os = "linux")]
     free_space: Arc<crate::free_space::FreeSpace>,
@@ -41,9 +41,15 @@ impl FileDisk {
     ///
     /// If it cannot be created, or the path is not a directory.
     pub fn create(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
-        let path = path.into();
+        Self::create_on(&Os, path.into())
+    }
+
+    pub(crate) fn create_on(
+        file_system: &dyn FileSystem,
+        path: PathBuf,
+    ) -> Result<Self, OpenError> {
         let failed = |error| OpenError::io("create the directory", &path.display(), error);
-        create_durably(&path).map_err(failed)?;
+        create_durably(file_system, &path).map_err(failed)?;
         #[cfg(target_os = "linux")]
         write_in_place(&path);
         Ok(Self::new(path))
@@ -62,7 +68,7 @@ impl FileDisk {
         }
     }
 
-    fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         Self {
             directory: Arc::new(path),
             waits_for_descriptors: Arc::default(),
@@ -112,15 +118,15 @@ impl FileDisk {
 
 /// Creates a directory, and syncs its parent: only then is the name durable. An existing directory
 /// is synced as well, because its creator may have been killed before the sync.
-fn create_durably(path: &Path) -> io::Result<()> {
+fn create_durably(file_system: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if path.is_dir() {
-        return durable_fs::sync_name(path);
+        return file_system.sync_name(path);
     }
-    create_durably(durable_fs::parent(path))?;
-    match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
+    create_durably(file_system, durable_fs::parent(path))?;
+    match file_system.create_directory(path) {
         // Another node of the same cluster may be making the directory above its own, too.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
-        _ => durable_fs::sync_name(path),
+        _ => file_system.sync_name(path),
     }
 }
 

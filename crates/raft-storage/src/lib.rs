@@ -86,6 +86,7 @@ mod scan;
 mod sector;
 mod segment;
 pub mod thread;
+mod tree;
 mod verify;
 mod work;
 mod writer;
@@ -100,10 +101,14 @@ pub use crate::memory::MemoryLog;
 pub use crate::meta::{FILE as META_FILE, MAX_DESCRIPTION_BYTES};
 pub use crate::open::{LOCK_FILE, is_file_of_log};
 pub use crate::options::Options;
+pub use crate::preallocation::RESERVE_FILE;
 pub use crate::queue::LogQueue;
 pub use crate::record::MAX_PAYLOAD_BYTES;
 pub use crate::recovery::{Recovered, Torn};
 pub use crate::repair::{RepairError, Repaired, repair};
 pub use crate::room::Room;
+// For `raft-node` and `kv-server`. Not a stable API.
+#[doc(hidden)]
+pub use crate::tree::{Tree, TreeError, TreeFile};
 pub use crate::verify::{LogIdentity, Verified, identity, verify};
 pub use crate::work::LogWork;

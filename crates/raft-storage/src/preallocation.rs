@@ -28,7 +28,7 @@ use crate::sector::offset_bytes;
 use crate::segment::{file_name, new_file_name};
 
 /// The name of the reserve.
-pub(crate) const RESERVE_FILE: &str = "reserve";
+pub const RESERVE_FILE: &str = "reserve";
 
 /// The name of the reserve while it is being created.
 pub(crate) const NEW_RESERVE_FILE: &str = "reserve.tmp";
