@@ -131,7 +131,7 @@ pub mod low_level {
 #[doc(hidden)]
 pub mod life_cycle {
     pub use crate::inquirer::Inquirer;
-    pub use crate::markers::Markers;
+    pub use crate::markers::{IDENTITY, JOINED, Markers, REJOINING, SUPERSEDED};
 }
 
 /// The logic of members, addresses and versions, for `raft-node-sim`. Not a stable API.

@@ -7,24 +7,29 @@
 //! | `rejoining` | a [`Rejoin`](crate::Rejoin) is unfinished |
 //! | `superseded` | the directory is [`Superseded`](crate::Superseded) |
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
+use durable_fs::path_error;
 pub use raft_lifecycle::Resolution;
 use raft_lifecycle::{Former, Intent, Marks, Reason};
 use raft_net_tcp::PEERS_FILE;
-use raft_storage::{FileDisk, META_FILE};
+use raft_storage::{META_FILE, Tree};
 
-const IDENTITY: &str = "identity";
-const JOINED: &str = "joined";
-pub(crate) const REJOINING: &str = "rejoining";
-pub(crate) const SUPERSEDED: &str = "superseded";
+/// The file with the node's [`Marks`].
+pub const IDENTITY: &str = "identity";
+/// The file that marks a node which was no founder.
+pub const JOINED: &str = "joined";
+/// The file that marks an unfinished rejoin.
+pub const REJOINING: &str = "rejoining";
+/// The file that marks a superseded directory.
+pub const SUPERSEDED: &str = "superseded";
 
 /// Reads and writes the markers of one data directory. Every change is durable on return.
 #[derive(Clone, Debug)]
 pub struct Markers {
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: Tree,
 }
 
 /// Tells the node in `dir` what it cannot find out: whether it is a member of the cluster that
@@ -79,7 +84,12 @@ impl Markers {
 
     /// Returns the markers of `dir`, which need not exist.
     pub fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned() }
+        Self::on(&Tree::new(dir))
+    }
+
+    /// Like [`new`](Self::new), but makes all changes through `dir`.
+    pub fn on(dir: &Tree) -> Self {
+        Self { dir: dir.clone() }
     }
 
     /// Returns true if the directory has a log that a node can resume.
@@ -181,43 +191,33 @@ impl Markers {
         self.dir.join(REJOINING).exists()
     }
 
-    fn read(&self, name: &str) -> io::Result<Option<String>> {
+    pub(crate) fn read(&self, name: &str) -> io::Result<Option<String>> {
         // If the directory cannot be used, opening the log reports that in more detail.
+        if !self.dir.has(name) {
+            return Ok(None);
+        }
+
         let file = self.dir.join(name);
-        let bytes = file.exists().then(|| fs::read(&file)).transpose()?;
-        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+        let bytes = fs::read(&file).map_err(|error| path_error("read", &file, error))?;
+        Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     pub(crate) fn replace(&self, name: &str, text: &str) -> io::Result<()> {
-        FileDisk::create(&self.dir).map_err(io::Error::other)?;
-        let (file, partial) = (self.dir.join(name), self.dir.join(format!("{name}.tmp")));
-        let mut written = File::create(&partial)?;
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-            written.set_permissions(fs::Permissions::from_mode(0o600))?;
-            // An operator may be root, and the node must be able to read the file. Only root can
-            // give a file away, and only root needs to.
-            let _ = fchown(&written, Some(fs::metadata(&self.dir)?.uid()), None);
-        }
-        written.write_all(text.as_bytes())?;
-        written.sync_all()?;
-        durable_fs::rename(partial, file)
+        self.dir.create_directory().map_err(io::Error::other)?;
+        Ok(self.dir.replace(name, text)?)
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
-        let file = self.dir.join(name);
-        if !file.exists() {
+        if !self.dir.has(name) {
             return Ok(());
         }
-        remove(&file)?;
-        durable_fs::sync_directory(&self.dir)
+
+        self.dir.remove_file(name)?;
+        Ok(self.dir.sync()?)
     }
 }
 
-pub(crate) fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+/// Unlike [`Path::exists`], fails if the path cannot be checked.
+pub(crate) fn exists(path: &Path) -> io::Result<bool> {
+    path.try_exists().map_err(|error| path_error("find", path, error))
 }

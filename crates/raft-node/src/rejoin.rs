@@ -29,13 +29,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
 use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use durable_fs::path_error;
 use log::{info, warn};
 use raft_core::{Body, Entries, HardState, Index, Message, NodeId, PersistId, Term, Write};
 use raft_lifecycle::Reason;
@@ -43,9 +43,9 @@ use raft_net_tcp::{
     Config, Directory, DirectoryId, Discovery, Introduction, NetEvent, Network, PEERS_FILE,
     Refusal, RefusalCode, Security, StartError,
 };
-use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError, is_file_of_log};
+use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError, Tree, is_file_of_log};
 
-use crate::markers::{Markers, REJOINING, SUPERSEDED};
+use crate::markers::{Markers, REJOINING, SUPERSEDED, exists};
 use crate::startup::seed;
 
 /// How often a member without an answer is asked.
@@ -59,7 +59,7 @@ pub(crate) const FIRST_BOOTS: u64 = 1 << 19;
 /// Restores a member that has lost its data directory.
 #[derive(Debug)]
 pub struct Rejoin {
-    dir: PathBuf,
+    dir: Tree,
     disk: FileDisk,
     /// Where the other members reach this node; empty for the address at which it listens.
     address: String,
@@ -79,31 +79,36 @@ impl Rejoin {
         is_wanted: bool,
         has_peers: bool,
     ) -> Result<Option<Self>, RejoinError> {
-        let is_under_way = Self::is_unfinished(dir);
-        if !is_under_way && !is_wanted {
+        let is_unfinished = Self::is_unfinished(dir);
+        if !is_unfinished && !is_wanted {
             return Ok(None);
         }
-        let disk = FileDisk::create(dir)?;
-        if !is_under_way && raft_storage::identity(&disk)?.is_some() {
+
+        if !is_unfinished && raft_storage::identity(&FileDisk::create(dir)?)?.is_some() {
             info!("{} already contains a log: no need to rejoin", dir.display());
             return Ok(None);
         }
         if !has_peers {
             return Err(RejoinError::Alone);
         }
-        if state_file.try_exists()? {
+
+        Self::begin_on(&Tree::new(dir), state_file).map(Some)
+    }
+
+    /// Begins or resumes a rejoin in a directory without a usable log. Not a stable API.
+    #[doc(hidden)]
+    pub fn begin_on(dir: &Tree, state_file: &Path) -> Result<Self, RejoinError> {
+        if exists(state_file)? {
             return Err(RejoinError::StateIsThere { file: state_file.to_owned() });
         }
-        let markers = Markers::new(dir);
+
+        let markers = Markers::on(dir);
         markers.replace(REJOINING, "")?;
         markers.remove(SUPERSEDED)?;
-        remove_failed_attempt(dir, &disk)?;
-        Ok(Some(Self {
-            dir: dir.to_owned(),
-            disk,
-            address: String::new(),
-            security: Security::default(),
-        }))
+        remove_failed_attempt(dir)?;
+
+        let disk = FileDisk::existing(dir.path())?;
+        Ok(Self { dir: dir.clone(), disk, address: String::new(), security: Security::default() })
     }
 
     /// Returns true if an earlier rejoin was interrupted.
@@ -118,18 +123,26 @@ impl Rejoin {
     ///
     /// If the directory is in use, or the disk fails.
     pub fn abandon(dir: &Path) -> io::Result<()> {
-        if !Self::is_unfinished(dir) {
+        Self::abandon_on(&Tree::new(dir))
+    }
+
+    /// Like [`abandon`](Self::abandon), but makes all changes through `dir`. Not a stable API.
+    #[doc(hidden)]
+    pub fn abandon_on(dir: &Tree) -> io::Result<()> {
+        let markers = Markers::on(dir);
+        if !markers.is_rejoining() {
             return Ok(());
         }
-        let disk = FileDisk::create(dir).map_err(io::Error::other)?;
-        let _lock = disk.lock(LOCK_FILE)?;
-        let mut names = disk.list()?;
+
+        let locked = dir.lock(LOCK_FILE);
+        let _lock = locked.map_err(|error| path_error("lock", dir.join(LOCK_FILE), error))?;
+        let mut names = dir.names()?;
         names.retain(|name| is_file_of_log(name) || [META_FILE, PEERS_FILE].contains(&&**name));
         // After a crash, files without `meta` would look like a log that has lost it.
         names.sort_by_key(|name| name == META_FILE);
-        names.iter().try_for_each(|name| disk.remove(name))?;
-        disk.sync_directory()?;
-        Markers::new(dir).remove(REJOINING)
+        names.iter().try_for_each(|name| dir.remove_file(name))?;
+        dir.sync()?;
+        markers.remove(REJOINING)
     }
 
     /// Sets the address at which the other members reach this node. It may have changed.
@@ -168,22 +181,34 @@ impl Rejoin {
         answer_timeout: Duration,
         later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<(), RejoinError> {
-        let Self { dir, disk, address, security } = self;
-        let own = options.node_id;
-        // The log comes first, because its id identifies this directory to the other members.
-        let (mut log, recovered) = Log::open(disk, options)?;
-        let directory =
-            Directory { id: DirectoryId::new(log.id()), path: dir.clone(), rejoins: true };
-        let network = Config { directory: Some(directory), ..network };
         let mut discovery = Discovery::default();
-        discovery.address = address;
-        discovery.security = security;
-        let markers = Markers::new(&dir);
-        discovery.marks = markers.marks()?;
-        let term = ask_all(network, discovery, feature_level, answer_timeout, later_peers)?;
-        begin_again(own, &mut log, recovered.hard_state, term)?;
+        discovery.address.clone_from(&self.address);
+        discovery.security = self.security.clone();
+        discovery.marks = Markers::on(&self.dir).marks()?;
+
+        self.finish_with(options, |directory| {
+            let network = Config { directory: Some(directory), ..network };
+            ask_all(network, discovery, feature_level, answer_timeout, later_peers)
+        })
+    }
+
+    /// Like [`finish`](Self::finish), with `highest_term` in place of the network. Not a stable
+    /// API.
+    #[doc(hidden)]
+    pub fn finish_with(
+        self,
+        options: &raft_storage::Options,
+        highest_term: impl FnOnce(Directory) -> Result<Term, RejoinError>,
+    ) -> Result<(), RejoinError> {
+        // The log comes first, because its id identifies this directory to the other members.
+        let (mut log, recovered) = Log::open(self.dir.clone(), options)?;
+        let id = DirectoryId::new(log.id());
+        let term = highest_term(Directory { id, path: self.dir.path().to_owned(), rejoins: true })?;
+
+        begin_again(options.node_id, &mut log, recovered.hard_state, term)?;
         drop(log);
-        markers.remove(REJOINING)?;
+        Markers::on(&self.dir).remove(REJOINING)?;
+
         warn!(
             "rejoining in term {term}: copying the data from the other members; this node will \
              not vote until it has caught up"
@@ -194,27 +219,25 @@ impl Rejoin {
 
 /// Removes the log of an attempt that got no answer, because its flags, such as the cluster's id,
 /// may have been wrong. A log that has a term is kept.
-fn remove_failed_attempt(dir: &Path, disk: &FileDisk) -> Result<(), RejoinError> {
+fn remove_failed_attempt(dir: &Tree) -> Result<(), RejoinError> {
     // Another process may be using the directory. Opening the log then reports that.
-    let Ok(_lock) = disk.lock(LOCK_FILE) else { return Ok(()) };
-    if raft_storage::identity(disk)?.is_some() {
-        let found = raft_storage::verify(disk).map_err(|error| io::Error::other(error.to_string()));
+    let Ok(_lock) = dir.lock(LOCK_FILE) else { return Ok(()) };
+    if raft_storage::identity(dir)?.is_some() {
+        let found = raft_storage::verify(dir).map_err(|error| io::Error::other(error.to_string()));
         if found?.recovered.hard_state != HardState::default() {
             return Ok(());
         }
-        fs::remove_file(dir.join(META_FILE))?;
+        dir.remove_file(META_FILE).map_err(io::Error::from)?;
     }
     // The file lists the peers that know the lost directory. None knows the new one.
-    match fs::remove_file(dir.join(PEERS_FILE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(durable_fs::sync_directory(dir)?),
-    }
+    dir.remove_file(PEERS_FILE).map_err(io::Error::from)?;
+    Ok(dir.sync().map_err(io::Error::from)?)
 }
 
 /// Writes the state of a node that recovers and has voted for itself in this term.
 fn begin_again(
     own: NodeId,
-    log: &mut Log<FileDisk>,
+    log: &mut Log<Tree>,
     before: HardState,
     term: Term,
 ) -> Result<(), RejoinError> {

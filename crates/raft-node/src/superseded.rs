@@ -8,16 +8,15 @@
 //! - If no client has written to it, the next start discards it, and the node rejoins.
 //! - Otherwise only the operator can [decide](crate::resolve) which history counts.
 
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 
 use raft_core::{Index, Payload};
 use raft_lifecycle::{Contents, Former, Intent, Marks};
 use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
-use raft_storage::{FileDisk, Log, META_FILE, Options};
+use raft_storage::{Log, META_FILE, Options, Tree};
 
-use crate::markers::{Markers, SUPERSEDED, remove};
+use crate::markers::{Markers, SUPERSEDED, exists};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
@@ -31,7 +30,7 @@ pub struct Superseded {
     pub marker: PathBuf,
     /// The address of a member of the earlier cluster, if it is known.
     pub contact: Option<String>,
-    dir: PathBuf,
+    dir: Tree,
 }
 
 impl Superseded {
@@ -50,14 +49,13 @@ impl Superseded {
     ///
     /// If the marker cannot be read.
     pub fn find(dir: &Path) -> io::Result<Option<Self>> {
-        let marker = dir.join(SUPERSEDED);
-        // If the directory cannot be used, opening the log reports that in more detail.
-        if !marker.exists() {
-            return Ok(None);
-        }
-        let contact = Some(fs::read_to_string(&marker)?.trim().to_owned());
-        let contact = contact.filter(|address| !address.is_empty());
-        Ok(Some(Self { marker, contact, dir: dir.to_owned() }))
+        Self::read(&Markers::new(dir))
+    }
+
+    fn read(markers: &Markers) -> io::Result<Option<Self>> {
+        let Some(text) = markers.read(SUPERSEDED)? else { return Ok(None) };
+        let contact = Some(text.trim().to_owned()).filter(|address| !address.is_empty());
+        Ok(Some(Self { marker: markers.dir.join(SUPERSEDED), contact, dir: markers.dir.clone() }))
     }
 
     /// Removes the log and `state_file`, unless the log holds or may have held a command for which
@@ -80,27 +78,26 @@ impl Superseded {
 
     fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
         // Without the meta file, an earlier attempt has checked the log, and was interrupted.
-        if !self.dir.join(META_FILE).try_exists()? {
+        if !exists(&self.dir.join(META_FILE))? {
             return Ok(false);
         }
-        is_written(FileDisk::create(&self.dir).map_err(io::Error::other)?, is_of_client)
+        is_written(self.dir.clone(), is_of_client)
     }
 
     fn discard(&self, state_file: &Path) -> io::Result<()> {
-        remove(&self.dir.join(META_FILE))?;
-        durable_fs::sync_directory(&self.dir)?;
+        self.dir.remove_file(META_FILE)?;
+        self.dir.sync()?;
+
         // Only files of the node: the operator may keep others here.
-        for item in fs::read_dir(&self.dir)? {
-            let item = item?;
-            let is_ours = |name: &str| {
-                [PEERS_FILE, ADDRESSES_FILE].contains(&name) || raft_storage::is_file_of_log(name)
-            };
-            if item.file_name().to_str().is_some_and(is_ours) {
-                remove(&item.path())?;
+        for name in self.dir.names()? {
+            if [PEERS_FILE, ADDRESSES_FILE].contains(&&*name) || raft_storage::is_file_of_log(&name)
+            {
+                self.dir.remove_file(name)?;
             }
         }
-        remove(state_file)?;
-        durable_fs::sync_directory(&self.dir)
+        // A relative `state_file` starts at the working directory, not at the data directory.
+        self.dir.remove_file(path::absolute(state_file)?)?;
+        Ok(self.dir.sync()?)
     }
 }
 
@@ -109,7 +106,7 @@ impl Markers {
     /// Returns what the directory holds. Reads the whole log of a superseded one, and tells its
     /// commands apart with `is_of_client`.
     pub fn contents(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<Contents> {
-        Ok(match Superseded::find(&self.dir)? {
+        Ok(match Superseded::read(self)? {
             Some(it) => Contents::Superseded { has_client_data: it.is_written(is_of_client)? },
             None if self.has_usable_log() => Contents::Log { has_peers: self.has_met_others() },
             None => Contents::Empty,
@@ -124,7 +121,7 @@ impl Markers {
         state_file: &Path,
         save: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        let Some(superseded) = Superseded::find(&self.dir)? else { return Ok(()) };
+        let Some(superseded) = Superseded::read(self)? else { return Ok(()) };
         let mut marks = Marks::default();
         let source = superseded.contact.clone().unwrap_or_default();
         marks.former = Some(Former::new(intent.id, intent.cluster_id, source));
@@ -137,7 +134,7 @@ impl Markers {
     }
 }
 
-fn is_written(disk: FileDisk, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
+fn is_written(disk: Tree, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
     let Some(identity) = raft_storage::identity(&disk).map_err(io::Error::other)? else {
         return Ok(false);
     };
