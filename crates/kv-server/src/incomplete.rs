@@ -9,7 +9,7 @@ use kv_node::replica::Replica;
 use kv_store::Store;
 use log::warn;
 
-const FILE: &str = "incomplete";
+use crate::data_dir::names::INCOMPLETE;
 
 /// Finds out what the state of a starting node lacks, and marks its directory if it must catch up.
 pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> Completeness {
@@ -21,21 +21,21 @@ pub(crate) fn completeness(dir: &Path, store: &Store, replica: &mut Replica) -> 
 }
 
 pub(crate) fn is_marked(dir: &Path) -> bool {
-    dir.join(FILE).exists()
+    dir.join(INCOMPLETE).exists()
 }
 
 pub(crate) fn mark(dir: &Path) {
-    sync(dir, File::create(dir.join(FILE)).map(drop));
+    sync(dir, File::create(dir.join(INCOMPLETE)).map(drop));
 }
 
 pub(crate) fn unmark(dir: &Path) {
-    sync(dir, fs::remove_file(dir.join(FILE)));
+    sync(dir, fs::remove_file(dir.join(INCOMPLETE)));
 }
 
 /// Makes a change of the marker durable. A node whose disk is full must still start, so a failure
 /// is only logged.
 fn sync(dir: &Path, changed: io::Result<()>) {
     if let Err(error) = changed.and_then(|()| durable_fs::sync_directory(dir)) {
-        warn!("cannot update {}: {error}", dir.join(FILE).display());
+        warn!("cannot update {}: {error}", dir.join(INCOMPLETE).display());
     }
 }

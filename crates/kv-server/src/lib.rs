@@ -26,6 +26,8 @@
 //! * `cluster` calls other members, and knows what they must learn of this node.
 //! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
 //!   restored or recovered cluster continues.
+//! * `data_dir` has the procedures that replace a node's files. They share their error type with
+//!   [`offline`], and every module may use the table of file names.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `incomplete` marks the directory of a node that has to catch up.
 //! * `system` has the clocks and random numbers.
@@ -44,6 +46,7 @@ mod clients;
 mod cluster;
 mod config;
 mod console;
+mod data_dir;
 pub mod demo;
 pub mod embedded;
 pub mod etcd_mode;

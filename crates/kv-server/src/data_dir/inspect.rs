@@ -1,100 +1,44 @@
-//! Moves and copies files so that the result survives a power failure, and each step can be
-//! repeated.
+//! Finds out what a data directory holds, without changing it.
 
 use std::ffi::OsString;
-use std::fs::{self, DirEntry, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, DirEntry};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use raft_node::life_cycle::Markers;
-use raft_storage::{LOCK_FILE, META_FILE};
+use raft_node::life_cycle::REJOINING;
 
-use super::OfflineError;
+use super::names::{self, Role};
 
-/// Moves the files of `from` whose name is `selected` into `to`. Directories stay. Both directories
-/// are durable on return.
-pub(super) fn move_all(
-    from: &Path,
-    to: &Path,
-    selected: impl Fn(&str) -> bool,
-) -> Result<(), OfflineError> {
-    for name in names(from, selected)? {
-        rename(&from.join(&name), &to.join(&name))?;
-    }
-    sync(to)?;
-    sync(from)
+/// A procedure that was interrupted, and how it continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unfinished {
+    /// The next start moves the remaining files aside.
+    SetAside,
+    /// `recover` or `--force-new-cluster` finishes it. An ordinary start does not, because the
+    /// operator may have recovered another node instead.
+    Recovery,
+    /// The operator removes the directory and restores again. A start lacks the backup, and must
+    /// not bootstrap an empty cluster in its place.
+    Restore,
+    /// The next start asks the other members again.
+    Rejoin,
+    /// The next start converts etcd's files again, unless the node's log is in place.
+    Conversion,
 }
 
-/// Returns the names of the files in `dir` that are `selected`, without directories.
-fn names(dir: &Path, selected: impl Fn(&str) -> bool) -> Result<Vec<OsString>, OfflineError> {
-    let failed = |error| OfflineError::io("read the directory", dir, error);
-    let mut names = Vec::new();
-    for item in fs::read_dir(dir).map_err(failed)? {
-        let item = item.map_err(failed)?;
-        let name = item.file_name();
-        if item.file_type().map_err(failed)?.is_file() && name.to_str().is_some_and(&selected) {
-            names.push(name);
-        }
-    }
-    Ok(names)
-}
+/// Returns the interrupted procedure. If there are several, returns the one that continues first.
+pub(crate) fn unfinished(dir: &Path) -> Option<Unfinished> {
+    const MARKERS: [(&str, Unfinished); 6] = [
+        (names::BEFORE_RESTORE_PARTIAL, Unfinished::SetAside),
+        (names::RECOVERING, Unfinished::Recovery),
+        (names::RECOVERED, Unfinished::Recovery),
+        (names::RESTORING, Unfinished::Restore),
+        (REJOINING, Unfinished::Rejoin),
+        (names::CONVERTING, Unfinished::Conversion),
+    ];
 
-/// Moves the complete files of a node from `partial` into `dir`, and removes `partial`. The `meta`
-/// file makes a directory a log, so it comes last.
-pub(super) fn move_up(partial: &Path, dir: &Path) -> Result<(), OfflineError> {
-    move_all(partial, dir, |name| name != META_FILE && name != LOCK_FILE)?;
-    move_all(partial, dir, |name| name == META_FILE)?;
-    remove(partial)?;
-    sync(dir)
-}
-
-pub(super) fn remove_files(dir: &Path) -> Result<(), OfflineError> {
-    let mut items = fs::read_dir(dir).into_iter().flatten();
-    let removed = items.try_for_each(|item| fs::remove_file(item?.path()));
-    removed.map_err(|error| OfflineError::io("empty", dir, error))
-}
-
-pub(super) fn rename(from: &Path, to: &Path) -> Result<(), OfflineError> {
-    let what = format!("rename {} to", from.display());
-    fs::rename(from, to).map_err(|error| OfflineError::io(&what, to, error))
-}
-
-/// Copies the files of `from` whose name is `selected` into `to`, and syncs their contents.
-pub(super) fn copy_all(
-    from: &Path,
-    to: &Path,
-    selected: impl Fn(&str) -> bool,
-) -> Result<(), OfflineError> {
-    for name in names(from, selected)? {
-        let (from, to) = (from.join(&name), to.join(&name));
-        let copied = fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
-        let what = format!("copy {} to", from.display());
-        copied.map_err(|error| OfflineError::io(&what, &to, error))?;
-    }
-    Ok(())
-}
-
-/// Creates a file that only its owner can read, and syncs its contents.
-pub(super) fn create(path: &Path, text: &str) -> Result<(), OfflineError> {
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and(file.sync_all()));
-    written.map_err(|error| OfflineError::io("write", path, error))
-}
-
-/// Removes a directory with its content, if it exists.
-pub(super) fn remove(path: &Path) -> Result<(), OfflineError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(OfflineError::io("remove", path, error))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Makes the names in a directory durable.
-pub(super) fn sync(dir: &Path) -> Result<(), OfflineError> {
-    durable_fs::sync_directory(dir).map_err(|error| OfflineError::io("sync", dir, error))
+    // If the directory cannot be read, opening the log reports that.
+    MARKERS.into_iter().find(|(name, _)| dir.join(name).exists()).map(|(_, procedure)| procedure)
 }
 
 /// Files and directories that operating systems create on a volume: the quotas of ext4, and the
@@ -122,8 +66,8 @@ const TRASH_OF_USER: &str = ".Trash-";
 pub(super) fn first_in_use(dir: &Path) -> io::Result<Option<OsString>> {
     for item in fs::read_dir(dir)? {
         let item = item?;
-        let is_mark = Markers::WITHOUT_DATA.iter().any(|name| item.file_name() == *name);
-        if !is_mark && !is_of_system(&item)? {
+        let is_note = item.file_name().to_str().and_then(names::role) == Some(Role::Note);
+        if !is_note && !is_of_system(&item)? {
             return Ok(Some(item.file_name()));
         }
     }

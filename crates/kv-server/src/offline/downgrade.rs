@@ -4,10 +4,9 @@ use std::io::Write;
 use std::path::Path;
 
 use kv_store::released;
-use raft_storage::META_FILE;
+use raft_storage::{META_FILE, Tree};
 
 use super::OfflineError;
-use super::recover::lock;
 
 /// Rewrites the state in `dir`, and prints the result.
 ///
@@ -18,7 +17,7 @@ use super::recover::lock;
 pub fn run(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let meta = dir.join(META_FILE);
     meta.metadata().map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
-    let _lock = lock(dir)?;
+    let _lock = Tree::new(dir).lock_log()?;
     let done = if released::downgrade(dir)? { "now has" } else { "already has" };
     Ok(writeln!(
         out,

@@ -7,7 +7,7 @@ use raft_storage::inspect::inspect as print;
 use raft_storage::{FileDisk, Recovered, Verified};
 
 use super::OfflineError;
-use super::recover::after_harmless_damage;
+use crate::data_dir::recover::after_harmless_damage;
 use crate::log_messages;
 
 /// Prints every record of the log in `dir`.

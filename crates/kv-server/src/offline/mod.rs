@@ -1,26 +1,20 @@
 //! The subcommands of `kv-server`, for logs, snapshots and data directories of stopped nodes.
 //!
-//! Reading order: [`log`] and [`snapshot`] only read. `bootstrap` creates the log for a node that
-//! starts with a state; [`restore`] uses it with a backup, and [`recover`] with the data of a
-//! surviving node. `etcd` does the same with etcd's files, when a node starts on them. `losses`
-//! lists what a recovery cannot save of a damaged state.
+//! Reading order: [`log`] and [`snapshot`] only read. [`restore`] and [`recover`] are the commands
+//! for the procedures in `data_dir`. `etcd` converts etcd's files, when a node starts on them.
 //! [`downgrade`] prepares a directory for an earlier release.
 //! [`reset`] has the two commands for a running node.
 //!
 //! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
 
-mod bootstrap;
 pub mod downgrade;
 pub(crate) mod etcd;
-mod files;
 pub mod log;
-mod losses;
 pub mod recover;
 pub mod reset;
 pub mod resolve;
 pub mod restore;
-pub(crate) mod set_aside;
 pub mod snapshot;
 
 use std::fmt;
@@ -30,7 +24,7 @@ use std::path::Path;
 use kv_store::StoreError;
 use kv_store::snapshot::SnapshotError;
 use raft_storage::inspect::InspectError;
-use raft_storage::{OpenError, ReadError, WriteError};
+use raft_storage::{OpenError, ReadError, TreeError, WriteError};
 
 use crate::config::SettingsError;
 
@@ -45,6 +39,8 @@ pub enum OfflineError {
         what: String,
         source: io::Error,
     },
+    /// An I/O error that names its path.
+    Disk(io::Error),
     Open(OpenError),
     Inspect(InspectError),
     Read(ReadError),
@@ -98,6 +94,12 @@ from! {
     io::Error => Output,
 }
 
+impl From<TreeError> for OfflineError {
+    fn from(error: TreeError) -> Self {
+        Self::Disk(error.into())
+    }
+}
+
 impl fmt::Display for OfflineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -109,6 +111,7 @@ impl fmt::Display for OfflineError {
                     "cannot {what}: {source}; check that it exists and is accessible, and try again"
                 )
             }
+            Self::Disk(error) => error.fmt(f),
             Self::Open(error) => error.fmt(f),
             Self::Inspect(error) => error.fmt(f),
             Self::Read(error) => error.fmt(f),

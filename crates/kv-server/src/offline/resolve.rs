@@ -1,21 +1,15 @@
 //! `resolve`: tells a waiting or suspended node whether it belongs to the cluster that claims it.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use raft_node::{Resolution, Superseded};
-use raft_storage::{FileDisk, LOCK_FILE, META_FILE};
+use raft_storage::{META_FILE, Tree};
 
-use super::set_aside::numbered;
-use super::{OfflineError, files};
+use super::OfflineError;
 use crate::config::ResolveOptions;
+use crate::data_dir::set_aside;
 use crate::secure;
-
-/// The directory for the files of a second cluster, followed by a number.
-const SET_ASIDE: &str = "before-rejoin";
-
-/// The same directory until it is complete.
-const PARTIAL: &str = "before-rejoin.partial";
 
 /// Stores the operator's decision. The node acts on it immediately, or at its next start.
 pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), OfflineError> {
@@ -35,7 +29,8 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     }
     // The node still belongs to its leader's cluster, whose next snapshot replaces its data.
     if resolution == Resolution::Separate && was_contradicted(dir) {
-        writeln!(out, "a copy of its data is in {}", copy_aside(dir)?.display())?;
+        let copy = set_aside::copy_node(&Tree::new(dir))?;
+        writeln!(out, "a copy of its data is in {}", copy.display())?;
     }
     raft_node::resolve(dir, resolution).map_err(|error| {
         OfflineError::Refused(format!("cannot resolve {}: {error}", dir.display()))
@@ -46,18 +41,4 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
 /// Returns true if the node is suspended, and knows of no other cluster that would be the reason.
 pub(crate) fn was_contradicted(dir: &Path) -> bool {
     Superseded::find(dir).is_ok_and(|it| it.is_some_and(|it| it.contact.is_none()))
-}
-
-/// Makes a data directory within `dir` that has the same files, and returns it.
-pub(crate) fn copy_aside(dir: &Path) -> Result<PathBuf, OfflineError> {
-    let partial = dir.join(PARTIAL);
-    files::remove(&partial)?;
-    FileDisk::create(&partial)?;
-    // Copies, because the log reuses its files. This is rare, and the data may be the only copy.
-    files::copy_all(dir, &partial, |name| name != LOCK_FILE)?;
-    files::sync(&partial)?;
-    let aside = numbered(dir, SET_ASIDE);
-    files::rename(&partial, &aside)?;
-    files::sync(dir)?;
-    Ok(aside)
 }

@@ -31,12 +31,6 @@ pub(crate) fn keyring_file(data_dir: &Path) -> PathBuf {
     data_dir.join(TLS_DIR).join("keyring")
 }
 
-/// Gives the keyring of one data directory, if it has one, to another.
-pub(crate) fn copy_keyring(from: &Path, to: &Path) -> Result<(), String> {
-    let saved = Saved::read(from)?;
-    if saved == Saved::default() { Ok(()) } else { saved.write(to) }
-}
-
 /// Returns the id of the last authority that the node in a data directory knows of.
 pub(crate) fn newest_authority(data_dir: &Path) -> Result<String, String> {
     let newest = Saved::read(data_dir)?.keyring.authority_ids().pop();
@@ -83,8 +77,9 @@ impl FirstKeyring {
         Ok(Self(saved))
     }
 
-    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), String> {
-        self.0.write(data_dir)
+    /// Returns the contents of the keyring file.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
+        self.0.encode()
     }
 }
 
@@ -121,11 +116,15 @@ impl Saved {
         Some(Self { keyring, own, knows_everyone })
     }
 
-    pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
+    fn encode(&self) -> Result<Vec<u8>, String> {
         let mut bytes = MAGIC.to_vec();
         let fields = (&self.keyring, &self.own, self.knows_everyone);
         write_frame(&mut bytes, &fields, &[]).map_err(|why| why.to_string())?;
-        write_private(&keyring_file(data_dir), &bytes, true)
+        Ok(bytes)
+    }
+
+    pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
+        write_private(&keyring_file(data_dir), &self.encode()?, true)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Restores a node from its data directory: the log, the state, and the replica.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use log::{info, warn};
 use raft_core::{Config, NodeId, Raft, Time};
 use raft_net_tcp::PEERS_FILE;
 use raft_node::life_cycle::Markers;
-use raft_node::{Clock, Rejoin, ReservedThread, seed};
+use raft_node::{Clock, ReservedThread, seed};
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered};
 
 use super::damaged_log;
@@ -23,8 +23,9 @@ use super::takeover::layout;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::own_address::OwnAddress;
 use crate::config::{Settings, is_anywhere};
+use crate::data_dir::{self, Unfinished};
 use crate::incomplete;
-use crate::offline::{self, etcd::Conversion};
+use crate::offline::etcd::Conversion;
 use crate::timeline::begin_timeline;
 
 /// The time between two log lines about the progress of a conversion.
@@ -72,26 +73,14 @@ pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
 /// state will be applied again.
 pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let members = &settings.members;
-    let disk = FileDisk::create(&settings.data_dir)?;
-    if offline::recover::is_unfinished(&settings.data_dir) {
-        let dir = settings.data_dir.display().to_string();
-        return Err(StartError::UnfinishedRecovery { dir });
-    }
-    if offline::restore::is_unfinished(&settings.data_dir) {
-        let dir = settings.data_dir.display().to_string();
-        return Err(StartError::UnfinishedRestore { dir });
-    }
-    let markers = Markers::new(&settings.data_dir);
-    if markers.is_superseded() || Rejoin::is_unfinished(&settings.data_dir) {
-        let dir = settings.data_dir.display();
-        return Err(
-            format!("{dir} belongs to a member of a cluster: start it with kv-server").into()
-        );
-    }
+    reject_unusable(&settings.data_dir)?;
+
     let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
+    let disk = FileDisk::existing(&settings.data_dir)?;
     let config = raft_config(settings);
     let thread = ReservedThread::start()?;
     let store = open_store(settings, &disk, &recovered, &thread)?;
+
     if settings.etcd.etcd_layout {
         layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term. A single
@@ -100,6 +89,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
             layout::retire(&settings.data_dir);
         }
     }
+
     let boot =
         boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;
     let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
@@ -114,6 +104,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         .with_state(records, store.cluster().feature_level)
         .with_timing(&config, seed(own))
         .commanding(commands);
+
     let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
     // The slow presets exist to watch elections, so they keep the initial election timeout.
     if !settings.timing.is_paced {
@@ -122,8 +113,26 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     if settings.never_leads {
         replica = replica.never_leading();
     }
+
     let own_address = own_address(settings, &disk)?;
     Ok(Recovery { cluster_id, log, store, thread, replica, clock: Clock::start(), own_address })
+}
+
+/// Fails if no node may serve from `dir`.
+pub(super) fn reject_unusable(dir: &Path) -> Result<(), StartError> {
+    let is_superseded = Markers::new(dir).is_superseded();
+    let unfinished = data_dir::unfinished(dir);
+    let dir = dir.display().to_string();
+
+    match unfinished {
+        Some(Unfinished::Recovery) => Err(StartError::UnfinishedRecovery { dir }),
+        Some(Unfinished::Restore) => Err(StartError::UnfinishedRestore { dir }),
+        None | Some(Unfinished::Conversion) if !is_superseded => Ok(()),
+        // Only an embedded node gets here, because it does not run the start sequence.
+        None | Some(Unfinished::Conversion | Unfinished::Rejoin | Unfinished::SetAside) => {
+            Err(format!("{dir} belongs to a member of a cluster: start it with kv-server").into())
+        }
+    }
 }
 
 /// Returns the addresses of this node, and whether the others know them without a record.

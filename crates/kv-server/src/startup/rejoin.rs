@@ -13,6 +13,7 @@ use raft_core::NodeId;
 use raft_lifecycle::Place;
 use raft_node::life_cycle::Markers;
 use raft_node::{Rejoin, RejoinError};
+use raft_storage::Tree;
 
 use super::StartError;
 use super::contact::View;
@@ -51,11 +52,13 @@ pub(super) fn run(
     }
     let is_current = place.source.is_some() || security.dials_tls();
     markers.store_keeping_former(place.marks)?;
-    let Some(rejoin) = Rejoin::begin(dir, &settings.state_file(), true, true)? else {
-        return Err("the data directory has changed during the start: start again"
-            .to_owned()
-            .into());
-    };
+
+    if markers.has_usable_log() || markers.is_superseded() {
+        let dir = dir.display();
+        return Err(format!("{dir} has changed during the start: start again").into());
+    }
+    let rejoin = Rejoin::begin_on(&Tree::new(dir), &settings.state_file())?;
+
     let options = log_options(&settings, rejoin.disk())?;
     let mut network = network_config(&settings, options.cluster_id, None);
     network.peers = witnesses.into_iter().collect();

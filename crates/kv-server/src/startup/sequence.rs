@@ -19,7 +19,8 @@ use super::twin::{self, is_of_client};
 use super::waiting::{Waiting, explain};
 use super::{Lobby, StartError, placement, rejoin, takeover};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
-use crate::offline::{recover, restore};
+use crate::data_dir::{self, Unfinished};
+use crate::offline::recover;
 use crate::output::halt::{Halt, restart};
 use crate::secure;
 
@@ -178,18 +179,21 @@ impl Start<'_> {
     fn inspect(&self) -> Result<Contents, StartError> {
         let (settings, dir) = (&self.settings, &self.settings.data_dir);
         // Opening the directory reports these two, unless the node finishes the recovery itself.
-        if recover::is_unfinished(dir) || restore::is_unfinished(dir) {
-            return Ok(Contents::Log { has_peers: recover::is_unfinished(dir) });
+        let unfinished = data_dir::unfinished(dir);
+        if let Some(procedure @ (Unfinished::Recovery | Unfinished::Restore)) = unfinished {
+            return Ok(Contents::Log { has_peers: procedure == Unfinished::Recovery });
         }
         Ok(match self.markers.contents(|command| is_of_client(command, settings))? {
             Contents::Log { has_peers } => {
                 let has_peers = has_peers
                     || settings.members.iter().count() > 1
-                    || self.intent.recovers && recover::has_announced_member(dir);
+                    || self.intent.recovers && data_dir::recover::has_announced_member(dir);
                 Contents::Log { has_peers }
             }
             Contents::Empty if takeover::is_due(settings) => Contents::Convertible,
-            Contents::Empty if settings.state_file().exists() && Rejoin::is_unfinished(dir) => {
+            Contents::Empty
+                if settings.state_file().exists() && unfinished == Some(Unfinished::Rejoin) =>
+            {
                 return Err(format!(
                     "{} has a state, and the file 'rejoining' of an interrupted rejoin: empty it \
                      before you copy a node's files there",

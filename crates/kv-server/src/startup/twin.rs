@@ -8,9 +8,10 @@ use kv_proto::{ClusterCommand, LogCommand, MemberCommand};
 use log::warn;
 use raft_lifecycle::Intent;
 use raft_node::life_cycle::Markers;
+use raft_storage::Tree;
 
-use crate::config::Settings;
-use crate::offline::resolve::copy_aside;
+use crate::config::{Settings, state_file};
+use crate::data_dir::set_aside;
 
 /// Returns false for the commands that a node with these settings proposes by itself.
 pub(super) fn is_of_client(command: &[u8], settings: &Settings) -> bool {
@@ -41,10 +42,13 @@ pub(super) fn give_up(
     intent: &Intent,
     has_client_data: bool,
 ) -> io::Result<()> {
-    let dir = &settings.data_dir;
-    Markers::new(dir).discard(intent, &settings.state_file(), || {
+    give_up_on(&Tree::new(&settings.data_dir), intent, has_client_data)
+}
+
+pub(super) fn give_up_on(dir: &Tree, intent: &Intent, has_client_data: bool) -> io::Result<()> {
+    Markers::on(dir).discard(intent, &state_file(dir.path()), || {
         if has_client_data {
-            let aside = copy_aside(dir).map_err(|error| io::Error::other(error.to_string()))?;
+            let aside = set_aside::copy_node(dir).map_err(io::Error::other)?;
             warn!("the previous data of this node is now in {}", aside.display());
         }
         Ok(())

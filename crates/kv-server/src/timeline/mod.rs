@@ -26,13 +26,12 @@ use kv_store::{RevisionTime, Store, Timeline};
 use log::warn;
 use raft_core::NodeId;
 use raft_node::seed;
+use raft_storage::{Tree, TreeError};
 
 pub(crate) use revision_time::{Recorder, last_recorded};
 
 use crate::config::Settings;
-
-/// The file with the [`Bump`] of a restored or recovered node.
-const BUMP_FILE: &str = "revision-bump";
+use crate::data_dir::names::REVISION_BUMP;
 
 /// Added to the elapsed time, because it is measured with the clocks of two machines.
 const MARGIN_MICROS: u64 = 1_000_000_000;
@@ -52,12 +51,12 @@ pub(crate) enum Bump {
 impl Bump {
     /// Reads the bump of a data directory. Returns `None` if it has none, or an invalid one.
     pub(crate) fn read(dir: &Path) -> Option<Self> {
-        Self::read_file(&dir.join(BUMP_FILE))
+        Self::read_file(&dir.join(REVISION_BUMP))
     }
 
-    /// Writes the bump to a data directory. The caller syncs the directory.
-    pub(crate) fn write(self, dir: &Path) -> io::Result<()> {
-        self.write_file(&dir.join(BUMP_FILE))?.sync_all()
+    /// Writes the bump to a data directory, durably.
+    pub(crate) fn write(self, dir: &Tree) -> Result<(), TreeError> {
+        dir.replace(REVISION_BUMP, format!("{self}\n"))
     }
 
     fn read_file(file: &Path) -> Option<Self> {
@@ -189,11 +188,11 @@ mod tests {
     fn a_bump_is_read_back_unless_its_file_is_cut_short() {
         let dir = tempfile::tempdir().unwrap();
         for bump in [SINCE, Bump::By(1000)] {
-            bump.write(dir.path()).unwrap();
+            bump.write(&Tree::new(dir.path())).unwrap();
             assert_eq!(Bump::read(dir.path()), Some(bump));
             let text = bump.to_string();
             for length in 0..=text.len() {
-                fs::write(dir.path().join(BUMP_FILE), &text[..length]).unwrap();
+                fs::write(dir.path().join(REVISION_BUMP), &text[..length]).unwrap();
                 assert_eq!(Bump::read(dir.path()), None);
             }
         }

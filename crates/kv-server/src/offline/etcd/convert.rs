@@ -4,7 +4,6 @@
 //! last. So an interrupted conversion starts over.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use addresses::Address;
 use etcd_file::{Member, ReadError, Version, WalSummary};
@@ -18,19 +17,12 @@ use kv_proto::{
 };
 use kv_store::{Position, Store, StoreError};
 use log::error;
-use raft_storage::FileDisk;
+use raft_storage::Tree;
 
 use super::{Database, addresses, explain};
-use crate::offline::bootstrap::ClusterOrigin;
-use crate::offline::{OfflineError, files};
-
-/// The directory of the files until all of them are complete.
-const CONVERTING: &str = "converting";
-
-/// Returns true if a conversion in `dir` was interrupted.
-pub(crate) fn is_unfinished(dir: &Path) -> bool {
-    dir.join(CONVERTING).exists()
-}
+use crate::data_dir::names::CONVERTING;
+use crate::data_dir::{ClusterOrigin, Stage};
+use crate::offline::OfflineError;
 
 /// What a node needs besides etcd's database.
 pub(crate) struct Conversion<'a> {
@@ -46,15 +38,17 @@ impl Conversion<'_> {
     pub(crate) const TERM: u64 = 1;
 
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
-    pub(crate) fn run(&self, database: &mut Database, dir: &Path) -> Result<Members, OfflineError> {
+    pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
         let Self { wal, timeline, members } = *self;
         let voters = members.iter().filter(|(member, _)| is_founder(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
-        let partial = dir.join(CONVERTING);
-        // The directory itself stays, because it marks the files that have moved up already.
-        files::remove_files(&partial)?;
-        FileDisk::create(&partial)?;
-        let store = Store::open(&partial, &kv_store::Options::default())?;
+
+        let converting = Stage::open(dir, CONVERTING)?;
+        // The stage itself stays, because it marks the files that have moved up already.
+        for name in converting.tree().names()? {
+            converting.tree().remove_file(name)?;
+        }
+        let store = Store::open_on(converting.tree().clone(), &kv_store::Options::default())?;
         store.on_full_disk(|is_full| {
             if is_full {
                 error!(
@@ -62,6 +56,7 @@ impl Conversion<'_> {
                 );
             }
         });
+
         let mut state = State { store };
         state.cluster(&ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL))?;
         // Unlike a founding, this leaves the cluster id that clients see as it was.
@@ -75,11 +70,14 @@ impl Conversion<'_> {
             state.cluster(&ClusterCommand::Alarm(raise))?;
         }
         state.copy_users(database)?;
-        let (at, (_, state_digest)) = (state.store.flush()?, state.store.digest());
+
+        let at = state.store.flush()?;
+        let (_, state_digest) = state.store.digest();
         drop(state);
+
         let origin = ClusterOrigin { at, state_digest, term: Conversion::TERM };
-        origin.create_log(&partial, wal.member_id, &listed, wal.cluster_id)?;
-        files::move_up(&partial, dir)?;
+        origin.create_log(converting.tree(), wal.member_id, &listed, wal.cluster_id)?;
+        converting.publish()?;
         Ok(listed)
     }
 }

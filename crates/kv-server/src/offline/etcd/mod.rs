@@ -11,11 +11,15 @@ use etcd_file::{Member, ReadError, Reader, WalSummary, members_of_log};
 use kv_proto::admin::Alarm;
 use sha2::{Digest, Sha256};
 
-pub(crate) use self::convert::{Conversion, is_unfinished};
+pub(crate) use self::convert::Conversion;
+use crate::data_dir::names::MEMBER;
 
 /// etcd's database and its write-ahead log, in the data directory.
 pub(crate) const DATABASE: &str = "member/snap/db";
 pub(crate) const WAL: &str = "member/wal";
+
+/// The directory of the [`DATABASE`].
+pub(crate) const SNAP: &str = "member/snap";
 
 /// etcd's database. It is locked, so etcd cannot start on it. Errors are sentences.
 pub(crate) struct Database {
@@ -97,7 +101,7 @@ impl Database {
         {
             return Ok(members);
         }
-        members_of_log(&self.dir.join("member"), self.applied_index, wal).map_err(|why| {
+        members_of_log(&self.dir.join(MEMBER), self.applied_index, wal).map_err(|why| {
             let why = match why {
                 ReadError::Damaged(what) => what.to_owned(),
                 ReadError::Io(why) => why.to_string(),

@@ -12,28 +12,24 @@
 //! takes for the truth. Likewise, etcd's files are [retired](retire) as soon as they are outdated.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use log::{error, warn};
-use raft_storage::META_FILE;
+use raft_node::life_cycle::Markers;
+use raft_storage::{META_FILE, Tree};
 
-use super::marker::{self, MARKER, RECORD, Record};
+use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
-use crate::offline::etcd::{DATABASE, Database, WAL};
-use crate::offline::{recover, set_aside};
+use crate::data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
+use crate::data_dir::{Unfinished, next_numbered, recover, set_aside, unfinished};
+use crate::offline::etcd::{DATABASE, Database, SNAP, WAL};
 
 /// The content of [`DATABASE`] in place of etcd's. k0s and RKE2 look for etcd's files to see
 /// whether a member has started before, and etcd stops at this one instead of starting empty.
 const PLACEHOLDER: &str = "This directory belongs to Quorate. etcd cannot use it.\n";
-
-/// The directory for etcd's files after a takeover, followed by a number. It is inside `member/`,
-/// which may be a link or a mount point.
-const RETIRED: &str = "before-takeover";
-
-const SNAP: &str = "member/snap";
 
 /// A stop may come while etcd's files are being retired.
 static WRITING: Mutex<()> = Mutex::new(());
@@ -56,7 +52,7 @@ pub(crate) fn has_etcd_data(dir: &Path) -> bool {
     let has_database = start_of_database(dir)
         .map_or_else(is_there, |start| !PLACEHOLDER.as_bytes().starts_with(&start));
     let has_wal = fs::read_dir(dir.join(WAL)).map_or_else(is_there, |mut it| it.next().is_some());
-    dir.join("member").is_dir() && (has_database || has_wal && !has_placeholder(dir))
+    dir.join(MEMBER).is_dir() && (has_database || has_wal && !has_placeholder(dir))
 }
 
 /// Returns true if `member/` was removed or replaced, so that the node's own state has ended.
@@ -65,16 +61,18 @@ pub(crate) fn has_etcd_data(dir: &Path) -> bool {
 ///
 /// A sentence, if that cannot be told.
 pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
-    let (shown, member) = (dir.display(), dir.join("member"));
-    if set_aside::is_unfinished(dir) {
+    let shown = dir.display();
+    let member = dir.join(MEMBER);
+    if unfinished(dir) == Some(Unfinished::SetAside) {
         return Ok(true);
     }
     if !dir.is_dir() {
         return Ok(false);
     }
+
     let to_keep = format!(
         "Nothing was changed. To keep this node's current data, move {shown}/member away and \
-         remove {shown}/{RECORD}"
+         remove {shown}/{ETCD_INDEX}"
     );
     let unreadable = |why: String| {
         format!(
@@ -85,7 +83,8 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
     if member.is_symlink() && !member.exists() {
         return Err(unreadable("it is a link whose target is missing".into()));
     }
-    let record = Record::read(dir).map_err(|why| format!("cannot read {why}"))?;
+
+    let record = Record::read(dir).map_err(|why| why.to_string())?;
     let has_data = has_etcd_data(dir);
     let Some(record) = record else {
         // A backup of the database alone has no marker, nor has `member/` of version 0.1.2.
@@ -99,6 +98,7 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
         }
         return Ok(false);
     };
+
     let marker = marker::read(dir).map_err(|why| unreadable(why.to_string()))?;
     let is_gone = record.marker().is_some() && marker.is_none();
     if has_data {
@@ -120,6 +120,7 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
             }
         }
     }
+
     let is_copy = match marker.zip(record.marker()) {
         // A crash may have come between the marker and its record.
         Some((marker, last)) => marker.wrapping_sub(last) > 1,
@@ -131,7 +132,8 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
             "{shown}/member was replaced with a copy, which restores nothing, because Quorate's \
              data is beside it: restore a snapshot, or a copy of the whole data directory. \
              {to_keep}. To return to the data from before member/ was last removed or replaced, \
-             make the newest {shown}/before-restore-N the data directory, and remove its {RECORD}"
+             make the newest {shown}/before-restore-N the data directory, and remove its \
+             {ETCD_INDEX}"
         ));
     }
     Ok(is_gone)
@@ -139,14 +141,24 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
 
 /// Makes the node follow `member/`, or fails if it would ignore data there.
 pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<(), String> {
-    let (shown, is_etcd) = (dir.display(), options.etcd_layout);
-    let (has_log, has_data) = (dir.join(META_FILE).exists(), has_etcd_data(dir));
+    prepare_on(&Tree::new(dir), options)
+}
+
+pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Result<(), String> {
+    let dir = tree.path();
+    let shown = dir.display();
+    let is_etcd = options.etcd_layout;
+    let has_log = tree.has(META_FILE);
+    let has_data = has_etcd_data(dir);
+
     if !has_log && dir.join("snap/db").exists() {
         return Err(format!(
             "{shown} is inside an etcd data directory: use the one that has {DATABASE}"
         ));
     }
-    let (is_replaced, database) = (is_replaced(dir)?, dir.join(DATABASE));
+
+    let is_replaced = is_replaced(dir)?;
+    let database = dir.join(DATABASE);
     if !is_etcd && has_data && (is_replaced || !has_log) {
         return Err(format!(
             "{shown} is an etcd data directory. Nothing was changed. To take it over, start \
@@ -155,15 +167,17 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
             database.display()
         ));
     }
+
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
-    if is_etcd && device(&dir.join("member")).is_some_and(|it| Some(it) != device(dir)) {
+    if is_etcd && device(&dir.join(MEMBER)).is_some_and(|it| Some(it) != device(dir)) {
         warn!(
             "{shown}/member is on another file system, but this node keeps its data in {shown} \
              itself: make sure that this is persistent too"
         );
     }
-    if is_replaced && (is_etcd || set_aside::is_unfinished(dir)) {
-        let aside = set_aside::run(dir, RECORD).map_err(|why| why.to_string())?;
+
+    if is_replaced && (is_etcd || unfinished(dir) == Some(Unfinished::SetAside)) {
+        let aside = set_aside::move_node(tree).map_err(|why| why.to_string())?;
         let (fate, start) =
             if has_data { ("replaced", "from the new one") } else { ("removed", "without data") };
         warn!(
@@ -173,16 +187,15 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
         );
     } else if is_replaced {
         // A node with native flags has no use for `member/`, and must not miss it later.
-        fs::remove_file(dir.join(RECORD))
-            .map_err(|why| format!("cannot remove {RECORD}: {why}"))?;
+        tree.remove_file(ETCD_INDEX).map_err(|why| io::Error::from(why).to_string())?;
     } else if has_data
         && options.force_new_cluster
-        && raft_node::life_cycle::Markers::new(dir).has_joined()
+        && Markers::new(dir).has_joined()
         && recover::has_no_data(dir)
     {
         // The member that has converted its database was lost before it could pass that on.
-        set_aside::run(dir, RECORD).map_err(|why| why.to_string())?;
-    } else if has_data && has_log && !dir.join(RECORD).exists() {
+        set_aside::move_node(tree).map_err(|why| why.to_string())?;
+    } else if has_data && has_log && !dir.join(ETCD_INDEX).exists() {
         // Earlier releases did start here, and may have stored data since.
         warn!("this node does not serve etcd's data in {}", database.display());
     }
@@ -193,36 +206,35 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
 /// without the marker, so a failure is only logged.
 pub(crate) fn mark(dir: &Path) {
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Err(why) = try_to_mark(dir) {
+    if let Err(why) = try_to_mark(&Tree::new(dir)) {
         warn!("cannot mark {}/member, so its removal may go unnoticed: {why}", dir.display());
     }
 }
 
-fn try_to_mark(dir: &Path) -> io::Result<()> {
-    if has_etcd_data(dir) {
-        return marker::renew(dir, Database::open(dir).map_err(io::Error::other)?.applied_index);
+pub(in crate::startup) fn try_to_mark(dir: &Tree) -> io::Result<()> {
+    if has_etcd_data(dir.path()) {
+        let database = Database::open(dir.path()).map_err(io::Error::other)?;
+        return marker::renew(dir, database.applied_index);
     }
-    fs::create_dir_all(dir.join(WAL))?;
-    if !has_placeholder(dir) {
-        fs::create_dir_all(dir.join(SNAP))?;
-        // The record must not outlast the marker in a power failure.
-        durable_fs::sync_name(dir.join(SNAP))?;
-        durable_fs::sync_directory(dir)?;
-        durable_fs::rename(draft_placeholder(dir)?, dir.join(DATABASE))?;
-    }
-    marker::renew(dir, 0)
-}
 
-/// etcd would take an empty file for a new database, so the placeholder is renamed into place.
-fn draft_placeholder(dir: &Path) -> io::Result<PathBuf> {
-    let draft = dir.join(DATABASE).with_extension("new");
-    marker::write(&draft, PLACEHOLDER).map(|()| draft)
+    let member = dir.create_child(MEMBER)?;
+    dir.create_child(WAL)?;
+    if !has_placeholder(dir.path()) {
+        dir.create_child(SNAP)?;
+        // The record must not outlast the marker in a power failure.
+        member.sync()?;
+        dir.sync()?;
+        // etcd would take an empty file for a new database, so the write is atomic.
+        dir.replace(DATABASE, PLACEHOLDER)?;
+    }
+
+    marker::renew(dir, 0)
 }
 
 /// Returns false if an operator has removed or replaced `member/` while the node runs. The next
 /// start must see that.
 fn is_untouched(dir: &Path) -> bool {
-    dir.join(RECORD).exists() && dir.join(DATABASE).exists() && is_replaced(dir) == Ok(false)
+    dir.join(ETCD_INDEX).exists() && dir.join(DATABASE).exists() && is_replaced(dir) == Ok(false)
 }
 
 /// Outdates the copies of `member/` that were made while the node ran.
@@ -239,7 +251,7 @@ pub(crate) fn retire(dir: &Path) {
     if !has_etcd_data(dir) || !is_untouched(dir) {
         return;
     }
-    match try_to_retire(dir) {
+    match try_to_retire(&Tree::new(dir)) {
         Ok(retired) => warn!(
             "etcd's files are outdated from now on, and were moved to {}: remove them when you \
              have a newer snapshot",
@@ -252,26 +264,34 @@ pub(crate) fn retire(dir: &Path) {
     }
 }
 
-fn try_to_retire(dir: &Path) -> io::Result<PathBuf> {
-    let (draft, database) = (draft_placeholder(dir)?, dir.join(DATABASE));
-    let retired = set_aside::numbered(&dir.join("member"), RETIRED);
-    let [snap, wal] = ["snap", "wal"].map(|name| retired.join(name));
-    for created in [&retired, &snap, &wal] {
-        fs::DirBuilder::new().mode(0o700).create(created)?;
-        durable_fs::sync_name(created)?;
-    }
+pub(in crate::startup) fn try_to_retire(dir: &Tree) -> io::Result<PathBuf> {
+    // On a full disk, this fails before anything has moved.
+    let mut placeholder = dir.atomic_write(DATABASE).begin()?;
+    placeholder.write_all(PLACEHOLDER.as_bytes())?;
+
+    let member = dir.child(MEMBER);
+    let retired = member.create_child(&next_numbered(&member, BEFORE_TAKEOVER))?;
+    let retired_snap = retired.create_child("snap")?;
+    let retired_wal = retired.create_child("wal")?;
+    member.sync()?;
+    retired.sync()?;
+
     // With a link, there is a database at every moment.
-    fs::hard_link(&database, snap.join("db"))
-        .or_else(|_| fs::rename(&database, snap.join("db")))?;
-    durable_fs::sync_directory(&snap)?;
-    durable_fs::rename(draft, &database)?;
-    for (from, to) in [(SNAP, snap), (WAL, wal)] {
-        for item in fs::read_dir(dir.join(from)).into_iter().flatten().flatten() {
-            if item.path() != database && item.path() != dir.join(MARKER) {
+    let snap = dir.child(SNAP);
+    snap.link_to("db", &retired_snap).or_else(|_| snap.move_to("db", &retired_snap))?;
+    retired_snap.sync()?;
+    placeholder.commit()?;
+
+    let staying = [dir.join(DATABASE), dir.join(MARKER)];
+    for (from, to) in [(snap, retired_snap), (dir.child(WAL), retired_wal)] {
+        for name in from.names().unwrap_or_default() {
+            if !staying.contains(&from.join(&name)) {
                 // The log may be on another disk. Beside the placeholder, it does no harm.
-                let _ = fs::rename(item.path(), to.join(item.file_name()));
+                let _ = from.move_to(&name, &to);
             }
         }
     }
-    marker::renew(dir, 0).map(|()| retired)
+
+    marker::renew(dir, 0)?;
+    Ok(retired.path().to_owned())
 }

@@ -3,20 +3,21 @@
 //! Both have the same number, which rises at each start and stop. So a `member/` that was removed
 //! has no marker, and a copy that was put back has an old one.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use durable_fs::path_error;
 use raft_core::NodeId;
+use raft_storage::Tree;
 
-use crate::offline::etcd::DATABASE;
+use crate::data_dir::names::ETCD_INDEX;
+use crate::offline::etcd::{DATABASE, SNAP};
 
 /// It is beside the database, because some procedures replace only that directory.
 pub(super) const MARKER: &str = "member/snap/quorate";
-
-pub(super) const RECORD: &str = "etcd-index";
 
 /// What the node has left in `member/`.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +39,7 @@ pub(super) enum Proof {
 
 impl Record {
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        Ok(first_line(&dir.join(RECORD))?.and_then(|line| {
+        Ok(first_line(&dir.join(ETCD_INDEX))?.and_then(|line| {
             let [index, second, third] = line.split(' ').collect::<Vec<_>>()[..] else {
                 return None;
             };
@@ -66,7 +67,7 @@ impl Record {
         let Proof::Released { modified_nanos, inode } = self.proof else { return false };
         let modified = fs::metadata(dir.join(DATABASE)).and_then(|it| it.modified()).ok();
         let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-        fs::metadata(dir.join(RECORD)).is_ok_and(|it| it.ino() == inode)
+        fs::metadata(dir.join(ETCD_INDEX)).is_ok_and(|it| it.ino() == inode)
             && modified.is_none_or(|it| it.as_nanos() != modified_nanos)
     }
 }
@@ -77,14 +78,19 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<u64>> {
 }
 
 /// Writes the next marker for the database with this index, and then its record.
-pub(super) fn renew(dir: &Path, applied_index: u64) -> io::Result<()> {
-    let last = Record::read(dir)?.and_then(Record::marker);
+pub(super) fn renew(dir: &Tree, applied_index: u64) -> io::Result<()> {
+    let last = Record::read(dir.path())?.and_then(Record::marker);
     // The markers of two nodes must differ.
     let marker = last.map_or_else(|| raft_node::seed(NodeId::new(0)), |it| it.wrapping_add(1));
     let note = "Quorate's data is beside the directory member. If this file is missing, a node \
                 moves that data aside.";
-    write(&dir.join(MARKER), &format!("{marker:016x}\n{note}\n"))?;
-    write(&dir.join(RECORD), &format!("{applied_index:020} marker {marker:016x}\n"))
+
+    // Both files are written in place, which works on a full disk.
+    dir.overwrite(MARKER, format!("{marker:016x}\n{note}\n").as_bytes())?;
+    dir.child(SNAP).sync()?;
+
+    dir.overwrite(ETCD_INDEX, format!("{applied_index:020} marker {marker:016x}\n").as_bytes())?;
+    Ok(dir.sync()?)
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -95,16 +101,6 @@ fn first_line(file: &Path) -> io::Result<Option<String>> {
     match fs::read(file) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).lines().take(1).collect())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
+        Err(error) => Err(path_error("read", file, error)),
     }
-}
-
-/// Writes in place, which works on a full disk. One sector is written atomically.
-pub(super) fn write(file: &Path, text: &str) -> io::Result<()> {
-    let mut opened =
-        File::options().write(true).create(true).truncate(false).mode(0o600).open(file)?;
-    opened.write_all(text.as_bytes())?;
-    opened.set_len(text.len() as u64)?;
-    opened.sync_all()?;
-    durable_fs::sync_directory(file.parent().unwrap_or(file))
 }

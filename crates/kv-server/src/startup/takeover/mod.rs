@@ -20,7 +20,9 @@ pub(crate) mod layout;
 mod marker;
 mod offer;
 
+use std::io;
 use std::net::TcpListener;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -32,22 +34,29 @@ use raft_core::NodeId;
 use raft_lifecycle::Marks;
 use raft_net_tcp::{Reception, Roster};
 use raft_node::life_cycle::Markers;
+use raft_storage::Tree;
 
 use self::choice::{Found, Step};
 use self::offer::{Offer, Response, TIMEOUT};
 use super::waiting::Waiting;
-use crate::config::Settings;
-use crate::offline::etcd::{Conversion, Database, addresses, is_unfinished};
+use crate::config::{Settings, state_file};
+use crate::data_dir::{self, Unfinished};
+use crate::offline::OfflineError;
+use crate::offline::etcd::{Conversion, Database, addresses};
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns true if a node without a log starts from etcd's files.
 pub(super) fn is_due(settings: &Settings) -> bool {
-    let dir = &settings.data_dir;
+    settings.etcd.etcd_layout && is_convertible(&settings.data_dir)
+}
+
+pub(super) fn is_convertible(dir: &Path) -> bool {
     // A node that has lost only its log must not fall back to etcd's data.
-    let has_own_state = settings.state_file().exists() && !is_unfinished(dir);
-    settings.etcd.etcd_layout && layout::has_etcd_data(dir) && !has_own_state
+    let has_own_state =
+        state_file(dir).exists() && data_dir::unfinished(dir) != Some(Unfinished::Conversion);
+    layout::has_etcd_data(dir) && !has_own_state
 }
 
 /// Makes the node a member of the cluster that has taken over. Waits for the other members without
@@ -59,13 +68,15 @@ pub(super) fn run(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<
 }
 
 fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool, String> {
-    let dir = &settings.data_dir.clone();
+    let dir = &Tree::new(&settings.data_dir);
     // Its lock keeps etcd from starting meanwhile.
-    let mut database = Database::open(dir)?;
-    let (wal, applied_index, revision) =
-        (database.wal()?, database.applied_index, database.revision()?);
+    let mut database = Database::open(dir.path())?;
+    let wal = database.wal()?;
+    let applied_index = database.applied_index;
+    let revision = database.revision()?;
     let fingerprint = if wal.is_restored { database.fingerprint()? } else { 0 };
     let offer = Offer { wal, applied_index, revision, fingerprint, claims: false };
+
     let mut members = database.members(wal)?;
     let Some(own) = members.iter().find(|member| member.id == wal.member_id).cloned() else {
         return Err("it belongs to a member that was removed, or has never received the data. \
@@ -77,6 +88,7 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
         let name = if own.name.is_empty() { "default".into() } else { own.name.clone() };
         members = vec![Member { is_learner: false, name, ..own.clone() }];
     }
+
     info!(
         "taking over from etcd: member {:x} of cluster {:x}, at index {applied_index} and \
          revision {revision}",
@@ -85,17 +97,19 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
     let own_address = own_address(&own, settings)?;
     let mut meeting = Meeting::open(settings, members, (offer, &own_address))?;
     let running = meeting.attend(settings, &database, waiting)?;
-    let failed = |why| format!("cannot write to the directory: {why}");
-    marker::renew(dir, applied_index).map_err(failed)?;
+
+    let failed = |why: io::Error| why.to_string();
+    claim_directory(dir, &database).map_err(|why| why.to_string())?;
     let (members, is_new) = if let Some(roster) = running {
         let at = &roster.address;
         info!("the member at {at} has taken over: this node gets its data from the cluster");
-        let markers = Markers::new(dir);
+        let markers = Markers::on(dir);
         markers.set_joined(Some(own.id)).map_err(failed)?;
         if wal.is_restored {
             // Members from before the restore may still call, with the same ids.
             let mut marks = Marks::default();
-            (marks.timeline, marks.lineage) = (roster.timeline, roster.lineage.clone());
+            marks.timeline = roster.timeline;
+            marks.lineage = roster.lineage.clone();
             markers.store(&marks).map_err(failed)?;
         }
         (members_of(&roster, (own.id, own_address))?, wal.is_restored)
@@ -105,9 +119,15 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
         let conversion = Conversion { wal, timeline, members: &meeting.members };
         (conversion.run(&mut database, dir).map_err(|why| why.to_string())?, true)
     };
+
     // As for etcd, the recorded URLs count, and not the flags of a first start.
     settings.place(own.id, members.with_cluster_id(wal.cluster_id));
     Ok(is_new)
+}
+
+/// Prepares `dir` for the node's own files, whether the node converts `database` or follows.
+pub(super) fn claim_directory(dir: &Tree, database: &Database) -> Result<(), OfflineError> {
+    marker::renew(dir, database.applied_index).map_err(OfflineError::Disk)
 }
 
 /// Returns the first peer URL of a member as an address.
