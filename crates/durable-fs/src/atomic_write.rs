@@ -1,6 +1,7 @@
 //! [`AtomicWrite`]: writes a temporary file, and renames it into place.
 
 use std::fs::File;
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use crate::{FileSystem, Os, path_error};
 ///
 /// A symbolic link under the name of the file or of its temporary file is replaced, not followed.
 /// Every error names its path. Concurrent writers need different
-/// [temporary files](Self::temporary).
+/// [temporary files](Self::unique_temporary).
 #[derive(Debug)]
 #[must_use = "nothing is written before `write` or `begin`"]
 pub struct AtomicWrite<'a> {
@@ -35,6 +36,15 @@ impl<'a> AtomicWrite<'a> {
     /// `.tmp` appended.
     pub fn temporary(self, path: impl AsRef<Path>) -> Self {
         Self { temporary: path.as_ref().to_owned(), ..self }
+    }
+
+    /// Gives the temporary file a random name, for a file that no lock protects from concurrent
+    /// writers. No later write removes such a temporary file after a crash.
+    pub fn unique_temporary(self) -> Self {
+        // The standard library seeds the hasher from the operating system.
+        let number = RandomState::new().build_hasher().finish();
+        let temporary = self.path.with_added_extension(format!("{number:016x}.tmp"));
+        Self { temporary, ..self }
     }
 
     /// If root writes the file, gives it to the owner of its directory. A service can then read
@@ -77,6 +87,21 @@ impl<'a> AtomicWrite<'a> {
             }
             created => created,
         };
+        self.into_draft(created)
+    }
+
+    /// Creates the temporary file, but leaves an existing one to its writer.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyExists`] if the temporary file exists, and otherwise like
+    /// [`begin`](Self::begin).
+    pub fn begin_exclusive(self) -> io::Result<Draft<'a>> {
+        let created = self.file_system.create_file(&self.temporary, self.mode);
+        self.into_draft(created)
+    }
+
+    fn into_draft(self, created: io::Result<File>) -> io::Result<Draft<'a>> {
         let file = created.map_err(|error| path_error("create", &self.temporary, error))?;
         let pending = Pending { write: self, is_renamed: false };
 
@@ -102,6 +127,22 @@ impl Draft<'_> {
         &self.file
     }
 
+    /// Returns the path of the temporary file.
+    pub fn path(&self) -> &Path {
+        &self.pending.write.temporary
+    }
+
+    /// Syncs what was written so far. For a large file, this avoids one long sync at the commit,
+    /// which would delay other users of the disk.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails or is full.
+    pub fn sync(&self) -> io::Result<()> {
+        let synced = self.pending.write.file_system.sync_file(&self.file);
+        synced.map_err(|error| path_error("sync", self.path(), error))
+    }
+
     /// Gives the file its final name, and returns the file.
     ///
     /// # Errors
@@ -111,8 +152,7 @@ impl Draft<'_> {
     pub fn commit(mut self) -> io::Result<File> {
         let AtomicWrite { file_system, path, temporary, is_synced, .. } = &self.pending.write;
         if *is_synced {
-            let synced = file_system.sync_file(&self.file);
-            synced.map_err(|error| path_error("sync", temporary, error))?;
+            self.sync()?;
         }
 
         file_system.rename(temporary, path).map_err(|error| path_error("replace", path, error))?;

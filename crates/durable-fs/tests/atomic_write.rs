@@ -72,3 +72,17 @@ fn a_file_gets_the_owner_of_its_directory_only_on_request() {
     AtomicWrite::new(&path, 0o600).owned_like_directory().write("").unwrap();
     assert_eq!(path.metadata().unwrap().uid(), owner);
 }
+
+#[test]
+fn concurrent_writers_leave_each_others_temporary_files_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = || AtomicWrite::new(dir.path().join("file"), 0o600);
+
+    let exclusive = write().begin_exclusive().unwrap();
+    assert_eq!(write().begin_exclusive().unwrap_err().kind(), ErrorKind::AlreadyExists);
+    let unique = write().unique_temporary().begin().unwrap();
+    write().unique_temporary().write("other").unwrap();
+
+    exclusive.commit().unwrap();
+    unique.commit().unwrap();
+}
