@@ -1,13 +1,14 @@
 //! [`AddressFile`]: keeps the [`AddressBook`] in the data directory.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use durable_fs::AtomicWrite;
 use raft_core::{Index, NodeId};
 use raft_lifecycle::{AddressBook, Addresses};
 
-use crate::known_peers::replace;
 use crate::link::lock;
 
 /// The file in the data directory that has the addresses in the flags of the last start.
@@ -26,7 +27,14 @@ impl AddressFile {
             return Self { path: None, book: Mutex::default() };
         };
         // If the file is lost, the flags count as changed. That makes no node call a stranger.
-        let stored = AddressBook::parse(&fs::read_to_string(&path).unwrap_or_default());
+        let text = fs::read_to_string(&path).unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                log::warn!("cannot read {}: {error}", path.display());
+            }
+            String::new()
+        });
+
+        let stored = AddressBook::parse(&text);
         let mut book = stored.clone();
         for peer in book.start(now) {
             log::warn!(
@@ -58,11 +66,8 @@ impl AddressFile {
     fn store(&self, book: &AddressBook) {
         let Some(path) = &self.path else { return };
         // A node must start on a full disk too.
-        if let Err(error) = replace(path, book.to_string().as_bytes()) {
-            log::warn!(
-                "cannot write {}: {error}; keep the addresses in the flags for the next start",
-                path.display()
-            );
+        if let Err(error) = AtomicWrite::new(path, 0o600).write(book.to_string()) {
+            log::warn!("{error}; keep the addresses in the flags for the next start");
         }
     }
 }

@@ -24,11 +24,12 @@
 //! the protocol, or its program does not use directory ids.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
+use durable_fs::AtomicWrite;
 use raft_core::NodeId;
 use raft_lifecycle::{Objection, Party};
 
@@ -349,7 +350,7 @@ impl PeerDirectories {
             return Err(io::Error::other(why));
         }
         // The file first: if it cannot be written, the peer is not admitted.
-        replace(&self.directory.join(FILE), &peers_file::encode(&peers))?;
+        AtomicWrite::new(self.directory.join(FILE), 0o600).write(peers_file::encode(&peers))?;
         self.peers = peers;
         Ok(())
     }
@@ -365,29 +366,6 @@ impl PeerDirectories {
             );
         }
     }
-}
-
-/// Replaces a file with these bytes, durably and atomically.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("tmp");
-    let mut file = private().write(true).create(true).truncate(true).open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    durable_fs::rename(&new, path)
-}
-
-/// Options for a file that only its owner may read, like all files of a data directory.
-#[cfg(unix)]
-fn private() -> OpenOptions {
-    use std::os::unix::fs::OpenOptionsExt;
-    let mut options = OpenOptions::new();
-    options.mode(0o600);
-    options
-}
-
-#[cfg(not(unix))]
-fn private() -> OpenOptions {
-    OpenOptions::new()
 }
 
 fn read(own: DirectoryId, path: &Path) -> Result<Peers, StartError> {

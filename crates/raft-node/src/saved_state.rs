@@ -15,11 +15,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use durable_fs::{AtomicWrite, path_error};
 use raft_core::{ClusterConfig, Index, NodeId, Position, Snapshot, Term};
 use raft_net_tcp::SnapshotSource;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,6 @@ use wire::frame::{FrameReader, write_frame};
 use crate::backend::{SnapshotError, SnapshotFiles};
 use crate::member::{self, Records};
 use crate::replica::ClusterVersion;
-use crate::startup::seed;
 
 /// The version of this format.
 const VERSION: u32 = 1;
@@ -54,21 +54,20 @@ const END: u8 = 1;
 #[derive(Clone, Debug)]
 pub(crate) struct StateFile {
     path: PathBuf,
-    /// Where the file is written, until it is complete.
-    new: PathBuf,
+    /// Where the file is written, until it is complete. A backup gets a unique name instead,
+    /// because no lock keeps others from writing to the same path.
+    new: Option<PathBuf>,
 }
 
 impl StateFile {
     /// The file of the state in this directory.
     pub(crate) fn new(dir: &Path) -> Self {
-        Self { path: dir.join("state"), new: dir.join("state.new") }
+        Self { path: dir.join("state"), new: Some(dir.join("state.new")) }
     }
 
     /// A file of the same format elsewhere: a backup.
     pub(crate) fn at(path: &Path) -> Self {
-        // No lock keeps others from writing a backup to the same path.
-        let new = path.with_added_extension(format!("{:016x}.new", seed(NodeId::new(0))));
-        Self { path: path.to_owned(), new }
+        Self { path: path.to_owned(), new: None }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -76,7 +75,7 @@ impl StateFile {
     }
 
     /// The file that arrives from another node.
-    fn incoming(&self) -> PathBuf {
+    pub(crate) fn incoming(&self) -> PathBuf {
         self.path.with_extension("incoming")
     }
 
@@ -91,18 +90,21 @@ impl StateFile {
         draft.commit().map(|()| size_bytes)
     }
 
-    /// Writes a state durably beside the old one.
+    /// Writes a state beside the old one.
     pub(crate) fn draft(
         &self,
         checkpoint: &Checkpoint,
         write: impl FnOnce(&mut StateWriter) -> io::Result<()>,
     ) -> io::Result<Draft> {
-        // The draft exists first, so that it removes the file after an error.
-        let mut draft = Draft { file: self.clone(), size_bytes: 0 };
-        let mut writer = StateWriter::create(&self.new, checkpoint)?;
+        let file = AtomicWrite::new(&self.path, 0o600);
+        let file = match &self.new {
+            Some(new) => file.temporary(new),
+            None => file.unique_temporary(),
+        };
+
+        let mut writer = StateWriter::create(file.begin()?, checkpoint)?;
         write(&mut writer)?;
-        draft.size_bytes = writer.finish()?;
-        Ok(draft)
+        writer.finish()
     }
 
     /// Removes the file, if there is one.
@@ -124,12 +126,14 @@ impl StateFile {
 
     /// Opens the state that has arrived from another node.
     pub(crate) fn open_incoming(&self) -> io::Result<StateReader> {
-        StateReader::open(&self.incoming())
+        let path = self.incoming();
+        StateReader::open(&path).map_err(|error| path_error("read", path, error))
     }
 
     /// Puts the state that has arrived in the place of the old one.
     pub(crate) fn install_incoming(&self) -> io::Result<()> {
         durable_fs::rename(self.incoming(), &self.path)
+            .map_err(|error| path_error("replace", &self.path, error))
     }
 
     /// Returns the saved state for another node. `is_damaged` is set if reading it fails.
@@ -137,7 +141,14 @@ impl StateFile {
         let reader = self.open_existing()?;
         let (frames, file) = (FrameReader::new(MAX_FRAME_BYTES), reader.file.into_inner());
         // The open file stays what it is, even if another one takes its place.
-        let pieces = Pieces { file, frames, next_to_check: 0, is_complete: false, is_damaged };
+        let pieces = Pieces {
+            path: self.path.clone(),
+            file,
+            frames,
+            next_to_check: 0,
+            is_complete: false,
+            is_damaged,
+        };
         Ok((reader.checkpoint.at, pieces))
     }
 }
@@ -145,32 +156,28 @@ impl StateFile {
 /// A state file that has not replaced the old one yet. Dropping it frees its disk space.
 #[derive(Debug)]
 pub(crate) struct Draft {
-    file: StateFile,
+    file: durable_fs::Draft<'static>,
     /// The size of the state, without the frames around it.
     pub(crate) size_bytes: u64,
 }
 
 impl Draft {
     pub(crate) fn open(&self) -> io::Result<StateReader> {
-        StateReader::open(&self.file.new)
+        StateReader::open(self.file.path())
+            .map_err(|error| path_error("read", self.file.path(), error))
     }
 
-    /// Replaces the old file.
+    /// Replaces the old file, durably.
     pub(crate) fn commit(self) -> io::Result<()> {
-        durable_fs::rename(&self.file.new, &self.file.path)
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        // After a commit, there is no such file.
-        let _ = fs::remove_file(&self.file.new);
+        self.file.commit().map(drop)
     }
 }
 
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(path_error("remove", path, error))
+        }
         _ => Ok(()),
     }
 }
@@ -276,17 +283,15 @@ impl Checkpoint {
 /// Writes a state into frames.
 #[derive(Debug)]
 pub(crate) struct StateWriter {
-    file: BufWriter<File>,
+    file: BufWriter<durable_fs::Draft<'static>>,
     piece: Vec<u8>,
     frame: Vec<u8>,
     length_bytes: u64,
 }
 
 impl StateWriter {
-    fn create(path: &Path, checkpoint: &Checkpoint) -> io::Result<Self> {
-        // A backup lacks the protection of the data directory.
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
-        let file = BufWriter::new(file?);
+    fn create(file: durable_fs::Draft<'static>, checkpoint: &Checkpoint) -> io::Result<Self> {
+        let file = BufWriter::new(file);
         let mut writer = Self { file, piece: Vec::new(), frame: Vec::new(), length_bytes: 0 };
         writer.write_frame(&(), &checkpoint.encode()?)?;
         Ok(writer)
@@ -305,17 +310,16 @@ impl StateWriter {
         self.piece = piece;
         self.piece.clear();
         if self.length_bytes > 0 && self.length_bytes.is_multiple_of(SYNC_BYTES) {
-            self.file.get_ref().sync_data()?;
+            self.file.get_ref().sync()?;
         }
         Ok(())
     }
 
-    /// Makes the file durable, and returns the length of the state.
-    fn finish(mut self) -> io::Result<u64> {
+    fn finish(mut self) -> io::Result<Draft> {
         self.end_piece()?;
         self.write_frame(&(END, self.length_bytes), &[])?;
-        self.file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-        Ok(self.length_bytes)
+        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;
+        Ok(Draft { file, size_bytes: self.length_bytes })
     }
 }
 
@@ -422,6 +426,7 @@ fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Erro
 /// receiver would reject a damaged file again and again, and this node would not know why.
 #[derive(Debug)]
 pub(crate) struct Pieces {
+    path: PathBuf,
     file: File,
     frames: FrameReader,
     next_to_check: u64,
@@ -471,7 +476,7 @@ impl SnapshotSource for Pieces {
     fn piece(&mut self, number: u64) -> Result<Option<Vec<u8>>, String> {
         let piece = self.read(number).map_err(|error| {
             self.is_damaged.store(true, Ordering::Relaxed);
-            format!("the saved state cannot be read: {error}")
+            format!("the saved state cannot be read from {}: {error}", self.path.display())
         })?;
         Ok(Some(piece).filter(|piece| !piece.is_empty()))
     }
@@ -501,7 +506,7 @@ impl SnapshotFiles for StateFile {
 
     fn finish(&self, arriving: Arriving, announced: &Snapshot) -> Result<(), SnapshotError> {
         arriving.file.sync_all().map_err(|error| self.refuse(error))?;
-        let reader = self.open_incoming().map_err(|error| self.refuse(error))?;
+        let reader = StateReader::open(&self.incoming()).map_err(|error| self.refuse(error))?;
         let at = reader.checkpoint.at.clone();
         reader.finish().map_err(|error| self.refuse(error))?;
         if at != *announced {
@@ -523,7 +528,10 @@ impl StateFile {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 SnapshotError::NoRoom { file: self.incoming(), source: Arc::new(error) }
             }
-            _ => SnapshotError::Refused(format!("the snapshot cannot be received: {error}")),
+            _ => SnapshotError::Refused(format!(
+                "the snapshot cannot be received in {}: {error}",
+                self.incoming().display()
+            )),
         }
     }
 }

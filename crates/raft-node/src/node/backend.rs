@@ -523,7 +523,8 @@ impl<S: StateStore> Backend for StateBackend<S> {
         if S::IS_DURABLE {
             self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
         } else {
-            self.saved_bytes = reader.finish().map_err(|error| failed("read", &error))?;
+            let read = format!("read from {}", self.file.incoming().display());
+            self.saved_bytes = reader.finish().map_err(|error| failed(&read, &error))?;
             self.file.install_incoming().map_err(|error| failed("replaced", &error))?;
             (self.contents, self.needs_file) = (Some(Contents::at(index)), false);
             self.was_unreadable = false;

@@ -194,7 +194,10 @@ fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Rec
     options.background = false;
     let (mut log, mut recovered) = Log::open(disk.clone(), &options).map_err(io::Error::other)?;
     let mut replicated = Replicated::new(state, checkpoint);
-    let resumed = replicated.resume(&StateFile::new(dir))?;
+    let file = StateFile::new(dir);
+    let resumed = replicated
+        .resume(&file)
+        .map_err(|error| durable_fs::path_error("load", file.path(), error))?;
     let at = replicated.checkpoint.at.at;
     if recovered.damage.is_some() {
         // It holds the lock.

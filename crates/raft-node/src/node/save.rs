@@ -63,7 +63,7 @@ impl<S: StateStore> Save<S> {
         Ok(Self { file, checkpoint: checkpoint.clone(), contents, check })
     }
 
-    /// Returns true if [`finish`](Self::finish) has more to do than to rename the file.
+    /// Returns true if [`finish`](Self::finish) has more to do than to commit the file.
     pub(super) fn is_slow(&self) -> bool {
         self.check.is_some() || matches!(self.contents, Contents::Unwritten(_))
     }
