@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state_directory;
+use crate::{state_directory, state_file};
 
 /// How to reach a cluster. The saved ones have paths of files, but never a password.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,14 +48,7 @@ impl Saved {
 
     pub fn write(&self) -> Result<(), String> {
         let path = file().ok_or("cannot save a context: set HOME or XDG_STATE_HOME")?;
-        let write = || -> std::io::Result<()> {
-            let dir = path.parent().unwrap_or(&path);
-            fs::create_dir_all(dir)?;
-            let mut partial = tempfile::NamedTempFile::new_in(dir)?;
-            partial.write_all(&serde_json::to_vec_pretty(self)?)?;
-            Ok(partial.persist(&path).map(drop)?)
-        };
-        write().map_err(|why| format!("cannot write {}: {why}", path.display()))
+        state_file::write(&path, self).map_err(|why| why.to_string())
     }
 
     pub fn get(&self, name: &str) -> Result<&Context, String> {

@@ -13,6 +13,7 @@ mod endpoints;
 mod etcdctl;
 pub mod logins;
 pub mod password;
+mod state_file;
 pub mod tls;
 
 use std::env;

@@ -3,17 +3,14 @@
 //! A token is used only with the addresses of its own cluster: any server that receives it could
 //! act as the user. For the same reason, it never travels with less protection than it came with.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{self, Path, PathBuf};
-use std::sync::Mutex;
 
 use kv_client::kv_proto::auth::Secret;
 use serde::{Deserialize, Serialize};
 
-use crate::state_directory;
 use crate::tls::TlsArgs;
+use crate::{state_directory, state_file};
 
 #[derive(Serialize, Deserialize)]
 struct Login {
@@ -79,20 +76,17 @@ pub fn replace(
         protection: Protection::of(tls),
         certificate: tls.and_then(|it| path::absolute(it.cert.as_ref()?).ok()),
     }));
-    write(&path, &logins).map_err(|why| format!("cannot write {}: {why}", path.display()))
+    state_file::write(&path, &logins).map_err(|why| why.to_string())
 }
 
 /// Replaces a token, unless another process has logged in or out meanwhile.
 pub fn renew(old: &Secret, new: &Secret) {
-    // The threads of a process share the name of its partial file.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock();
     let Some(path) = path() else { return };
     let mut logins = read(&path);
     let Some(login) = logins.iter_mut().find(|login| login.token == *old) else { return };
     login.token = new.clone();
     // The old token stays valid for a while, so the next command can try again.
-    let _ = write(&path, &logins);
+    let _ = state_file::write(&path, &logins);
 }
 
 fn path() -> Option<PathBuf> {
@@ -102,12 +96,4 @@ fn path() -> Option<PathBuf> {
 /// A missing or damaged file only means that the user has to log in.
 fn read(path: &Path) -> Vec<Login> {
     fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
-}
-
-fn write(path: &Path, logins: &[Login]) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let partial = path.with_extension(std::process::id().to_string());
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-    file.write_all(&serde_json::to_vec(logins)?)?;
-    fs::rename(partial, path)
 }

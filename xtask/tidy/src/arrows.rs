@@ -57,7 +57,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
-    ("kv-connect", &["kv-client", "addresses", "flags"]),
+    ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags"]),
     ("kv-doctor", &["kv-client", "flags"]),
     (
         "kv-console",

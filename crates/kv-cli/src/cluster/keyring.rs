@@ -1,13 +1,14 @@
 //! `join-token`, and the subcommands of `cert` for a cluster that issues its own certificates.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use durable_fs::{AtomicWrite, path_error};
 use kv_client::kv_proto::certificates::{
     CertificateList, ListedCertificate, RENEWAL_WARNING_SECONDS,
 };
@@ -86,25 +87,32 @@ pub(super) fn client(
         (CA_FILE, &issued.authorities),
         (IDENTITY_FILE, issued.identity.expose()),
     ];
-    write_private(dir, &files)
-        .map_err(|why| Failure::Usage(format!("cannot write to {}: {why}", dir.display())))?;
+
+    let is_new = !dir.exists();
+    write_private(dir, &files).map_err(|why| Failure::Usage(why.to_string()))?;
+    if is_new && rustix::process::geteuid().is_root() {
+        output::warn(&format!(
+            "only root can read the files; if another user needs them, run: sudo chown -R USER: {}",
+            dir.display()
+        ));
+    }
+
     let (serial, dir) = (serial_text(issued.serial), dir.display().to_string());
     let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {dir}");
     Ok(Report(text, json!({ "user": user, "serial": serial, "directory": dir })))
 }
 
-/// Replaces each file in one step, because a running client may be reloading it.
+/// Replaces each file in one step, because a running client may be reloading it. Root gives the
+/// files to the owner of the directory, which is usually the user of that client.
 fn write_private(dir: &Path, files: &[(&str, &str)]) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|error| path_error("create", dir, error))?;
+
     for (name, text) in files {
-        let partial = dir.join(format!("{name}.partial"));
-        // Never through a link that someone has left in its place.
-        let _ = fs::remove_file(&partial);
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        durable_fs::rename(partial, dir.join(name))?;
+        AtomicWrite::new(dir.join(name), 0o600).owned_like_directory().write(text)?;
     }
     Ok(())
 }

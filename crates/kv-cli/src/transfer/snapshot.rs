@@ -8,10 +8,10 @@
 //! 3. Only the owner can read the file.
 //! 4. Progress is shown only on a terminal.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use durable_fs::{AtomicWrite, Draft};
 use kv_client::{BackupOptions, Client};
 use kv_store::snapshot::{SnapshotError, Summary, Verifier};
 use serde::Serialize;
@@ -54,7 +54,7 @@ pub(crate) fn run(
     let mut partial = Partial::create(file)?;
     let is_shown = format != Format::Json && io::stderr().is_terminal();
     let saved = fetch(client, args, &mut partial, Progress::new(is_shown))?;
-    partial.put_in_place(file)?;
+    partial.draft.commit().map_err(|error| write_failed(&error))?;
     let written = match format {
         Format::Text | Format::Table => print(out, file, &saved),
         Format::Json => output::json(out, &JsonSaved::new(file, &saved)),
@@ -117,34 +117,26 @@ fn warn_about_other_save(first: &Path, own: &Path) {
 
 /// A partial file, deleted on drop unless it was renamed to its target.
 struct Partial {
-    path: PathBuf,
-    file: File,
+    draft: Draft<'static>,
     unsynced_bytes: usize,
-    is_done: bool,
 }
 
 impl Partial {
     fn create(target: &Path) -> Result<Self, Failure> {
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        // The backup contains all data, so it is as private as a node's data directory.
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let first = partial_name(target, 1);
         for number in 1..=MAX_PARTIALS {
             let path = partial_name(target, number);
-            match options.open(&path) {
-                Ok(file) => {
+            // The backup contains all data, so it is as private as a node's data directory.
+            match AtomicWrite::new(target, 0o600).temporary(&path).begin_exclusive() {
+                Ok(draft) => {
                     if number > 1 {
                         warn_about_other_save(&first, &path);
                     }
-                    return Ok(Self { path, file, unsynced_bytes: 0, is_done: false });
+                    return Ok(Self { draft, unsynced_bytes: 0 });
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => {
-                    let path = path.display();
-                    let what = format!("cannot create {path}: {error}; choose another location");
-                    return Err(Failure::Usage(what));
+                    return Err(Failure::Usage(format!("{error}; choose another location")));
                 }
             }
         }
@@ -157,41 +149,18 @@ impl Partial {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).map_err(|error| self.failed("write", &error))?;
+        self.draft.write_all(bytes).map_err(|error| write_failed(&error))?;
         self.unsynced_bytes += bytes.len();
         if self.unsynced_bytes >= SYNC_BYTES {
             self.unsynced_bytes = 0;
-            self.file.sync_data().map_err(|error| self.failed("sync", &error))?;
+            self.draft.sync().map_err(|error| write_failed(&error))?;
         }
         Ok(())
     }
-
-    fn put_in_place(mut self, target: &Path) -> Result<(), Failure> {
-        self.file.sync_all().map_err(|error| self.failed("sync", &error))?;
-        fs::rename(&self.path, target).map_err(|error| self.failed("rename", &error))?;
-        self.is_done = true;
-        durable_fs::sync_name(target).map_err(|error| {
-            Failure::Save(format!(
-                "{} is complete, but could disappear after a power failure, because its directory \
-                 cannot be synced: {error}; check the disk",
-                target.display()
-            ))
-        })
-    }
-
-    fn failed(&self, what: &str, error: &io::Error) -> Failure {
-        let path = self.path.display();
-        Failure::Save(format!("cannot {what} {path}: {error}; check that the disk has free space"))
-    }
 }
 
-impl Drop for Partial {
-    fn drop(&mut self) {
-        if !self.is_done {
-            // If this fails as well, the name still marks the file as partial.
-            let _ = fs::remove_file(&self.path);
-        }
-    }
+fn write_failed(error: &io::Error) -> Failure {
+    Failure::Save(format!("{error}; check that the disk has free space"))
 }
 
 /// Formats a size in bytes, and large ones also in a suitable unit.
