@@ -111,6 +111,14 @@ impl StoreError {
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::System { file, source } if source.kind() == io::ErrorKind::PermissionDenied => {
+                write!(
+                    f,
+                    "the state file {} cannot be read or written: {source}; check its owner and \
+                     its permissions",
+                    file.display()
+                )
+            }
             Self::System { file, source } => write!(
                 f,
                 "the state file {} cannot be read or written: {source}; make sure that the disk \

@@ -11,13 +11,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use durable_fs::AtomicWrite;
 use kv_proto::{ClusterSettings, Setting, SettingsChange};
 use log::warn;
+
+use crate::data_dir::{names, optional};
 
 /// Stands for a flag without a value.
 const UNSET: &str = "-";
@@ -55,16 +56,8 @@ impl ChangedFlags {
             let _ = writeln!(text, "{setting} {value}");
             text
         });
-        let file = data_dir.join("flags");
-        let last = match fs::read_to_string(&file) {
-            Ok(last) => read(&last, flags),
-            Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    warn!("cannot read {}: {error}", file.display());
-                }
-                BTreeMap::new()
-            }
-        };
+        let file = data_dir.join(names::FLAGS);
+        let last = read(&optional::read_text(&file).unwrap_or_default(), flags);
         let changed = values.into_iter().filter_map(|(setting, value)| {
             let is_changed = last.get(&setting).is_some_and(|last| *last != value);
             let value = value.filter(|_| is_changed)?;
@@ -88,23 +81,11 @@ impl ChangedFlags {
         if fs::read_to_string(&self.file).is_ok_and(|text| text == self.text) {
             return;
         }
-        if let Err(error) = self.write() {
+        if let Err(error) = AtomicWrite::new(&self.file, 0o600).write(&self.text) {
             warn!(
-                "cannot write {} ({error}): flags changed before the next start will not update \
-                 the cluster settings",
-                self.file.display()
+                "{error}; flags changed before the next start will not update the cluster settings"
             );
         }
-    }
-
-    fn write(&self) -> io::Result<()> {
-        let partial = self.file.with_extension("tmp");
-        let mut file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-        file.write_all(self.text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(partial, &self.file)?;
-        durable_fs::sync_name(&self.file)
     }
 }
 

@@ -33,4 +33,4 @@ pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};
 pub(crate) use tls::ClientPortTls;
-pub(crate) use tls::{Automatic, CREDENTIALS_DIR, NODE_HOST, TLS_DIR, automatic_files};
+pub(crate) use tls::{Automatic, NODE_HOST, automatic_files};

@@ -20,7 +20,8 @@ use super::announcement::Announcement;
 use super::client_bind::{ClientBind, Place};
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
-use super::tls::{CREDENTIALS_DIR, TlsSettings};
+use super::tls::TlsSettings;
+use crate::data_dir::names::CREDENTIALS;
 use crate::output::halt::Halt;
 
 /// The settings of a node. Their values do not contradict each other.
@@ -133,7 +134,7 @@ impl Settings {
     /// Returns the directory with the credentials of `root`, if the node keeps them.
     pub fn credentials(&self) -> Option<PathBuf> {
         let is_kept = self.is_secure() && self.tls.do_all_serve_clients();
-        is_kept.then(|| self.data_dir.join(CREDENTIALS_DIR))
+        is_kept.then(|| self.data_dir.join(CREDENTIALS))
     }
 
     /// Returns true if the node issues its own certificates.

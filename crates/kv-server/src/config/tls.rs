@@ -1,25 +1,20 @@
 //! The flags for TLS, which are etcd's apart from `--secure`, and the certificates that they name.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::{fs, io};
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args};
+use durable_fs::AtomicWrite;
 use kv_proto::auth::Secret;
 use kv_proto::certificates::IssuedCertificate;
 use raft_net_tcp::Security;
 use wire_tls::{KeyFiles, Options, PeerTls, ServerTls, Step, Version};
 
-/// The directory with the keyring and the certificates of `--secure`, in the data directory.
-pub(crate) const TLS_DIR: &str = "tls";
+use crate::data_dir::names::{FIXTURES, TLS};
 
-/// The directory beside it, with the credentials of `root`.
-pub(crate) const CREDENTIALS_DIR: &str = "credentials";
-
-/// The files in [`TLS_DIR`].
+/// The files in [`TLS`].
 pub(crate) mod automatic_files {
     pub(crate) const NODE: &str = "node.pem";
     pub(crate) const NODE_CA: &str = "node-ca.crt";
@@ -272,7 +267,7 @@ impl TlsOptions {
         step: Step,
         founds: bool,
     ) -> Result<(), String> {
-        let file = |name| data_dir.join(TLS_DIR).join(name);
+        let file = |name| data_dir.join(TLS).join(name);
         let (mut peers, mut clients) = (self.common(), self.for_clients());
         (peers.reloads_quietly, clients.reloads_quietly) = (true, true);
         peers.identity =
@@ -413,7 +408,8 @@ impl TlsSettings {
             ClientCertificate::Unprepared => return Err(UNPREPARED.into()),
             ClientCertificate::Automatic(options, _) => (load_server((**options).clone())?, false),
             ClientCertificate::SelfSigned(options) => {
-                let (dir, mut options) = (data_dir.join("fixtures/client"), (**options).clone());
+                let dir = data_dir.join(FIXTURES).join("client");
+                let mut options = (**options).clone();
                 let files = KeyFiles::new(dir.join("cert.pem"), dir.join("key.pem"));
                 if !files.cert_file.exists() {
                     create_self_signed(&dir, &files, host).map_err(|why| {
@@ -462,22 +458,10 @@ fn create_self_signed(dir: &Path, files: &KeyFiles, host: &str) -> io::Result<()
     hosts.extend(Some(host).filter(|host| !hosts.contains(host)));
     let (certificate, key) = wire_tls::self_signed(&hosts)?;
     fs::create_dir_all(dir)?;
-    // The certificate comes last and by renaming, so a crash leaves both files or a new attempt.
-    for (path, text, mode) in
-        [(&files.key_file, key, 0o600), (&files.cert_file, certificate, 0o644)]
-    {
-        let temporary = path.with_extension("new");
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(mode)
-            .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        durable_fs::sync_directory(dir)?;
-    }
+
+    // The certificate comes last, so a crash leaves both files or a new attempt.
+    AtomicWrite::new(&files.key_file, 0o600).write(key)?;
+    AtomicWrite::new(&files.cert_file, 0o644).write(certificate)?;
     Ok(())
 }
 

@@ -22,6 +22,7 @@ mod bootstrap;
 mod inspect;
 mod losses;
 pub(crate) mod names;
+pub(crate) mod optional;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod set_aside;

@@ -35,7 +35,8 @@ use self::control::Control;
 use self::front::Front;
 use self::nodes::Nodes;
 use self::ports::Ports;
-use crate::config::{CREDENTIALS_DIR, DemoOptions, Options, Settings, TimingMode};
+use crate::config::{DemoOptions, Options, Settings, TimingMode};
+use crate::data_dir::names::CREDENTIALS;
 use crate::output::stdio;
 use crate::server::Server;
 use crate::startup::arrive;
@@ -103,7 +104,7 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     // Ctrl-C belongs to the prompt. Other signals end it, and with it the demo.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let folder = Folder(tempfile::Builder::new().prefix("kv-demo-").tempdir()?.keep());
-    let credentials = options.secure.then(|| folder.0.join("1").join(CREDENTIALS_DIR));
+    let credentials = options.secure.then(|| folder.0.join("1").join(CREDENTIALS));
     let control = Control::bind()?;
     let variable = control.variable()?;
     let (cluster, endpoints, console) = start(options, &folder, credentials.as_deref(), &variable)?;

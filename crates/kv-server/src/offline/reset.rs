@@ -2,7 +2,7 @@
 //! operator back in.
 
 use std::fs::{File, TryLockError};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use raft_storage::META_FILE;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::OfflineError;
-use crate::config::CREDENTIALS_DIR;
+use crate::data_dir::names::CREDENTIALS;
 use crate::secure::newest_authority;
 use crate::secure::reset::Request;
 use crate::system::random_key;
@@ -63,7 +63,7 @@ pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
         out,
         "replaced the authorities; connect with: kv-cli --credentials {}\n\
          Every other client needs new credentials from 'kv-cli cert client'.",
-        dir.join(CREDENTIALS_DIR).display()
+        dir.join(CREDENTIALS).display()
     )?)
 }
 
@@ -72,7 +72,10 @@ pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
 fn take_turn(dir: &Path) -> Result<File, OfflineError> {
     let path = dir.join(META_FILE);
     let file = File::options().write(true).open(&path);
-    let file = file.map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
+    let file = file.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => OfflineError::io("find a data directory at", dir, error),
+        _ => OfflineError::io("open", &path, error),
+    })?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(OfflineError::Refused(format!(
@@ -90,8 +93,7 @@ fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<boo
     for signal in [SIGINT, SIGQUIT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
     }
-    let _lock =
-        request.write(content).map_err(|error| OfflineError::io("write", request.path(), error))?;
+    let _lock = request.write(content).map_err(|error| OfflineError::Refused(error.to_string()))?;
     let started = Instant::now();
     while request.path().exists() {
         let is_over = started.elapsed() > timeout || is_interrupted.load(Ordering::Relaxed);

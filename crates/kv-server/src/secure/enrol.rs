@@ -12,7 +12,6 @@
 //! Every message after the greeting is one frame. The secret leaves the new node only after the
 //! member has proved that it has a certificate from the authority in the token.
 
-use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -28,8 +27,10 @@ use wire::transport::Transport;
 use wire_tls::{ClientTls, Options, ServerTls};
 
 use super::join_token::JoinToken;
-use super::saved::write_private;
-use crate::config::{NODE_HOST, TLS_DIR, automatic_files};
+use super::saved::{write_derived, write_private};
+use crate::config::{NODE_HOST, automatic_files};
+use crate::data_dir::names::TLS;
+use crate::data_dir::optional;
 
 /// Neither a TLS record nor a Raft handshake begins with its first two bytes.
 pub(super) const GREETING: [u8; 8] = *b"KVJOIN1\n";
@@ -81,8 +82,8 @@ pub(super) fn request(
                 .into(),
         ));
     }
-    let trusted = data_dir.join(TLS_DIR).join(automatic_files::NODE_CA);
-    write_private(&trusted, authority.as_bytes(), false).map_err(Failure::Final)?;
+    let trusted = data_dir.join(TLS).join(automatic_files::NODE_CA);
+    write_derived(&trusted, authority.as_bytes()).map_err(Failure::Final)?;
     let mut options = Options::default();
     (options.trusted_ca_file, options.server_name) = (Some(trusted), Some(NODE_HOST.into()));
     options.ignores_authority_dates = true;
@@ -127,13 +128,13 @@ pub(super) fn serve(
 /// Returns the number of this node. It is saved first, so that an interrupted attempt can continue
 /// with the same token.
 fn holder(data_dir: &Path) -> Result<Holder, String> {
-    let path = data_dir.join(TLS_DIR).join("holder");
-    if let Some(holder) = fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
+    let path = data_dir.join(TLS).join("holder");
+    if let Some(holder) = optional::read(&path).and_then(|bytes| bytes.try_into().ok()) {
         return Ok(holder);
     }
     let mut holder = Holder::default();
     getrandom::fill(&mut holder).map_err(|why| why.to_string())?;
-    write_private(&path, &holder, true).map(|()| holder)
+    write_private(&path, &holder).map(|()| holder)
 }
 
 fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {

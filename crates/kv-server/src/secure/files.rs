@@ -10,8 +10,9 @@ use kv_proto::auth::ROOT;
 use kv_proto::keyring::Authority;
 
 use super::issue;
-use super::saved::{Saved, write_private};
-use crate::config::{CREDENTIALS_DIR, TLS_DIR, automatic_files as names};
+use super::saved::{Saved, write_derived};
+use crate::config::automatic_files as names;
+use crate::data_dir::names::{CREDENTIALS, TLS};
 
 const IDENTITY_FILE: &str = "client.pem";
 
@@ -50,7 +51,7 @@ impl Files {
             return Ok(false);
         }
         for (path, text) in contents(saved, facts, now).map_err(|why| why.to_string())? {
-            write_private(&self.data_dir.join(path), text.as_bytes(), false)?;
+            write_derived(&self.data_dir.join(path), text.as_bytes())?;
         }
         self.written = Some((saved.clone(), facts.clone(), now));
         Ok(true)
@@ -59,7 +60,7 @@ impl Files {
 
 /// Returns true if a node has been in a secure cluster with this data directory.
 pub(super) fn has_credentials(data_dir: &Path) -> bool {
-    data_dir.join(CREDENTIALS_DIR).join(IDENTITY_FILE).exists()
+    data_dir.join(CREDENTIALS).join(IDENTITY_FILE).exists()
 }
 
 /// Returns the parts of a keyring that the files show. Join tokens and confirmations are not.
@@ -79,7 +80,7 @@ fn contents(
     let of_nodes = all.iter().map(|it| &it.nodes.0).chain(saved.keyring.provisional.values());
     let lists = all.iter().map(|it| issue::revocation_list(it));
     let hosts: Vec<_> = facts.hosts.iter().cloned().collect();
-    let (tls, credentials) = (Path::new(TLS_DIR), Path::new(CREDENTIALS_DIR));
+    let (tls, credentials) = (Path::new(TLS), Path::new(CREDENTIALS));
     let mut files = vec![
         (tls.join(names::NODE_CA), of_nodes.map(String::as_str).collect()),
         (tls.join(names::CLIENT_CA), all.iter().map(|it| &*it.clients.0).collect()),
@@ -118,7 +119,7 @@ mod tests {
         let mut update = |host: &str, now| {
             let facts = Facts { hosts: [host.into()].into(), ..Facts::default() };
             let is_new = files.update(&saved, &facts, now).unwrap();
-            let server = dir.path().join(TLS_DIR).join(names::SERVER);
+            let server = dir.path().join(TLS).join(names::SERVER);
             let found = wire_tls::inspect(&server, None, None, None).unwrap();
             assert_eq!(found.hosts, [host]);
             is_new.then(|| found.not_after[..10].to_owned())

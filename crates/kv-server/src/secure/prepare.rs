@@ -26,6 +26,7 @@ use super::issue;
 use super::join_token::JoinToken;
 use super::saved::{Saved, keyring_file};
 use crate::config::{NODE_HOST, NodeOptions, Settings};
+use crate::data_dir::names::TLS;
 
 /// The pause between two attempts to use a join token.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -38,7 +39,12 @@ pub(crate) fn prepare(
     wait: &mut dyn FnMut(&str),
 ) -> Result<bool, String> {
     let dir = options.member.data_dir.clone();
-    if !options.tls.is_secure() && !keyring_file(&dir).exists() {
+
+    // A keyring that the node may not access is not missing. Reading it reports the real cause.
+    let may_have_keyring = keyring_file(&dir)
+        .try_exists()
+        .unwrap_or_else(|_| dir.join(TLS).is_dir() && !options.tls.names_certificates());
+    if !options.tls.is_secure() && !may_have_keyring {
         return Ok(false);
     }
     if options.tls.names_certificates() {

@@ -4,14 +4,16 @@
 //! and `reset-authority` leave a request there, and the running node sends it through the log like
 //! any other change, so that the replicas stay equal.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use durable_fs::{AtomicWrite, path_error};
 use kv_proto::auth::Secret;
 use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
 use log::{error, warn};
+
+use crate::data_dir::names::{RESET_AUTHORITY, RESET_ROOT_PASSWORD};
 
 /// The file of a request, in a data directory. The node removes it when it is done.
 #[derive(Debug)]
@@ -20,12 +22,12 @@ pub(crate) struct Request(PathBuf);
 impl Request {
     /// Holds the hash of the new password.
     pub(crate) fn for_root_password(data_dir: &Path) -> Self {
-        Self(data_dir.join("reset-root-password"))
+        Self(data_dir.join(RESET_ROOT_PASSWORD))
     }
 
     /// Holds the id of the authority to replace.
     pub(crate) fn for_authority(data_dir: &Path) -> Self {
-        Self(data_dir.join("reset-authority"))
+        Self(data_dir.join(RESET_AUTHORITY))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -35,18 +37,12 @@ impl Request {
     /// Creates the file, readable only by the owner of the directory. The request lasts as long as
     /// the returned handle, which holds a lock.
     pub(crate) fn write(&self, content: &Secret) -> io::Result<File> {
-        let partial = self.0.with_extension("partial");
-        // Never through a link that someone has left in its place.
-        let _ = fs::remove_file(&partial);
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        // The operator may be the superuser, and the node a service account.
-        let owner = fs::metadata(partial.parent().unwrap_or(Path::new(".")))?.uid();
-        fchown(&file, Some(owner), None)?;
-        file.write_all(content.expose().as_bytes())?;
-        file.lock()?;
-        fs::rename(partial, &self.0)?;
-        Ok(file)
+        // The command is still root if the directory has files of several users.
+        let mut draft =
+            AtomicWrite::new(&self.0, 0o600).owned_like_directory().unsynced().begin()?;
+        draft.write_all(content.expose().as_bytes())?;
+        draft.file().lock().map_err(|error| path_error("lock", draft.path(), error))?;
+        draft.commit()
     }
 
     /// Returns the content, if there is a request.

@@ -2,16 +2,17 @@
 
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use durable_fs::{AtomicWrite, path_error};
 use kv_proto::keyring::{Authority, Keyring, Stage};
 use log::warn;
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
 use super::issue;
-use crate::config::TLS_DIR;
+use crate::data_dir::names::{KEYRING, TLS};
 
 /// The first bytes of the file. One frame follows.
 const MAGIC: &[u8] = b"KVKEYS01";
@@ -28,7 +29,7 @@ pub(super) struct Saved {
 
 /// Returns the path of the file. A node that has it is secure, whatever its flags say.
 pub(crate) fn keyring_file(data_dir: &Path) -> PathBuf {
-    data_dir.join(TLS_DIR).join("keyring")
+    data_dir.join(TLS).join(KEYRING)
 }
 
 /// Returns the id of the last authority that the node in a data directory knows of.
@@ -124,40 +125,43 @@ impl Saved {
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
-        write_private(&keyring_file(data_dir), &self.encode()?, true)
+        write_private(&keyring_file(data_dir), &self.encode()?)
     }
 }
 
-/// Replaces a file in one step, unless the disk is full and it need not be durable. Only the owner
-/// can read it, or enter its directory.
-pub(super) fn write_private(path: &Path, bytes: &[u8], is_durable: bool) -> Result<(), String> {
-    let (dir, partial) = (durable_fs::parent(path), path.with_extension("partial"));
-    let write = || -> io::Result<()> {
-        fs::create_dir_all(durable_fs::parent(dir))?;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        // An operator who copies a keyring has created the directory.
-        fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-        let mut options = OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-        file.write_all(bytes)?;
-        if !is_durable {
-            return fs::rename(&partial, path);
-        }
-        file.sync_all()?;
-        durable_fs::rename(&partial, path)?;
-        durable_fs::sync_name(dir)
-    };
-    let written = write().or_else(|why| {
-        let _ = fs::remove_file(&partial);
-        if is_durable || !matches!(why.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
-            return Err(why);
-        }
-        // Without a valid certificate, nobody could free space. The new one fits the old block.
-        let mut file = OpenOptions::new().write(true).open(path).map_err(|_| why)?;
-        file.write_all(bytes).and_then(|()| file.set_len(bytes.len() as u64))
-    });
+/// Replaces a file atomically and durably. Only the owner can read it, or enter its directory.
+pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    let dir = durable_fs::parent(path);
+    create_private_directory(dir)
+        .and_then(|()| AtomicWrite::new(path, 0o600).write(bytes))
+        .and_then(|_| durable_fs::sync_name(dir).map_err(|why| path_error("sync", dir, why)))
+        .map_err(|why| why.to_string())
+}
+
+/// Like [`write_private`], for a file that each start derives from the keyring. The file is not
+/// synced, and on a full disk it is overwritten in place.
+pub(super) fn write_derived(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    let replaced = create_private_directory(durable_fs::parent(path))
+        .and_then(|()| AtomicWrite::new(path, 0o600).unsynced().write(bytes));
+    let Err(why) = replaced else { return Ok(()) };
+    if !matches!(why.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        return Err(why.to_string());
+    }
+
+    // Without a valid certificate, nobody could free space. The new one fits the old block.
+    let mut file = OpenOptions::new().write(true).open(path).map_err(|_| why.to_string())?;
+    let written = file.write_all(bytes).and_then(|()| file.set_len(bytes.len() as u64));
     written.map_err(|why| format!("cannot write {}: {why}", path.display()))
+}
+
+fn create_private_directory(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(durable_fs::parent(dir))
+        .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(dir))
+        .map_err(|why| path_error("create", dir, why))?;
+
+    // An operator who copies a keyring has created the directory.
+    fs::set_permissions(dir, Permissions::from_mode(0o700))
+        .map_err(|why| path_error("set the permissions of", dir, why))
 }
 
 /// Returns true for a secure node that has not received the keyring of a cluster.

@@ -228,7 +228,7 @@ impl fmt::Display for StartError {
             Self::Boot(error) => error.fmt(f),
             Self::Network(NetworkError::PeersOfAnother { file }) => write_other_log(f, file),
             Self::Network(error) => error.fmt(f),
-            Self::Io(error) => write!(f, "a system call failed during startup: {error}"),
+            Self::Io(error) => write!(f, "the node cannot start: {error}"),
         }
     }
 }
@@ -244,5 +244,4 @@ fn write_other_log(f: &mut fmt::Formatter<'_>, file: &Path) -> fmt::Result {
     )
 }
 
-/// Writes the error for a state that can neither be read nor created again from the log.
 impl std::error::Error for StartError {}

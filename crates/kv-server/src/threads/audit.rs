@@ -16,6 +16,7 @@ use kv_proto::AdminReply;
 use kv_proto::auth::AuthReply;
 
 use super::audit_files::Files;
+use crate::data_dir::names::AUDIT;
 
 /// How long records gather before they are written. A killed process loses at most these.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
@@ -33,7 +34,7 @@ impl AuditThread {
         data_dir: &Path,
         node: u64,
     ) -> io::Result<Self> {
-        let files = Files::new(data_dir.join("audit"), node);
+        let files = Files::new(data_dir.join(AUDIT), node);
         let writer = AuditWriter::new(shared.audit.clone(), files, node);
         let (clock, (sender, searches)) = (Arc::clone(&shared.clock), bounded(MAX_SEARCHES));
         let run = move || run(writer, &*clock, &searches, &replies);

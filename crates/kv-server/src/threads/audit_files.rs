@@ -5,13 +5,15 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use durable_fs::{AtomicWrite, path_error};
 use kv_node::audit::{AuditFiles, Slice, thin_out};
 use kv_proto::audit::{AuditCursor, AuditRecord};
+use log::warn;
 
 /// The oldest file is deleted as a whole, so this many keep most of the allowed size in use.
 const FILES: u64 = 8;
@@ -95,21 +97,19 @@ impl Files {
         let kept = self.path(Name { number: 0, ..name });
         let mut lines = match fs::read(&kept) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read?,
+            read => read.map_err(|error| path_error("read", &kept, error))?,
         };
         let old = Some(self.path(name)).filter(|old| *old != kept);
         if let Some(old) = &old {
-            File::open(old)?.read_to_end(&mut lines)?;
+            lines.extend(fs::read(old).map_err(|error| path_error("read", old, error))?);
         }
-        let (lines, partial) = (thin_out(&lines, max_bytes, self.node), self.dir.join("partial"));
-        let mut options = OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-        // Unlike the last lines of the other files, these may be years old.
-        let written = file.write_all(&lines).and_then(|()| file.sync_data());
-        written.inspect_err(|_| _ = fs::remove_file(&partial))?;
-        durable_fs::rename(&partial, &kept)?;
-        old.map_or(Ok(()), fs::remove_file)
+
+        // This write is synced: unlike the last lines of the other files, these may be years old.
+        let lines = thin_out(&lines, max_bytes, self.node);
+        AtomicWrite::new(kept, 0o600).temporary(self.dir.join("partial")).write(lines)?;
+
+        let Some(old) = old else { return Ok(()) };
+        fs::remove_file(&old).map_err(|error| path_error("remove", old, error))
     }
 
     /// Creates the next file. Each start of a node begins one, because the last may end within a
@@ -120,12 +120,20 @@ impl Files {
         file_bytes: u64,
         max_bytes: u64,
     ) -> io::Result<(Name, File)> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)
+            .map_err(|error| path_error("create", &self.dir, error))?;
         let names = self.list();
         self.make_room(timeline, file_bytes, max_bytes)?;
         let name = Name { number: names.last().map_or(1, |last| last.number + 1), timeline };
-        let file =
-            OpenOptions::new().append(true).create(true).mode(0o600).open(self.path(name))?;
+        let file = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(self.path(name))
+            .map_err(|error| path_error("create", self.path(name), error))?;
         Ok((name, file))
     }
 }
@@ -135,7 +143,8 @@ impl AuditFiles for Files {
         let timeline = self.list().last()?.timeline;
         let mut end = None;
         loop {
-            let Slice { lines, start } = self.read_before(timeline, end).ok()??;
+            let slice = self.read_before(timeline, end).inspect_err(|why| warn!("{why}"));
+            let Slice { lines, start } = slice.ok()??;
             let mut lines = lines.rsplit(|byte| *byte == b'\n');
             match lines.find_map(|line| serde_json::from_slice::<AuditRecord<'_>>(line).ok()) {
                 Some(record) => return Some((timeline, record.index)),
@@ -153,16 +162,19 @@ impl AuditFiles for Files {
         let (name, mut file) = match self.open.take().filter(|_| length.is_some()) {
             Some(open) => open,
             None => match self.failure {
-                Some((at, why)) if at.elapsed() < RETRY_PAUSE => return Err(why.into()),
+                Some((at, why)) if at.elapsed() < RETRY_PAUSE => {
+                    return Err(path_error("create a file in", &self.dir, why.into()));
+                }
                 _ => self
                     .begin_file(timeline, file_bytes, max_bytes)
                     .inspect_err(|why| self.failure = Some((Instant::now(), why.kind())))?,
             },
         };
-        let written = file.write_all(lines);
+        let unwritable = |error| path_error("write", self.path(name), error);
+        let written = file.write_all(lines).map_err(unwritable);
         if written.is_err() {
             // A full disk may have taken half of a line.
-            file.set_len(length.unwrap_or(0))?;
+            file.set_len(length.unwrap_or(0)).map_err(unwritable)?;
         }
         self.open = Some((name, file));
         written
@@ -172,15 +184,16 @@ impl AuditFiles for Files {
         let AuditCursor(last_number, offset) = end.unwrap_or(AuditCursor(u64::MAX, 0));
         let is_wanted = |name: &Name| name.timeline == timeline && name.number <= last_number;
         for name in self.list().into_iter().rev().filter(is_wanted) {
-            let file = File::open(self.path(name))?;
+            let unreadable = |error| path_error("read", self.path(name), error);
+            let file = File::open(self.path(name)).map_err(unreadable)?;
             let limit = if name.number == last_number { offset } else { u64::MAX };
-            let end = file.metadata()?.len().min(limit);
+            let end = file.metadata().map_err(unreadable)?.len().min(limit);
             if end == 0 {
                 continue;
             }
             let mut start = end.saturating_sub(SLICE_BYTES);
             let mut lines = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
-            file.read_exact_at(&mut lines, start)?;
+            file.read_exact_at(&mut lines, start).map_err(unreadable)?;
             // The first line may begin earlier. If it is the only one, it is garbage to skip.
             let newline = lines[..lines.len() - 1].iter().position(|byte| *byte == b'\n');
             if let Some(newline) = newline.filter(|_| start > 0) {

@@ -2,17 +2,17 @@
 //!
 //! Nothing is synced: a node that loses the end of the file only lacks some times.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use durable_fs::AtomicWrite;
 use kv_node::apply::SavedTimes;
 use log::debug;
 
-const FILE: &str = "change-times";
+use crate::data_dir::{names, optional};
 
 /// There is one a second.
 const MAX_QUEUED: usize = 64;
@@ -23,12 +23,13 @@ pub(super) struct TimesThread(Option<(Sender<SavedTimes>, JoinHandle<()>)>);
 
 /// Returns what earlier runs have saved.
 pub(super) fn read(data_dir: &Path) -> Vec<u8> {
-    fs::read(data_dir.join(FILE)).unwrap_or_default()
+    optional::read(&data_dir.join(names::CHANGE_TIMES)).unwrap_or_default()
 }
 
 impl TimesThread {
     pub(super) fn start(data_dir: &Path) -> io::Result<Self> {
-        let (path, (sender, queue)) = (data_dir.join(FILE), bounded(MAX_QUEUED));
+        let path = data_dir.join(names::CHANGE_TIMES);
+        let (sender, queue) = bounded(MAX_QUEUED);
         let run = move || run(&path, &queue);
         Ok(Self(Some((sender, thread::Builder::new().name("times".into()).spawn(run)?))))
     }
@@ -62,16 +63,9 @@ fn run(path: &Path, queue: &Receiver<SavedTimes>) {
                 file.take().and_then(|mut file| file.write_all(&bytes).ok().map(|()| file))
             }
         };
-        let failed = |why: &io::Error| debug!("cannot write {}: {why}", path.display());
-        file = appended.or_else(|| replace(path, &content).inspect_err(failed).ok());
+        file = appended.or_else(|| {
+            let replaced = AtomicWrite::new(path, 0o600).unsynced().write(&content);
+            replaced.inspect_err(|why| debug!("{why}")).ok()
+        });
     }
-}
-
-fn replace(path: &Path, content: &[u8]) -> io::Result<File> {
-    let partial = path.with_extension("tmp");
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-    // On a full disk, the log needs the space more.
-    file.write_all(content).inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    fs::rename(partial, path).map(|()| file)
 }

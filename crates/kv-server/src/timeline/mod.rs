@@ -15,9 +15,6 @@
 mod revision_time;
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -32,6 +29,7 @@ pub(crate) use revision_time::{Recorder, last_recorded};
 
 use crate::config::Settings;
 use crate::data_dir::names::REVISION_BUMP;
+use crate::data_dir::optional;
 
 /// Added to the elapsed time, because it is measured with the clocks of two machines.
 const MARGIN_MICROS: u64 = 1_000_000_000;
@@ -60,7 +58,7 @@ impl Bump {
     }
 
     fn read_file(file: &Path) -> Option<Self> {
-        let text = fs::read_to_string(file).ok()?;
+        let text = optional::read_text(file)?;
         // Without the end of the line, a number may have lost digits.
         match text.strip_suffix('\n')?.split(' ').collect::<Vec<_>>()[..] {
             ["by", revisions] => Some(Self::By(revisions.parse().ok()?)),
@@ -70,13 +68,6 @@ impl Bump {
             })),
             _ => None,
         }
-    }
-
-    fn write_file(self, file: &Path) -> io::Result<File> {
-        let mut options = File::options();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(file)?;
-        file.write_all(format!("{self}\n").as_bytes())?;
-        Ok(file)
     }
 
     /// Returns the first revision of a cluster whose state is at `current`. Returns `None` if the
@@ -192,7 +183,7 @@ mod tests {
             assert_eq!(Bump::read(dir.path()), Some(bump));
             let text = bump.to_string();
             for length in 0..=text.len() {
-                fs::write(dir.path().join(REVISION_BUMP), &text[..length]).unwrap();
+                std::fs::write(dir.path().join(REVISION_BUMP), &text[..length]).unwrap();
                 assert_eq!(Bump::read(dir.path()), None);
             }
         }

@@ -5,19 +5,18 @@
 //! nor the times of its files date its state. Only a linearizable read does: when it began, the
 //! cluster had not passed the revision that it returns.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use durable_fs::AtomicWrite;
 use kv_proto::Revision;
 use kv_store::RevisionTime;
 use log::debug;
 
 use super::{Bump, unix_micros};
-
-const FILE: &str = "revision-time";
+use crate::data_dir::names::REVISION_TIME;
 
 /// The time between two records. An old one stays valid, and only makes the bump larger.
 const INTERVAL: Duration = Duration::from_mins(10);
@@ -30,7 +29,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the last record in a data directory, if it has one.
 pub(crate) fn last_recorded(dir: &Path) -> Option<RevisionTime> {
     // A new cluster that has not recorded anything yet is bounded by its own origin.
-    match Bump::read_file(&dir.join(FILE)).or_else(|| Bump::read(dir))? {
+    match Bump::read_file(&dir.join(REVISION_TIME)).or_else(|| Bump::read(dir))? {
         Bump::Since(time) => Some(time),
         Bump::By(_) => None,
     }
@@ -60,7 +59,7 @@ impl Recorder {
                 };
                 pause = INTERVAL;
                 if let Err(error) = record(&dir, RevisionTime { revision, unix_micros }) {
-                    debug!("cannot write {}: {error}", dir.join(FILE).display());
+                    debug!("{error}");
                 }
             }
         };
@@ -72,7 +71,6 @@ impl Recorder {
 /// Replaces the file. It is not synced: after a power failure, an older record is as valid, and an
 /// incomplete one is ignored.
 fn record(dir: &Path, time: RevisionTime) -> io::Result<()> {
-    let partial = dir.join(FILE).with_extension("tmp");
-    Bump::Since(time).write_file(&partial)?;
-    fs::rename(partial, dir.join(FILE))
+    let line = format!("{}\n", Bump::Since(time));
+    AtomicWrite::new(dir.join(REVISION_TIME), 0o600).unsynced().write(line).map(drop)
 }
