@@ -28,6 +28,7 @@
 //!   restored or recovered cluster continues.
 //! * `data_dir` has the procedures that replace a node's files. They share their error type with
 //!   [`offline`], and every module may use the table of file names.
+//! * [`ownership`] lets a subcommand act as the data directory's owner under `sudo`.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `incomplete` marks the directory of a node that has to catch up.
 //! * `system` has the clocks and random numbers.
@@ -56,6 +57,7 @@ mod log_messages;
 mod maintenance;
 pub mod offline;
 mod output;
+pub mod ownership;
 mod secure;
 mod server;
 mod snapshots;

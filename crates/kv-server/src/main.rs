@@ -2,8 +2,10 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::env;
+use std::fmt::Display;
 use std::io::stdout;
 use std::panic::PanicHookInfo;
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread;
 
@@ -14,7 +16,7 @@ use kv_server::etcd_mode::{self, Start, Translation};
 use kv_server::stdio::{self, print_error};
 use kv_server::{
     Command, LogCommand, NodeOptions, Options, Server, Settings, SignalThread, SnapshotCommand,
-    StartError, demo, logging, offline,
+    StartError, demo, logging, offline, ownership,
 };
 
 /// The exit code for flags that contradict each other; clap uses the same one for unknown flags.
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let data_dir = options.node.member.data_dir.clone();
     let code = match serve(options.node, signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(StartError::Flags(error)) => {
@@ -91,7 +94,7 @@ fn main() -> ExitCode {
             ExitCode::from(USAGE)
         }
         Err(error) => {
-            print_error(&error);
+            print_failure(&error, Some(&data_dir));
             ExitCode::FAILURE
         }
     };
@@ -124,6 +127,9 @@ fn warn_of(configuration: &Configuration) {
 
 /// Runs a subcommand.
 fn offline(command: Command) -> ExitCode {
+    let node_dir = node_dir(&command).map(Path::to_owned);
+    let _as_owner = node_dir.as_deref().and_then(ownership::act_as_owner);
+
     let out = &mut stdout();
     let done = match command {
         Command::Demo(options) => {
@@ -150,14 +156,37 @@ fn offline(command: Command) -> ExitCode {
             offline::recover::run(&options, &mut std::io::stdin().lock(), out)
         }
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, like `head` does: this is no failure.
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&error);
+            print_failure(&error, node_dir.as_deref());
             ExitCode::from(if error.is_usage() { USAGE } else { FAILURE })
         }
+    }
+}
+
+/// Returns the data directory of the existing node on which a subcommand works.
+fn node_dir(command: &Command) -> Option<&Path> {
+    match command {
+        Command::Log { command: LogCommand::Inspect { dir } | LogCommand::Verify { dir } }
+        | Command::ResetRootPassword { dir }
+        | Command::ResetAuthority { dir }
+        | Command::Downgrade { dir } => Some(dir),
+        Command::Resolve(options) => Some(&options.dir),
+        Command::Recover(options) => Some(&options.data_dir),
+        // `restore` switches to the directory's owner itself, after opening its inputs.
+        Command::Restore(_) | Command::Snapshot { .. } | Command::Demo(_) | Command::Etcd => None,
+    }
+}
+
+/// Prints an error, and the remedy if the data directory has files of another user.
+fn print_failure(error: &dyn Display, data_dir: Option<&Path>) {
+    match data_dir.and_then(ownership::diagnose) {
+        Some(diagnosis) => print_error(&format_args!("{error}. {diagnosis}")),
+        None => print_error(&error),
     }
 }
 

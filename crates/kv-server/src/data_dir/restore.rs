@@ -3,6 +3,7 @@
 //! The directory must be empty, so nothing can be overwritten. Files that a new file system or a
 //! desktop creates on every volume do not count, and stay unchanged.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -16,6 +17,7 @@ use super::inspect::first_in_use;
 use super::names::{self, KEYRING, RESTORING, Role, TLS};
 use super::{Stage, Unfinished, unfinished};
 use crate::offline::{OfflineError, snapshot};
+use crate::ownership;
 use crate::secure::FirstKeyring;
 use crate::timeline::Bump;
 
@@ -37,8 +39,12 @@ impl Restoration<'_> {
     /// Creates the node in a directory that has passed [`reject_used`]. Returns the id of the new
     /// cluster.
     pub(crate) fn run(&self, dir: &Tree) -> Result<u64, OfflineError> {
+        // The snapshot is opened first, because only the caller may be able to read it.
+        let opened = snapshot::open(self.snapshot)?;
+        let _as_owner = ownership::act_as_owner(dir.path());
+
         let stage = Stage::begin(dir, RESTORING)?;
-        let cluster_id = self.create_node(stage.tree())?;
+        let cluster_id = self.create_node(opened, stage.tree())?;
 
         // A supervisor may have started the node while the snapshot was being checked.
         if dir.has(META_FILE) {
@@ -63,9 +69,9 @@ impl Restoration<'_> {
         Ok(cluster_id)
     }
 
-    fn create_node(&self, stage: &Tree) -> Result<u64, OfflineError> {
+    fn create_node(&self, opened: File, stage: &Tree) -> Result<u64, OfflineError> {
         let Summary { position, state_digest, revision, time, .. } = *self.summary;
-        restore_state(self.snapshot, stage)?;
+        restore_state(self.snapshot, opened, stage)?;
 
         let bump = self.bump_revision.map(Bump::By).or(time.map(Bump::Since));
         record_bump(stage, bump, Revision::new(revision))?;
@@ -111,12 +117,12 @@ fn not_empty(dir: &Path, entry: &Path) -> OfflineError {
     ))
 }
 
-fn restore_state(file: &Path, stage: &Tree) -> Result<(), OfflineError> {
+fn restore_state(file: &Path, opened: File, stage: &Tree) -> Result<(), OfflineError> {
     let begun = Restore::begin_on(stage.clone());
     let mut restore = begun.map_err(|source| snapshot::at(file, 0, source))?;
     restore.begin_cluster();
 
-    let size_bytes = snapshot::for_each_piece(file, |piece| restore.take(piece))?;
+    let size_bytes = snapshot::for_each_piece(file, opened, |piece| restore.take(piece))?;
     let restored = restore.finish().map_err(|source| snapshot::at(file, size_bytes, source))?;
     Ok(restored.put_in_place()?)
 }

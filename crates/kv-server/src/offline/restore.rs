@@ -11,6 +11,7 @@ use raft_storage::Tree;
 use super::{OfflineError, snapshot};
 use crate::config::{MemberSettings, RestoreOptions};
 use crate::data_dir::restore::{Restoration, reject_used};
+use crate::ownership;
 use crate::secure::FirstKeyring;
 
 const OLD_AUTHORITIES: &str = "It is secure, with the old authorities.";
@@ -65,6 +66,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         keyring: first_keyring.as_ref(),
         records: &[],
     };
+    let ownership_advice = ownership::advice_for_new_node(&dir);
     let cluster_id = restoration.run(&Tree::new(&dir))?;
 
     writeln!(
@@ -75,6 +77,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         dir.display(),
         snapshot::describe(&summary)
     )?;
+    if let Some(advice) = ownership_advice {
+        writeln!(out, "{advice}")?;
+    }
     if !protection.is_empty() {
         writeln!(out, "{protection}")?;
     }

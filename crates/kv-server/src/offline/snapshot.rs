@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::Path;
 
 use kv_store::snapshot::{SnapshotError, Summary, Verifier, read_piece};
@@ -28,17 +28,21 @@ pub(crate) fn describe(summary: &Summary) -> String {
 /// Checks the whole snapshot in `file`. Returns its summary and its size in bytes.
 pub(crate) fn check(file: &Path) -> Result<(Summary, u64), OfflineError> {
     let mut verifier = Verifier::default();
-    let size_bytes = for_each_piece(file, |piece| verifier.take(piece))?;
+    let size_bytes = for_each_piece(file, open(file)?, |piece| verifier.take(piece))?;
     let summary = verifier.finish().map_err(|source| at(file, size_bytes, source))?;
     Ok((summary, size_bytes))
 }
 
-/// Passes each piece in `file` to `take`. Returns the size of all pieces.
+pub(crate) fn open(file: &Path) -> Result<File, OfflineError> {
+    File::open(file).map_err(|error| OfflineError::io("read", file, error))
+}
+
+/// Passes each piece in `opened`, whose path is `file`, to `take`. Returns the size of all pieces.
 pub(crate) fn for_each_piece(
     file: &Path,
+    opened: impl Read,
     mut take: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
 ) -> Result<u64, OfflineError> {
-    let opened = File::open(file).map_err(|error| OfflineError::io("read", file, error))?;
     let mut from = BufReader::new(opened);
     // A read error is reported below.
     reject_other_formats(file, from.fill_buf().unwrap_or_default())?;

@@ -1,0 +1,190 @@
+//! Keeps a data directory usable for the node's user when an operator works in it with `sudo`.
+//!
+//! There is one rule: a command opens its inputs, and then [acts as the owner](act_as_owner) of the
+//! data directory. Each file therefore has the right owner from its creation on, even if the
+//! command is killed. A link in the directory cannot make the command write to anything that the
+//! owner could not write to.
+//!
+//! Where the rule cannot apply, the operator is given a `chown` command. This module never changes
+//! the owner of an existing file.
+
+mod switch;
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use log::warn;
+use raft_storage::LOCK_FILE;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
+use rustix::process::{getegid, geteuid};
+
+pub use self::switch::Switched;
+use crate::data_dir::names;
+
+const ROOT: u32 = 0;
+
+/// The permission bits with which a group may read and write.
+const GROUP_READ_WRITE: u32 = 0o060;
+
+/// The levels of subdirectories that [`diagnose`] searches: enough for `member/snap/db`.
+const MAX_DEPTH: usize = 2;
+
+/// A user and a group. They are numbers, because a container's user often has no name.
+#[derive(Clone, Copy, Debug)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
+
+impl Owner {
+    /// Returns the user as whom the node runs, unless that is root or unknown. `files` is the
+    /// result of [`node_files`].
+    fn of_node(files: &[NodeFile]) -> Option<Self> {
+        // With Kubernetes' `fsGroup`, root owns the volume, and only the files show the node's
+        // user. That user writes to the volume through the volume's group.
+        let user = files.iter().map(|file| file.metadata.uid()).find(|user| *user != ROOT)?;
+        let directory = files.last()?;
+        Some(Self { user, group: directory.metadata.gid() })
+    }
+
+    fn can_use(self, file: &Metadata) -> bool {
+        let is_open_to_group = file.mode() & GROUP_READ_WRITE == GROUP_READ_WRITE;
+        file.uid() == self.user || (file.gid() == self.group && is_open_to_group)
+    }
+
+    fn chown_command(self, dir: &Path) -> String {
+        format!("sudo chown -R {}:{} {}", self.user, self.group, chown_argument(dir))
+    }
+}
+
+/// A file or directory of a node.
+struct NodeFile {
+    path: PathBuf,
+    metadata: Metadata,
+}
+
+/// Makes this thread, and the threads that it starts, act as the owner of `dir` until the result is
+/// dropped. Where that is impossible, warns and names the `chown` that the node will need.
+#[must_use = "the thread is the caller again when this is dropped"]
+pub fn act_as_owner(dir: &Path) -> Option<Switched> {
+    let files = node_files(dir);
+    let owner = Owner::of_node(&files)?;
+    if owner.user == geteuid().as_raw() {
+        return None;
+    }
+
+    let obstacle = match files.iter().find(|file| !owner.can_use(&file.metadata)) {
+        // The owner could not open this file. The node may well run as root, as containers often
+        // do in a directory of the host's user.
+        Some(file) => format!("{} belongs to user {}", file.path.display(), file.metadata.uid()),
+        None => match Switched::to(owner, dir) {
+            Ok(switched) => return Some(switched),
+            Err(error) => error.to_string(),
+        },
+    };
+
+    warn!(
+        "this command cannot act as user {} ({obstacle}). If the node runs as that user, run this \
+         afterwards: {}",
+        owner.user,
+        owner.chown_command(dir)
+    );
+    None
+}
+
+/// Returns the advice for root, who is about to create a node in a directory that shows no other
+/// user. Call this before the directory is created.
+pub(crate) fn advice_for_new_node(dir: &Path) -> Option<String> {
+    if !geteuid().is_root() || Owner::of_node(&node_files(dir)).is_some() {
+        return None;
+    }
+
+    // Missing parents are created too, and only their owner may enter them.
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let outermost = dir.ancestors().take_while(is_missing).last().unwrap_or(dir);
+    Some(format!(
+        "The files belong to root. If the node runs as another user, such as the packages' \
+         kv-server, run: sudo chown -R kv-server: {}",
+        chown_argument(outermost)
+    ))
+}
+
+/// Names a file of the node in `dir` that this process cannot use because another user owns it,
+/// and the remedy. Returns `None` if there is no such file.
+pub fn diagnose(dir: &Path) -> Option<String> {
+    let caller = Owner { user: geteuid().as_raw(), group: getegid().as_raw() };
+    let known_files = all_known_files(dir);
+
+    // A recursive `chown` of a directory that was named by mistake, such as /var/lib, does harm.
+    let has_entries = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    if has_entries && known_files.is_empty() {
+        return None;
+    }
+
+    let is_denied = |file: &NodeFile, access| {
+        file.metadata.uid() != caller.user
+            && accessat(CWD, &file.path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
+    };
+    let denied = node_files(dir)
+        .into_iter()
+        .find(|file| is_denied(file, Access::READ_OK | Access::WRITE_OK))
+        .or_else(|| known_files.into_iter().find(|file| is_denied(file, Access::READ_OK)))?;
+
+    Some(format!(
+        "User {0} owns {1}, but this process runs as user {2}. If {2} is the node's user, run: {3}",
+        denied.metadata.uid(),
+        denied.path.display(),
+        caller.user,
+        caller.chown_command(dir)
+    ))
+}
+
+/// Lists the entries of `dir` that its node must be able to write, and lastly `dir` itself. Other
+/// entries, such as `lost+found` or a backup, may belong to anyone while the node works.
+fn node_files(dir: &Path) -> Vec<NodeFile> {
+    let Some(metadata) = fs::metadata(dir).ok().filter(Metadata::is_dir) else { return Vec::new() };
+
+    let mut files = list(dir, |name| names::moves_with_node(name) || name == LOCK_FILE);
+    files.push(NodeFile { path: dir.to_owned(), metadata });
+    files
+}
+
+/// Lists the entries of `dir` that are in the table of names, and then their contents.
+fn all_known_files(dir: &Path) -> Vec<NodeFile> {
+    let mut files = Vec::new();
+    let mut level = list(dir, |name| names::role(name).is_some());
+
+    for _ in 0..MAX_DEPTH {
+        let directories = level.iter().filter(|file| file.metadata.is_dir());
+        let next_level = directories.flat_map(|it| list(&it.path, |_| true)).collect();
+        files.append(&mut level);
+        level = next_level;
+    }
+
+    files.append(&mut level);
+    files
+}
+
+/// Lists entries of a directory, without links. Errors are left to the code that needs the files.
+fn list(dir: &Path, is_selected: fn(&str) -> bool) -> Vec<NodeFile> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries
+        .filter(|entry| entry.file_name().to_str().is_some_and(is_selected))
+        .filter_map(|entry| Some(NodeFile { metadata: entry.metadata().ok()?, path: entry.path() }))
+        .filter(|file| !file.metadata.is_symlink())
+        .collect();
+    files.sort_by(|left, right| left.path.cmp(&right.path));
+    files
+}
+
+/// Formats a directory for a shell. A link is resolved, because `chown -R` would change only the
+/// link itself.
+fn chown_argument(dir: &Path) -> String {
+    let resolved = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
+    let text = resolved.as_deref().unwrap_or(dir).display().to_string();
+
+    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
