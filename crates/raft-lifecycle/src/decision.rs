@@ -237,8 +237,13 @@ impl<'a> EmptyNode<'a> {
         self.intent.can_join && may_be_learner
     }
 
+    fn may_rejoin(&self) -> bool {
+        self.intent.may_rejoin || self.marks.resolution == Some(Resolution::Rejoin)
+    }
+
     fn rejoin(&self, (cluster, seat): Seat<'_>) -> Decision {
         let plan = match cluster.witnesses(self.intent, self.survey, seat) {
+            _ if !self.may_rejoin() => Plan::Wait(Reason::RejoinUnconfirmed),
             Ok(witnesses) => Plan::Rejoin(self.place_in((cluster, seat)), witnesses),
             Err(reason) => Plan::Wait(reason),
         };
@@ -333,6 +338,9 @@ impl<'a> EmptyNode<'a> {
         let mut silent = intent.listed.clone();
         silent.retain(|_, at| self.survey.current.get(at) != Some(&Response::EarlierRelease));
         if silent.is_empty() && !intent.listed.is_empty() {
+            if !self.may_rejoin() {
+                return Plan::Wait(Reason::RejoinUnconfirmed);
+            }
             return Plan::Rejoin(self.place_in_flags(), intent.listed.clone());
         }
         match (self.former(), self.listed_stranger()) {

@@ -67,6 +67,8 @@ pub struct Intent {
     pub bootstrap: Bootstrap,
     /// The node is known to have lost its data directory.
     pub rejoins: bool,
+    /// The node may replace a lost data directory without the operator's confirmation.
+    pub may_rejoin: bool,
     /// The node is added to a cluster that exists, and learns the members from the leader.
     pub is_added: bool,
     /// The node can ask a cluster to add it.
@@ -91,6 +93,7 @@ impl Intent {
             listed,
             bootstrap: Bootstrap::default(),
             rejoins: false,
+            may_rejoin: true,
             is_added: false,
             can_join: false,
             joins: false,

@@ -76,6 +76,8 @@ pub enum Reason {
     },
     /// It has client data, in another history than that of its cluster.
     Suspended,
+    /// It has lost its data directory, and may rejoin only with the operator's confirmation.
+    RejoinUnconfirmed,
 }
 
 impl fmt::Display for Reason {
@@ -155,6 +157,10 @@ impl fmt::Display for Reason {
                 f,
                 "the TLS settings of the node at {address} do not match, so this node cannot ask \
                  it whether a cluster exists"
+            ),
+            Self::RejoinUnconfirmed => write!(
+                f,
+                "it was a member of an existing cluster, and automatic rejoins are turned off"
             ),
             Self::Suspended => write!(
                 f,

@@ -16,7 +16,7 @@ use super::client_bind::ClientBind;
 use super::node_id::NodeIdFlag;
 use super::origins::Origins;
 use super::timing::{Span, TimingMode};
-use super::tls::TlsOptions;
+use super::tls::{Switch, TlsOptions};
 use crate::output::logging::LogFormat;
 
 /// The flags of a node that serves.
@@ -93,6 +93,11 @@ pub struct NodeOptions {
     /// unnecessary, because the other members detect the loss
     #[arg(long)]
     pub rejoin: bool,
+
+    /// With 'false', a member whose data directory is empty waits for --rejoin or for 'kv-server
+    /// resolve', so that a rollout with a wrong mount stops at its first node [default: true]
+    #[arg(long, switch(true))]
+    pub auto_rejoin: bool,
 
     /// Vote and store the data, but leave leadership to the other members; for a small or distant
     /// site. The node leads only until it has sent them entries that they lack

@@ -39,6 +39,7 @@ impl Settings {
         let listed = self.members.others(self.node_id).collect();
         let mut intent = Intent::new(NodeId::new(self.node_id), self.members.cluster_id(), listed);
         intent.rejoins = self.rejoins;
+        intent.may_rejoin = self.may_rejoin;
         intent.is_added = true;
         intent
     }

@@ -79,6 +79,8 @@ pub struct Settings {
     pub timing: Timing,
     /// This node was a member and has lost its data directory.
     pub rejoins: bool,
+    /// This node may replace a lost data directory without the operator's confirmation.
+    pub(crate) may_rejoin: bool,
     /// This node leaves leadership to the other voters.
     pub never_leads: bool,
     /// How much of the log is kept for slow nodes.
@@ -270,6 +272,7 @@ impl Settings {
             flags,
             timing,
             rejoins: options.rejoin,
+            may_rejoin: options.auto_rejoin || options.rejoin,
             never_leads: options.never_lead,
             log_retention: LogRetention {
                 entries: options.log.log_keep_entries,

@@ -38,7 +38,7 @@ const CERTIFICATE_FLAGS: [&str; 6] = [
 ];
 
 /// Lets a flag be written alone, or with `=true` or `=false` as for etcd.
-trait Switch {
+pub(super) trait Switch {
     fn switch(self, default: bool) -> Self;
 }
 

@@ -24,7 +24,7 @@ const FLAGS: &[(Fate, &str)] = &[
          election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
-         initial-cluster-token strict-reconfig-check? print-config? check-config?",
+         initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config?",
     ),
     (
         Tls("listen-client-urls"),

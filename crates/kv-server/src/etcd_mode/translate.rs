@@ -393,7 +393,7 @@ impl<'a> Translator<'a> {
                 Fate::Rejected(why) => return Err(format!("--{name} cannot be honoured: {why}")),
             }
         }
-        for name in ["tls-min-version", "tls-max-version", "cipher-suites"] {
+        for name in ["tls-min-version", "tls-max-version", "cipher-suites", "auto-rejoin"] {
             if let Some(value) = self.given.get(name) {
                 self.flag(name, joined(items(value)));
             }

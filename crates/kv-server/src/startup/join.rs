@@ -137,6 +137,7 @@ fn attempt(settings: &Settings, contact: &Address, claims: &[Claim]) -> Result<J
     // If only the response to an earlier attempt was lost, the node need not wait for all members.
     intent.is_added = requested_id(&markers, &view)? == Some(id) && !settings.rejoins;
     intent.rejoins = !intent.is_added;
+    intent.may_rejoin = flags.may_rejoin;
     intent.address = Some(own.to_string());
     // Only an operator who says --join has chosen the cluster, whatever it calls this member.
     intent.name = flags.name.filter(|_| !flags.joins);

@@ -91,6 +91,11 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
             up: 'kv-cli status' shows a full disk. Otherwise run 'kv-server recover' on the node \
             with the most data, or restore a backup"
             .into(),
+        Reason::RejoinUnconfirmed => format!(
+            "Check that {dir} is the right directory, and that its volume is mounted. If the data \
+             is lost, run {}. If the whole cluster is gone for good, run {separate}",
+            resolve("rejoin")
+        ),
         Reason::InUse { .. } => "Stop that process, or give this node its own ID".into(),
         Reason::NoMember { .. } => "To add it as a new member, start it with --join".into(),
         Reason::Alone => "Add --join with the address of a member, or restore a backup".into(),
