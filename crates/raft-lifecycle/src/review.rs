@@ -68,11 +68,17 @@ fn is_original(founder: Founder<'_>, cluster: &Cluster<'_>) -> bool {
         roster.reaches_majority()
             && roster.peer(seat.id).is_some_and(|it| it.was_met && !it.is_connected)
     };
+    // Members can disagree about an address, so one and the same member must make the whole claim.
+    let expects_it_here = |roster: &&Roster| {
+        let is_here = |address| roster.peer(seat.id).is_some_and(|it| it.is_at(address));
+        founder.intent.address.as_deref().is_none_or(is_here)
+    };
+
     is_same_member
         && founder.marks.resolution != Some(Resolution::Separate)
         && founder.timeline.is_some()
         && cluster.exists()
         && cluster.source.timeline != founder.timeline
         && seat.directory != Some(founder.directory)
-        && cluster.current.iter().any(misses_it)
+        && cluster.current.iter().any(|it| misses_it(it) && expects_it_here(it))
 }
