@@ -6,11 +6,12 @@ use raft_core::NodeId;
 
 use crate::claim::{Claim, Presence, claims};
 use crate::cluster::{Cluster, Standing, clusters};
+use crate::former_members::FormerMembers;
 use crate::intent::{Bootstrap, Intent, differ};
 use crate::marks::{Former, Marks, Resolution};
 use crate::reason::Reason;
 use crate::roster::{DirectoryId, Lineage, RosterPeer};
-use crate::survey::{Caller, Response, Survey};
+use crate::survey::{Caller, Response, Survey, may_forget};
 
 /// What a data directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub enum Contents {
     },
     /// The files of another store, which the node can convert.
     Convertible,
+    /// The log of a node that has [found a successor](crate::find_successor) of its cluster.
+    SupersededByRecovery,
 }
 
 /// A node's place in a cluster.
@@ -50,11 +53,14 @@ pub struct Place {
 }
 
 /// What a starting node does next.
+///
+/// This enum is exhaustive on purpose: a new plan must not compile until every start executes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Plan {
     /// Continue with the log.
     Resume,
+    /// Continue with the log, and warn that the flag for a recovery is a leftover.
+    ResumeDespiteFlag,
     /// Turn the log into that of a new cluster with one member, and decide again.
     Recover,
     /// Convert the other store's files.
@@ -63,6 +69,8 @@ pub enum Plan {
     Discard,
     /// Move the log and the state aside, and decide again.
     SetAside,
+    /// Remove the marks of a cluster whose members are all empty, and decide again.
+    Forget,
     /// Start as one of the founders in the flags.
     Found(Place),
     /// Start without a configuration, in a seat that was never taken. The node votes, but cannot
@@ -86,13 +94,15 @@ pub struct Decision {
     pub plan: Plan,
     /// To be stored as [`Marks::former`] first.
     pub former: Option<Former>,
+    /// To be stored as [`Marks::former_members`] first.
+    pub former_members: Option<FormerMembers>,
     /// With [`Plan::Join`]: unless this is empty, one of these must admit the contact.
     pub claims: Vec<Claim>,
 }
 
 impl From<Plan> for Decision {
     fn from(plan: Plan) -> Self {
-        Self { plan, former: None, claims: Vec::new() }
+        Self { plan, former: None, former_members: None, claims: Vec::new() }
     }
 }
 
@@ -100,20 +110,40 @@ impl From<Plan> for Decision {
 pub fn decide(intent: &Intent, contents: Contents, marks: &Marks, survey: &Survey) -> Decision {
     let plan = match contents {
         // A restart with the same flags must not recover the node again and again.
-        Contents::Log { has_peers: true } if intent.recovers => Plan::Recover,
+        Contents::Log { has_peers: true } if intent.recovers => {
+            if intent.previous_start.makes_flag_leftover() {
+                Plan::ResumeDespiteFlag
+            } else {
+                Plan::Recover
+            }
+        }
         Contents::Log { .. } => Plan::Resume,
         Contents::Superseded { has_client_data: false } => Plan::Discard,
-        Contents::Superseded { .. } if marks.resolution == Some(Resolution::Rejoin) => {
+        Contents::Superseded { .. } | Contents::SupersededByRecovery
+            if marks.resolution == Some(Resolution::Rejoin) =>
+        {
             Plan::SetAside
         }
         Contents::Superseded { .. } => Plan::Wait(Reason::Suspended),
+        Contents::SupersededByRecovery => Plan::Wait(Reason::SupersededByRecovery),
         Contents::Convertible => Plan::TakeOver,
-        Contents::Empty if intent.joins => {
-            return EmptyNode::new(intent, marks, survey, None).join();
-        }
-        Contents::Empty => return EmptyNode::new(intent, marks, survey, None).decide(),
+        Contents::Empty => return decide_for_empty(intent, marks, survey),
     };
     plan.into()
+}
+
+fn decide_for_empty(intent: &Intent, marks: &Marks, survey: &Survey) -> Decision {
+    let node = EmptyNode::new(intent, marks, survey, None);
+    if node.is_cluster_gone() {
+        return Plan::Forget.into();
+    }
+
+    let mut decision = if intent.joins { node.join() } else { node.decide() };
+    if let Some(former) = decision.former.as_ref().or(marks.former.as_ref()) {
+        decision.former_members =
+            FormerMembers::newer(former, marks.former_members.as_ref(), survey);
+    }
+    decision
 }
 
 /// A node without entries.
@@ -146,6 +176,20 @@ impl<'a> EmptyNode<'a> {
         self.weigh()
     }
 
+    /// Returns true if nothing is left of the cluster whose member this node was.
+    fn is_cluster_gone(&self) -> bool {
+        let Self { intent, marks, survey, clusters } = self;
+
+        // A node outside the list may have been added later, or recovered.
+        let has_heard_of_data = clusters.iter().any(Cluster::exists)
+            || survey.callers.values().any(|caller| caller.has_entries);
+
+        may_forget(intent, marks)
+            && survey.has_listened
+            && !has_heard_of_data
+            && marks.members_of_former().is_some_and(|it| it.are_all_empty(intent, survey))
+    }
+
     /// Decides for a node that has contacts. Their addresses may belong to another cluster by now.
     fn join(&self) -> Decision {
         let claims = claims(self.intent, self.marks, &self.clusters);
@@ -157,7 +201,7 @@ impl<'a> EmptyNode<'a> {
             return Plan::Wait(Reason::Asking).into();
         }
         let former = running.filter(|_| self.marks.former.is_none()).map(|it| it.member.clone());
-        Decision { plan: Plan::Join(None), former, claims }
+        Decision { former, claims, ..Plan::Join(None).into() }
     }
 
     /// Applies the rules, from the strongest evidence to none.
@@ -268,7 +312,7 @@ impl<'a> EmptyNode<'a> {
         silent.retain(|id, address| {
             let is_empty = matches!(
                 self.survey.current.get(address),
-                Some(Response::New { .. } | Response::Former)
+                Some(Response::New { .. } | Response::Former | Response::Emptied)
             );
             !cluster.has_responded(*id) && !is_empty
         });
@@ -378,7 +422,7 @@ impl<'a> EmptyNode<'a> {
         let of_listed = |(address, response, _): (&String, &Response, bool)| {
             let address = Some(address.clone()).filter(|it| self.intent.lists(it))?;
             match response {
-                Response::Former => Some(Reason::PeerWasMember { address }),
+                Response::Former | Response::Emptied => Some(Reason::PeerWasMember { address }),
                 Response::Starting => Some(Reason::Unavailable { address }),
                 Response::Secured => Some(Reason::Secured { address }),
                 _ => None,
@@ -395,6 +439,13 @@ impl<'a> EmptyNode<'a> {
             .or_else(|| self.listed_stranger())
             .or_else(|| self.survey.latest().find_map(of_listed))
             .or_else(|| self.survey.callers.values().find_map(of_caller))
+            .or_else(|| self.emptied_member())
+    }
+
+    /// A member that the flags do not list must forget the old cluster too, before a new one runs.
+    fn emptied_member(&self) -> Option<Reason> {
+        let (address, _) = self.survey.current.iter().find(|(_, it)| **it == Response::Emptied)?;
+        Some(Reason::PeerWasMember { address: address.clone() })
     }
 
     /// Returns true for a caller that may claim this node, and has not responded to an inquiry.

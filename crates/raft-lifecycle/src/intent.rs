@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use raft_core::NodeId;
 
+use crate::recovery::PreviousStart;
+
 /// When a node with an empty data directory may found a cluster, if no other node knows of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -77,6 +79,8 @@ pub struct Intent {
     pub joins: bool,
     /// The node is to become the only member of a new cluster with the data that it has.
     pub recovers: bool,
+    /// Whether `recovers` was set at the previous start too.
+    pub previous_start: PreviousStart,
 }
 
 impl Intent {
@@ -98,6 +102,7 @@ impl Intent {
             can_join: false,
             joins: false,
             recovers: false,
+            previous_start: PreviousStart::default(),
         }
     }
 

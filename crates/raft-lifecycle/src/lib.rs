@@ -11,6 +11,7 @@
 //! | Which id does a joining node take? | [`choose_id`] | the members of the cluster |
 //! | May these two nodes connect? | [`admit`] | a [`Party`] for each |
 //! | Does this founder belong elsewhere? | [`review`] | a [`Founder`] and a [`Survey`] |
+//! | Has a recovery replaced this cluster? | [`find_successor`] | the [`Roster`]s of the peers |
 //! | Has this directory been replaced? | [`Rejections`] | the responses of the peers |
 //! | Where is a peer? | [`AddressBook`], [`Routes`] | flags, records and announcements |
 //!
@@ -26,10 +27,12 @@ mod admission;
 mod claim;
 mod cluster;
 mod decision;
+mod former_members;
 mod intent;
 mod joining;
 mod marks;
 mod reason;
+mod recovery;
 mod rejections;
 mod review;
 mod roster;
@@ -40,10 +43,12 @@ pub use address_book::{AddressBook, Addresses};
 pub use admission::{Objection, Party, admit, is_ahead, is_guest, shows_removal};
 pub use claim::{Claim, Presence};
 pub use decision::{Contents, Decision, Place, Plan, decide};
+pub use former_members::FormerMembers;
 pub use intent::{Bootstrap, Intent};
 pub use joining::{HOST_GENERATION, WantedId, choose_id};
 pub use marks::{Former, Marks, Resolution};
 pub use reason::Reason;
+pub use recovery::{PreviousStart, Recoveries, RecoveryPoint, find_successor};
 pub use rejections::{Rejections, Verdict};
 pub use review::{Founder, review};
 pub use roster::{DirectoryId, Lineage, Roster, RosterPeer};

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use raft_core::NodeId;
 
+use crate::former_members::FormerMembers;
 use crate::roster::Lineage;
 
 /// What a node has learned about its cluster before its log could tell it. It displays as the
@@ -14,6 +15,9 @@ use crate::roster::Lineage;
 pub struct Marks {
     /// Set while the node has no log, but knows that it had one.
     pub former: Option<Former>,
+    /// The members of that cluster. They have their own file, because version 0.2.0 rejects a line
+    /// that it does not know.
+    pub former_members: Option<FormerMembers>,
     /// What the operator has said about a doubt.
     pub resolution: Option<Resolution>,
     /// The timeline that the node has entered. Without it, a node would follow any timeline until
@@ -86,6 +90,12 @@ impl FromStr for Marks {
 }
 
 impl Marks {
+    /// Returns the members of the cluster in [`former`](Self::former), if the node has seen them.
+    pub(crate) fn members_of_former(&self) -> Option<&FormerMembers> {
+        let former = self.former.as_ref()?;
+        self.former_members.as_ref().filter(|members| members.is_of(former))
+    }
+
     fn read(&mut self, line: &str) -> Option<()> {
         let hex = |word| u64::from_str_radix(word, 16).ok();
         match line.split_whitespace().collect::<Vec<_>>()[..] {

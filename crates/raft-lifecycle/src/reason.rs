@@ -78,6 +78,8 @@ pub enum Reason {
     Suspended,
     /// It has lost its data directory, and may rejoin only with the operator's confirmation.
     RejoinUnconfirmed,
+    /// A voter of its cluster was recovered as a new cluster.
+    SupersededByRecovery,
 }
 
 impl fmt::Display for Reason {
@@ -162,6 +164,7 @@ impl fmt::Display for Reason {
                 f,
                 "it was a member of an existing cluster, and automatic rejoins are turned off"
             ),
+            Self::SupersededByRecovery => write!(f, "a recovery has replaced its cluster"),
             Self::Suspended => write!(
                 f,
                 "it has writes or members that its cluster lacks: it founded a second cluster \

@@ -5,6 +5,8 @@ use std::fmt;
 use raft_core::{NodeId, Position};
 use serde::{Deserialize, Serialize};
 
+use crate::recovery::Recoveries;
+
 /// The id of a data directory: a random number that is created with the directory and never reused.
 /// The id of the log in it is a good choice, because the node's votes and acknowledged entries are
 /// lost together with the log.
@@ -83,6 +85,9 @@ pub struct Roster {
     pub is_recovering: bool,
     /// Where its cluster comes from.
     pub lineage: Lineage,
+    /// The recoveries that have made its data directory, if the inquiry has asked for them.
+    #[doc(hidden)]
+    pub recovered_from: Recoveries,
 }
 
 /// A peer in a [`Roster`].
@@ -121,6 +126,7 @@ impl Roster {
             is_voter: None,
             is_recovering: false,
             lineage: Lineage::default(),
+            recovered_from: Recoveries::default(),
         }
     }
 

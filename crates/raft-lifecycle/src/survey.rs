@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::NodeId;
 
 use crate::cluster::clusters;
+use crate::decision::Contents;
+use crate::former_members::FormerMembers;
 use crate::intent::Intent;
-use crate::marks::Marks;
+use crate::marks::{Marks, Resolution};
 use crate::roster::Roster;
 
 /// Callers choose the addresses that they announce, so their number needs a limit.
@@ -27,7 +29,7 @@ pub enum Response {
         /// The hash of its token.
         token: Option<u64>,
     },
-    /// A node that has lost its data directory, or is suspended.
+    /// A node that is suspended, or has lost its data directory and insists on its cluster.
     Former,
     /// A node that is opening its data directory.
     Starting,
@@ -37,6 +39,29 @@ pub enum Response {
     Secured,
     /// The connection was refused, failed, or timed out.
     Silence,
+    /// A node that has lost its data directory, and forgets its cluster if all members are empty.
+    Emptied,
+}
+
+impl Response {
+    /// Returns what a node that does not run yet tells others.
+    pub fn before_start(intent: &Intent, contents: Contents, marks: &Marks) -> Self {
+        match contents {
+            Contents::Empty if !intent.rejoins && marks.former.is_none() => {
+                Self::New { id: intent.id, cluster_id: intent.cluster_id, token: intent.token }
+            }
+            Contents::Empty if may_forget(intent, marks) => Self::Emptied,
+            Contents::Empty | Contents::Superseded { .. } | Contents::SupersededByRecovery => {
+                Self::Former
+            }
+            Contents::Log { .. } | Contents::Convertible => Self::Starting,
+        }
+    }
+}
+
+/// Returns false if the operator wants the node to rejoin, or wants to be asked.
+pub(crate) fn may_forget(intent: &Intent, marks: &Marks) -> bool {
+    intent.may_rejoin && !intent.rejoins && marks.resolution != Some(Resolution::Rejoin)
 }
 
 /// A node that has tried to connect to this one.
@@ -85,6 +110,7 @@ impl Survey {
         addresses.extend(self.callers.keys());
         addresses.extend(self.evidence.keys());
         addresses.extend(marks.former.iter().map(|former| &former.source));
+        addresses.extend(marks.members_of_former().into_iter().flat_map(FormerMembers::addresses));
         // The flags name the members of long ago. One that has joined since may have the highest
         // term, or be the only one that has met this node.
         let clusters = clusters(intent, marks, self, None);
@@ -103,7 +129,7 @@ impl Survey {
             let is_evidence = match response {
                 Response::Silence | Response::Starting => continue,
                 Response::Running(roster) => roster.has_history(),
-                Response::Former | Response::Secured => true,
+                Response::Former | Response::Emptied | Response::Secured => true,
                 Response::New { .. } | Response::EarlierRelease => false,
             };
             if is_evidence {

@@ -11,6 +11,8 @@
 //!    It is dropped when this node has caught up and the owner still has not made it a peer.
 //! 4. A founder asks the callers that it has refused too. They may belong to an
 //!    [earlier founding](Finding::EarlierFounding) of its cluster.
+//!
+//! The same inquiries show whether a missing voter was [recovered](Finding::Recovered).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,13 +24,14 @@ use std::time::{Duration, Instant};
 use pacing::Backoff;
 use raft_core::{ClusterConfig, NodeId, Position};
 use raft_lifecycle::{
-    Addresses, Caller, Founder, Intent, Marks, Objection, Party, Response, Roster, RosterPeer,
-    Survey, admit, is_ahead, is_guest, review, shows_removal,
+    Addresses, Caller, Founder, Intent, Marks, Objection, Party, Recoveries, RecoveryPoint,
+    Response, Roster, RosterPeer, Survey, admit, find_successor, is_ahead, is_guest, review,
+    shows_removal,
 };
 
 use crate::address_file::AddressFile;
 use crate::config::Config;
-use crate::handshake::{Details, Hello, Identity, Protocol, Purpose, reachable};
+use crate::handshake::{Details, Hello, Identity, Protocol, Purpose, inquiry_for, reachable};
 use crate::link::{Link, Shared, SocketShutdown, lock};
 use crate::roster;
 use crate::security::Security;
@@ -98,6 +101,12 @@ pub struct Discovery {
     /// What the node has stored about its cluster.
     #[doc(hidden)]
     pub marks: Marks,
+    /// The recoveries that have made this data directory.
+    #[doc(hidden)]
+    pub recovered_from: Recoveries,
+    /// The recoveries of other members that the operator has told this node to ignore.
+    #[doc(hidden)]
+    pub dismissed_recoveries: Recoveries,
 }
 
 /// Something that a node has learned about itself from its peers, after which it should stop.
@@ -117,6 +126,17 @@ pub enum Finding {
     Removed {
         /// The member that reported this.
         peer: NodeId,
+    },
+    /// A voter of this node's cluster was recovered as a new cluster, which replaces this one.
+    #[non_exhaustive]
+    Recovered {
+        /// The voter.
+        peer: NodeId,
+        /// Its recorded address, at which it has responded.
+        address: String,
+        /// The data from which it was recovered.
+        #[doc(hidden)]
+        point: RecoveryPoint,
     },
 }
 
@@ -300,8 +320,9 @@ impl Discoverer {
     }
 
     fn roster(&self, shared: &Shared) -> Roster {
-        let Discovery { applied, last, names, members, marks, is_recovering, .. } =
-            lock(&self.state).clone();
+        let Discovery {
+            applied, last, names, members, marks, is_recovering, recovered_from, ..
+        } = lock(&self.state).clone();
         // A node that has just joined has no configuration yet.
         let members = members.filter(|members| !members.voters.is_empty());
         let is_voter = |id| members.as_ref().map(|members| members.is_voter(id));
@@ -312,6 +333,7 @@ impl Discoverer {
         roster.is_voter = is_voter(shared.me.node_id);
         roster.is_recovering = is_recovering;
         roster.lineage = marks.lineage;
+        roster.recovered_from = recovered_from;
         for link in shared.links.all().iter().filter(|link| !link.is_guest()) {
             let mut peer = RosterPeer::new(link.peer, link.addresses());
             peer.is_connected = link.is_connected();
@@ -381,6 +403,7 @@ impl Discoverer {
                 continue;
             }
             let responses = self.inquire(shared, addresses.iter().chain(callers.keys()).collect());
+            self.look_for_successor(shared, &responses);
             self.review(shared, callers.into_values(), &responses);
             let rosters = responses.iter().filter_map(|(address, response)| match response {
                 Response::Running(roster) if addresses.contains(address) => Some(roster),
@@ -419,6 +442,25 @@ impl Discoverer {
                 self.addresses.confirm(link.peer, applied.index);
             }
             shared.route(link);
+        }
+    }
+
+    /// Reports it if a recovery has replaced this node's cluster.
+    fn look_for_successor(&self, shared: &Shared, responses: &[(String, Response)]) {
+        let rosters = responses.iter().filter_map(|(_, response)| match response {
+            Response::Running(roster) => Some(roster),
+            _ => None,
+        });
+        let rosters: Vec<_> = rosters.collect();
+
+        let links = shared.links.all();
+        let recorded = links.iter().map(|it| (it.peer, lock(&it.recorded).clone())).collect();
+        let dismissed = lock(&self.state).dismissed_recoveries.clone();
+        let own = self.roster(shared);
+
+        if let Some((roster, point)) = find_successor(&own, &recorded, &dismissed, &rosters) {
+            let address = roster.address.clone();
+            (self.on_finding)(Finding::Recovered { peer: roster.node_id, address, point });
         }
     }
 
@@ -469,7 +511,15 @@ impl Discoverer {
         addresses.retain(|address| links.iter().all(|link| link.address() != *address));
         if !links.iter().all(|link| link.is_connected()) {
             let peers = links.iter().filter(|link| link.takes_inquiries());
-            addresses.extend(peers.map(|link| link.address()));
+            for link in peers {
+                addresses.insert(link.address());
+
+                // After a rejection at the recorded address, the link has moved on to the next one.
+                let recorded = lock(&link.recorded).clone();
+                if !link.is_connected() && link.addresses().contains(&recorded) {
+                    addresses.insert(recorded);
+                }
+            }
             let is_unknown = |address: &String| links.iter().all(|it| it.address() != *address);
             addresses.extend(state.initial_peers.into_iter().filter(is_unknown));
         } else if !is_successor(&state) {
@@ -479,19 +529,23 @@ impl Discoverer {
     }
 
     fn inquire(&self, shared: &Shared, addresses: BTreeSet<&String>) -> Vec<(String, Response)> {
-        // The emptied members of its predecessor may not know where a restored cluster is.
         let state = lock(&self.state).clone();
-        let (protocol, nobody) = (Protocol::newest(Purpose::Inquiry), NodeId::new(0));
-        let invitation = is_successor(&state).then(|| {
-            shared.me.hello(protocol, nobody, shared.known_peers.profile(), shared.details(nobody))
-        });
         let security = &shared.security;
         let timeout = shared.timing.connect_timeout;
         let shutdown = &self.socket_shutdown;
         let links = shared.links.all();
         let ask = |address: &String| {
-            let hello = invitation.clone().filter(|_| !state.initial_peers.contains(address));
-            let hello = hello.unwrap_or_else(roster::anonymous_inquiry);
+            let nobody = NodeId::new(0);
+            let expected = links.iter().find(|link| *lock(&link.recorded) == *address);
+            let to = expected.map_or(nobody, |link| link.peer);
+
+            // The emptied members of its predecessor may not know where a restored cluster is.
+            let hello = if is_successor(&state) && !state.initial_peers.contains(address) {
+                let protocol = Protocol::newest(Purpose::Inquiry);
+                shared.me.hello(protocol, to, shared.known_peers.profile(), shared.details(nobody))
+            } else {
+                inquiry_for(to)
+            };
 
             // An inquiry checks no identity, so only an open connection can vouch for an address.
             let mut connected = links.iter().filter(|link| link.is_connected());

@@ -382,8 +382,18 @@ impl Identity {
 
 /// Returns the hello of a node that has no id.
 pub(crate) fn anonymous_hello(protocol: Protocol, cluster_id: u64) -> Vec<u8> {
+    encode_anonymous(protocol, &Hello { cluster_id, ..Hello::default() })
+}
+
+/// Returns an anonymous inquiry that expects the member `to`.
+pub(crate) fn inquiry_for(to: NodeId) -> Vec<u8> {
+    let hello = Hello { to: to.get(), ..Hello::default() };
+    encode_anonymous(Protocol::newest(Purpose::Inquiry), &hello)
+}
+
+fn encode_anonymous(protocol: Protocol, hello: &Hello) -> Vec<u8> {
     let profile = Profile::of_new_run(Introduction::default());
-    encode(protocol, &(Hello { cluster_id, ..Hello::default() }, Claim::default(), profile))
+    encode(protocol, &(hello, Claim::default(), profile))
 }
 
 /// Returns the frame with which this node refuses a caller.

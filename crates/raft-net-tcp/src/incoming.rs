@@ -134,7 +134,7 @@ fn serve(
                 lock(&shared.strangers).note_foreign(NodeId::new(hello.from), &caller.address);
             }
             shared.note_caller(caller);
-            if let Err(error) = roster::respond(shared, stream) {
+            if let Err(error) = roster::respond(shared, stream, &hello) {
                 log::debug!("could not respond to the inquiry of {remote}: {error}");
             }
             None

@@ -10,14 +10,16 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::{NodeId, Position};
-use raft_lifecycle::{DirectoryId, Lineage, Response, Roster, RosterPeer};
+use raft_lifecycle::{
+    DirectoryId, Lineage, Recoveries, RecoveryPoint, Response, Roster, RosterPeer,
+};
 use serde::{Deserialize, Serialize};
 use wire::codec;
 use wire::frame::FrameReader;
 use wire::transport::Transport;
 
 use crate::dial;
-use crate::handshake::{self, HandshakeError, Protocol, Purpose, WirePosition};
+use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, WirePosition};
 use crate::link::{Shared, SocketShutdown};
 use crate::security::Security;
 
@@ -55,6 +57,29 @@ enum WireState {
     },
     Former,
     Starting,
+}
+
+/// May follow the state. Version 0.2.0 ignores it. The order of the variants is the format.
+#[derive(Serialize, Deserialize)]
+enum WireSupplement {
+    /// After `Running`: the timeline, the directory and the last entry of each recovery.
+    Recoveries(Vec<(u64, DirectoryId, WirePosition)>),
+    /// After `Former`.
+    Emptied,
+}
+
+impl WireSupplement {
+    fn of(response: &Response) -> Option<Self> {
+        match response {
+            Response::Running(roster) if !roster.recovered_from.points().is_empty() => {
+                let points = roster.recovered_from.points().iter();
+                let points = points.map(|it| (it.timeline, it.directory, it.last.into()));
+                Some(Self::Recoveries(points.collect()))
+            }
+            Response::Emptied => Some(Self::Emptied),
+            _ => None,
+        }
+    }
 }
 
 /// Why a node did not respond to an inquiry or accept a connection for requests.
@@ -175,8 +200,19 @@ pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, Hand
     if rest.is_empty() {
         return Ok(Response::Running(roster));
     }
-    Ok(match codec::decode(rest).map(|(state, _)| state) {
-        Ok(WireState::Running { directory, is_voter, lineage, peers, is_recovering, last }) => {
+
+    // A state of a later release is no permission to found a cluster.
+    let Ok((state, rest)) = codec::decode(rest) else { return Ok(Response::Starting) };
+    let supplement = codec::decode(rest).ok().map(|(supplement, _)| supplement);
+
+    Ok(match state {
+        WireState::Running { directory, is_voter, lineage, peers, is_recovering, last } => {
+            if let Some(WireSupplement::Recoveries(points)) = supplement {
+                for (timeline, directory, last) in points {
+                    let point = RecoveryPoint::new(timeline, directory, last.into());
+                    roster.recovered_from.push(point);
+                }
+            }
             roster.last = last.map(Into::into);
             roster.is_recovering = is_recovering;
             roster.directory = directory;
@@ -189,12 +225,14 @@ pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, Hand
             }
             Response::Running(roster)
         }
-        Ok(WireState::New { id, cluster_id, token }) => {
+        WireState::New { id, cluster_id, token } => {
             Response::New { id: NodeId::new(id), cluster_id, token }
         }
-        Ok(WireState::Former) => Response::Former,
-        // A state of a later release is no permission to found a cluster.
-        Ok(WireState::Starting) | Err(_) => Response::Starting,
+        WireState::Former if matches!(supplement, Some(WireSupplement::Emptied)) => {
+            Response::Emptied
+        }
+        WireState::Former => Response::Former,
+        WireState::Starting => Response::Starting,
     })
 }
 
@@ -236,10 +274,18 @@ pub(crate) fn exchange_at(
 }
 
 /// Responds to an inquiry at a running network.
-pub(crate) fn respond(shared: &Shared, stream: &dyn Transport) -> io::Result<()> {
+pub(crate) fn respond(shared: &Shared, stream: &dyn Transport, hello: &Hello) -> io::Result<()> {
     // Without discovery, a network does not know how recent its peers are.
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
-    write_response(stream, discoverer.response(shared))
+    let mut response = discoverer.response(shared);
+
+    // The recoveries matter only to a node that expects a member here. Version 0.2.0 names none.
+    if let Response::Running(roster) = &mut response
+        && hello.to == 0
+    {
+        roster.recovered_from = Recoveries::default();
+    }
+    write_response(stream, response)
 }
 
 pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> io::Result<()> {
@@ -251,6 +297,7 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
         applied: Position::ORIGIN.into(),
         peers: Vec::new(),
     };
+    let supplement = WireSupplement::of(&response);
     let state = match response {
         Response::Running(roster) => {
             let split = |peer: RosterPeer| {
@@ -270,8 +317,13 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
         Response::New { id, cluster_id, token } => {
             WireState::New { id: id.get(), cluster_id, token }
         }
-        Response::Former => WireState::Former,
+        Response::Former | Response::Emptied => WireState::Former,
         _ => WireState::Starting,
     };
-    stream.write_all(&handshake::encode(Protocol::newest(Purpose::Inquiry), &(wire, state)))
+
+    let protocol = Protocol::newest(Purpose::Inquiry);
+    stream.write_all(&match supplement {
+        Some(supplement) => handshake::encode(protocol, &(wire, state, supplement)),
+        None => handshake::encode(protocol, &(wire, state)),
+    })
 }

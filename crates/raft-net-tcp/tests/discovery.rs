@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use raft_core::{Index, Position, Term};
-use raft_lifecycle::Response;
+use raft_lifecycle::{RecoveryPoint, Response};
 use raft_net_tcp::{
     Directory, DirectoryId, Discovery, Finding, Introduction, NetEvent, Network, RefusalCode,
     RequestsError, Security, inquire, inquire_all,
@@ -132,4 +132,32 @@ fn a_node_that_has_not_finished_its_rejoin_is_no_witness_for_another() {
         Network::start_discovering(listener, config, introduction, discovery, drop, drop).unwrap();
     let outcomes = inquire_all([address.to_string()].into(), &Security::default(), PATIENCE);
     assert!(matches!(outcomes[..], [(_, Ok(Response::Former))]), "{outcomes:?}");
+}
+
+#[test]
+fn only_a_node_that_dials_a_recovered_voter_is_told_of_the_recovery() {
+    let survivor = start(1, &[], 7, 100);
+    let address = survivor.node.address();
+    let old = start(2, &[(1, address)], 7, 100);
+    let voters = raft_core::ClusterConfig::of_voters([id(1), id(2)]);
+    old.node.network.progress().note_members(voters.into());
+    survivor.node.network.set_peer(id(2), old.node.address().to_string()).unwrap();
+    old.node.wait_connected(id(1));
+    drop(survivor);
+
+    let expected = RecoveryPoint::new(7, DirectoryId::new(701), Position::ORIGIN);
+    let mut discovery = Discovery::default();
+    discovery.recovered_from.push(expected);
+    let listener = TcpListener::bind(address).unwrap();
+    let introduction = Introduction::new(4).with_timeline(8);
+    let _recovered =
+        Network::start_discovering(listener, config(1, &[]), introduction, discovery, drop, drop)
+            .unwrap();
+
+    let finding = old.findings.recv_timeout(PATIENCE).unwrap();
+    assert!(matches!(finding, Finding::Recovered { point, .. } if point == expected));
+
+    // This inquiry names no member, like those of version 0.2.0.
+    let roster = inquire(&address.to_string(), &Security::default(), PATIENCE).unwrap();
+    assert_eq!(roster.recovered_from.points(), []);
 }

@@ -92,7 +92,7 @@ impl Inquirer {
         self.next_round_at = Instant::now() + ROUND_PAUSE;
         self.follow(marks);
         if let Some(reception) = &self.reception {
-            reception.respond_with(response(intent, contents, marks));
+            reception.respond_with(Response::before_start(intent, contents, marks));
         }
         let mut decision = decide(intent, contents, marks, &self.survey);
         if contents == Contents::Empty {
@@ -158,16 +158,5 @@ impl Inquirer {
         for caller in self.reception.iter().flat_map(Reception::take_callers) {
             self.survey.note_caller(caller);
         }
-    }
-}
-
-/// Returns what a node that does not run yet tells others.
-fn response(intent: &Intent, contents: Contents, marks: &Marks) -> Response {
-    match contents {
-        Contents::Empty if !intent.rejoins && marks.former.is_none() => {
-            Response::New { id: intent.id, cluster_id: intent.cluster_id, token: intent.token }
-        }
-        Contents::Empty | Contents::Superseded { .. } => Response::Former,
-        _ => Response::Starting,
     }
 }

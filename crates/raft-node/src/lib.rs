@@ -49,6 +49,7 @@ mod observer;
 mod peers;
 mod pending_digest;
 mod problem;
+mod records;
 mod rejoin;
 pub mod replica;
 mod reports;
@@ -132,6 +133,7 @@ pub mod low_level {
 pub mod life_cycle {
     pub use crate::inquirer::Inquirer;
     pub use crate::markers::{IDENTITY, JOINED, Markers, REJOINING, SUPERSEDED};
+    pub use crate::records::{FORMER_MEMBERS, RECOVERED_FROM, SUPERSEDED_BY};
 }
 
 /// The logic of members, addresses and versions, for `raft-node-sim`. Not a stable API.

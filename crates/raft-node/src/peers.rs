@@ -13,6 +13,7 @@ use raft_core::NodeId;
 use raft_lifecycle::{Rejections, Verdict};
 use raft_net_tcp::{Discovery, Finding, Introduction, NetEvent, Network, RefusalCode, StartError};
 
+use crate::markers::Markers;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
 
@@ -115,6 +116,11 @@ impl AdmissionMonitor {
         match finding {
             Finding::EarlierFounding { peer, address } => self.give_way(peer, &address),
             Finding::Removed { peer } => self.problems.halt(&Problem::Removed { peer }),
+            Finding::Recovered { peer, address, point, .. } => {
+                let problem = Problem::SupersededByRecovery { peer };
+                self.problems
+                    .halt_marking(&problem, |dir| Markers::new(dir).supersede_by(&address, point));
+            }
             _ => {}
         }
     }

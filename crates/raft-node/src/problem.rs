@@ -1,7 +1,8 @@
 //! [`Problem`]: what an operator has to know, and what ends a node.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -82,6 +83,12 @@ pub enum Problem {
     /// A save or a backup is restored as another state than the one that was saved. The node uses
     /// it nevertheless, and continues.
     SaveDiffers,
+    /// A voter was recovered as a new cluster, which replaces this node's cluster. The directory is
+    /// [`Superseded`].
+    SupersededByRecovery {
+        /// The recovered voter.
+        peer: NodeId,
+    },
 }
 
 impl Problem {
@@ -96,6 +103,7 @@ impl Problem {
             | Self::FileMissing(_)
             | Self::RefusedByMajority { .. }
             | Self::EarlierFounding { .. }
+            | Self::SupersededByRecovery { .. }
             | Self::Removed { .. } => true,
             Self::RefusedByOne { .. }
             | Self::FirstStateInDoubt
@@ -160,6 +168,9 @@ impl fmt::Display for Problem {
                 "{peer} knows this node from an earlier cluster: this node lost its data directory \
                  and bootstrapped a second cluster. Restart it to rejoin the first one"
             ),
+            Self::SupersededByRecovery { peer } => {
+                write!(f, "{peer} was recovered as a new cluster, which replaces that of this node")
+            }
             Self::Removed { peer } => {
                 write!(f, "this node is no longer a member, according to {peer}")
             }
@@ -242,11 +253,18 @@ impl ProblemHandler {
     /// Like [`halt`](Self::halt), but first marks the data directory as [`Superseded`], so that no
     /// restart serves from it. `contact` is the address of a node of the other history, or empty.
     pub(crate) fn halt_as_superseded(&self, problem: &Problem, contact: &str) {
+        self.halt_marking(problem, |dir| Superseded::mark(dir, contact));
+    }
+
+    /// Like [`halt_as_superseded`](Self::halt_as_superseded), with a function that writes the mark.
+    pub(crate) fn halt_marking(
+        &self,
+        problem: &Problem,
+        mark: impl FnOnce(&Path) -> io::Result<()>,
+    ) {
         // Several threads may get here at the same time, and only one writes the marker.
         self.halt_after(problem, || {
-            if let Some(Err(error)) =
-                self.node.dir.as_ref().map(|dir| Superseded::mark(dir, contact))
-            {
+            if let Some(Err(error)) = self.node.dir.as_deref().map(mark) {
                 log::error!("cannot mark the data directory as superseded: {error}");
             }
         });

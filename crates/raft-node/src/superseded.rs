@@ -7,6 +7,9 @@
 //!
 //! - If no client has written to it, the next start discards it, and the node rejoins.
 //! - Otherwise only the operator can [decide](crate::resolve) which history counts.
+//!
+//! A member whose cluster was replaced by a recovery has the same mark, and always waits for the
+//! operator.
 
 use std::io;
 use std::path::{self, Path, PathBuf};
@@ -17,6 +20,7 @@ use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{Log, META_FILE, Options, Tree};
 
 use crate::markers::{Markers, SUPERSEDED, exists};
+use crate::records::SUPERSEDED_BY;
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
@@ -130,6 +134,7 @@ impl Markers {
         self.store(&marks)?;
         superseded.discard(state_file)?;
         self.set_joined(None)?;
+        self.remove(SUPERSEDED_BY)?;
         self.remove(SUPERSEDED)
     }
 }

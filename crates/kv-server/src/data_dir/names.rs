@@ -5,7 +5,9 @@
 
 use kv_store::damaged::KEPT_PREFIX;
 use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
-use raft_node::life_cycle::{IDENTITY, JOINED, REJOINING, SUPERSEDED};
+use raft_node::life_cycle::{
+    FORMER_MEMBERS, IDENTITY, JOINED, RECOVERED_FROM, REJOINING, SUPERSEDED, SUPERSEDED_BY,
+};
 use raft_storage::{LOCK_FILE, META_FILE, RESERVE_FILE};
 
 use self::Pattern::{Exact, Matching, Numbered};
@@ -13,6 +15,7 @@ use self::Pattern::{Exact, Matching, Numbered};
 pub(crate) const AUDIT: &str = "audit";
 pub(crate) const CHANGE_TIMES: &str = "change-times";
 pub(crate) const FLAGS: &str = "flags";
+pub(crate) const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
 pub(crate) const INCOMPLETE: &str = "incomplete";
 pub(crate) const PEER_URLS: &str = "peer-urls";
 pub(crate) const REJOINED: &str = "rejoined";
@@ -96,14 +99,14 @@ const TABLE: &[(Pattern, Role)] = &[
     (Exact(JOINED), Role::Record),
     (Exact(REJOINING), Role::Record),
     (Exact(SUPERSEDED), Role::Record),
-    (Exact("force-new-cluster"), Role::Note),
-    (Exact("former-members"), Role::Note),
-    (Exact("recovered-from"), Role::Record),
-    (Exact("superseded-by"), Role::Record),
+    (Exact(FORMER_MEMBERS), Role::Note),
+    (Exact(RECOVERED_FROM), Role::Record),
+    (Exact(SUPERSEDED_BY), Role::Record),
     // The server's records
     (Exact(AUDIT), Role::Record),
     (Exact(CHANGE_TIMES), Role::Record),
     (Exact(FLAGS), Role::Record),
+    (Exact(FORCE_NEW_CLUSTER), Role::Note),
     (Exact(INCOMPLETE), Role::Record),
     (Exact(PEER_URLS), Role::Record),
     (Exact(REJOINED), Role::Record),

@@ -21,7 +21,7 @@ use kv_store::{
 };
 use log::error;
 use raft_core::{Index, Payload, Position};
-use raft_lifecycle::Marks;
+use raft_lifecycle::{DirectoryId, Marks, Recoveries, RecoveryPoint};
 use raft_node::life_cycle::Markers;
 use raft_storage::{
     Disk, FileDisk, Log, LogIdentity, META_FILE, OpenError, Options, Recovered, Tree, Verified,
@@ -300,6 +300,7 @@ impl<'a> Survivor<'a> {
         });
         record_bump(stage.tree(), bump, store.revision())?;
 
+        let recoveries = self.recoveries(&store)?;
         store.begin_cluster()?;
         let at = store.position();
         let (_, state_digest) = store.digest();
@@ -313,9 +314,23 @@ impl<'a> Survivor<'a> {
         let mut marks = Marks::default();
         marks.lineage = Markers::on(self.dir).marks().map_err(OfflineError::Disk)?.lineage;
         marks.lineage.succeed(self.identity.cluster_id);
-        Markers::on(stage.tree()).store(&marks).map_err(OfflineError::Disk)?;
+        let markers = Markers::on(stage.tree());
+        markers.store(&marks).map_err(OfflineError::Disk)?;
+        markers.set_recovered_from(cluster_id, &recoveries).map_err(OfflineError::Disk)?;
 
         stage.advance(RECOVERING).map(drop)
+    }
+
+    /// Returns this recovery and the earlier ones, whose old members may still return too.
+    fn recoveries(&self, store: &Store) -> Result<Recoveries, OfflineError> {
+        let earlier = Markers::on(self.dir).recovered_from(self.identity.cluster_id);
+        let mut recoveries = earlier.map_err(OfflineError::Disk)?;
+
+        if let Some(timeline) = store.cluster().timeline.id() {
+            let directory = DirectoryId::new(self.log.id());
+            recoveries.push(RecoveryPoint::new(timeline, directory, position(store.position())));
+        }
+        Ok(recoveries)
     }
 
     /// Returns the members of the new cluster: this node, at its last address.

@@ -531,7 +531,7 @@ fn problem_handler(settings: &Settings) -> ProblemHandler {
         if problem.is_fatal() {
             // The next run rejoins, or waits. After a contradiction the exit alerts the operator.
             if halt.may_restart() && !matches!(problem, Problem::Contradiction { .. }) {
-                restart_if_superseded(&dir);
+                restart_if_superseded(&dir, problem);
             }
             return halt.because(&explained);
         }

@@ -6,11 +6,12 @@
 //! `lobby` responds to probes and clients meanwhile. `recovery` opens the log and the store, and
 //! creates the replica. `peers` has the network settings, and `start_error` the reasons why a node
 //! does not start. `descriptors` limits the number of clients, and `ports` says how well they are
-//! protected.
+//! protected. `forced` and `successor` keep a recovery from leaving two clusters.
 
 mod contact;
 mod damaged_log;
 pub(crate) mod descriptors;
+mod forced;
 mod join;
 mod lobby;
 mod peers;
@@ -20,6 +21,7 @@ mod recovery;
 mod rejoin;
 mod sequence;
 mod start_error;
+mod successor;
 mod takeover;
 mod twin;
 mod waiting;

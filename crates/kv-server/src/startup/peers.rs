@@ -54,6 +54,7 @@ pub(crate) fn discovery(
 ) -> Result<Discovery, StartError> {
     let (own, markers) = (settings.node_id, Markers::new(&settings.data_dir));
     let identity = raft_storage::identity(&FileDisk::existing(&settings.data_dir)?)?;
+    let cluster_id = identity.as_ref().map_or(0, |identity| identity.cluster_id);
     let first = identity.and_then(|identity| identity.description.parse::<Members>().ok());
     let mut discovery = Discovery::default();
     discovery.address = settings.own_address().to_string();
@@ -78,6 +79,8 @@ pub(crate) fn discovery(
     discovery.is_restored =
         matches!(store.cluster().timeline, Timeline::Awaited | Timeline::Named(_));
     discovery.marks = markers.marks()?;
+    discovery.recovered_from = markers.recovered_from(cluster_id)?;
+    discovery.dismissed_recoveries = markers.dismissed_recoveries()?;
     // The emptied members of the cluster in its flags take their places in this one.
     let of_flags = settings.listed.as_ref().map(Members::cluster_id);
     let is_successor = |id: &u64| discovery.is_restored && *id != settings.members.cluster_id();

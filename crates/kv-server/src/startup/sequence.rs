@@ -10,14 +10,15 @@ use std::{fs, io, thread};
 use kv_node::members::Members;
 use log::warn;
 use raft_lifecycle::{Caller, Contents, Decision, Intent, Marks, Place, Plan, Reason};
-use raft_node::Rejoin;
 use raft_node::life_cycle::{Inquirer, Markers};
+use raft_node::{Problem, Rejoin};
 use raft_storage::{FileDisk, META_FILE};
 
 use super::join::{self, Joined};
+use super::successor::Successor;
 use super::twin::{self, is_of_client};
-use super::waiting::{Waiting, explain};
-use super::{Lobby, StartError, placement, rejoin, takeover};
+use super::waiting::{Waiting, explain, explain_recovery};
+use super::{Lobby, StartError, forced, placement, rejoin, takeover};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
 use crate::offline::recover;
@@ -80,6 +81,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
         markers,
         waiting,
         began_at: SystemTime::now(),
+        successor: None,
     };
     let (settings, raft_port) = start.run(founds_secure)?;
     Ok(Arrived { settings, lobby, raft_port })
@@ -91,6 +93,8 @@ struct Start<'a> {
     markers: Markers,
     waiting: Waiting<'a>,
     began_at: SystemTime,
+    /// Set while a recovery suspends the node.
+    successor: Option<Successor>,
 }
 
 impl Start<'_> {
@@ -134,7 +138,14 @@ impl Start<'_> {
                     }
                 };
             }
+
+            #[deny(clippy::wildcard_enum_match_arm, reason = "a new plan must not start the node")]
             match plan {
+                Plan::Resume => break,
+                Plan::ResumeDespiteFlag => {
+                    forced::warn_of_leftover(&self.settings.data_dir);
+                    break;
+                }
                 Plan::Found(place) => break self.take(&place, false)?,
                 Plan::Enter(place) => break self.take(&place, true)?,
                 Plan::Rejoin(place, witnesses) => {
@@ -167,22 +178,32 @@ impl Start<'_> {
                     twin::give_up(&self.settings, &self.intent, plan == Plan::SetAside)?;
                     contents = self.inspect()?;
                 }
-                Plan::Wait(Reason::Asking) => {}
+                Plan::Forget => self.markers.forget_cluster()?,
+                Plan::Join(_) | Plan::Wait(Reason::Asking) => {}
                 Plan::Wait(reason) => self.wait(&reason, false, contents)?,
                 Plan::Reject(reason) => self.wait(&reason, true, contents)?,
-                _ => break,
             }
         }
+
+        self.markers.remove_former_members()?;
+        forced::record(&self.settings);
         Ok((self.settings, port))
     }
 
-    fn inspect(&self) -> Result<Contents, StartError> {
+    fn inspect(&mut self) -> Result<Contents, StartError> {
         let (settings, dir) = (&self.settings, &self.settings.data_dir);
         // Opening the directory reports these two, unless the node finishes the recovery itself.
         let unfinished = data_dir::unfinished(dir);
         if let Some(procedure @ (Unfinished::Recovery | Unfinished::Restore)) = unfinished {
             return Ok(Contents::Log { has_peers: procedure == Unfinished::Recovery });
         }
+
+        self.intent.previous_start = forced::previous_start(dir);
+        self.successor = Successor::find(settings)?;
+        if self.successor.is_some() {
+            return Ok(Contents::SupersededByRecovery);
+        }
+
         Ok(match self.markers.contents(|command| is_of_client(command, settings))? {
             Contents::Log { has_peers } => {
                 let has_peers = has_peers
@@ -214,9 +235,9 @@ impl Start<'_> {
         intent: &Intent,
         contents: Contents,
     ) -> Result<Decision, StartError> {
-        let marks = self.markers.marks_of_empty(intent)?;
-        let mut decision = port.inquirer.decide(intent, contents, &marks);
-        decision.former.take().map(|it| self.markers.remember_since(&marks, it)).transpose()?;
+        let marks = self.markers.evidence(intent)?;
+        let decision = port.inquirer.decide(intent, contents, &marks);
+        self.markers.store_evidence(&marks, &decision)?;
         Ok(decision)
     }
 
@@ -238,7 +259,11 @@ impl Start<'_> {
         is_final: bool,
         contents: Contents,
     ) -> Result<(), StartError> {
-        let why = explain(reason, &self.settings);
+        let why = match &self.successor {
+            Some(successor) => explain_recovery(successor, &self.settings),
+            None => explain(reason, &self.settings),
+        };
+
         // An operator who has typed --rejoin is waiting for the outcome.
         if self.settings.rejoins && contents == Contents::Empty {
             let is_late = self.waiting.elapsed() >= rejoin::answer_timeout(&self.settings);
@@ -254,7 +279,8 @@ impl Start<'_> {
     /// Restarts if a volume was mounted meanwhile, or the operator has ended a suspension. The
     /// settings follow from the log.
     fn check_unchanged(&mut self, contents: Contents, port: &mut RaftPort) -> io::Result<()> {
-        let was_superseded = matches!(contents, Contents::Superseded { .. });
+        let was_superseded =
+            matches!(contents, Contents::Superseded { .. } | Contents::SupersededByRecovery);
         let has_changed =
             self.markers.has_usable_log() || self.markers.is_superseded() != was_superseded;
         if matches!(contents, Contents::Log { .. }) || !has_changed {
@@ -316,13 +342,19 @@ impl Start<'_> {
 
 /// Replaces the process with a new run of itself if its data directory has just been superseded.
 /// That run decides whether the node can rejoin. Returns only if there is no new run.
-pub(crate) fn restart_if_superseded(dir: &Path) {
-    if Markers::new(dir).is_superseded() {
+pub(crate) fn restart_if_superseded(dir: &Path, problem: &Problem) {
+    if !Markers::new(dir).is_superseded() {
+        return;
+    }
+
+    if matches!(problem, Problem::SupersededByRecovery { .. }) {
+        warn!("{problem}: restarting");
+    } else {
         warn!(
             "this node was previously a member with a different data directory than {}: restarting",
             dir.display()
         );
-        let error = restart();
-        warn!("cannot restart: {error}");
     }
+    let error = restart();
+    warn!("cannot restart: {error}");
 }

@@ -6,6 +6,7 @@ use log::warn;
 use raft_lifecycle::Reason;
 
 use super::Lobby;
+use super::successor::Successor;
 use crate::config::Settings;
 use crate::offline::resolve::was_contradicted;
 
@@ -55,6 +56,17 @@ impl<'a> Waiting<'a> {
             self.logged = Some((why.to_owned(), Instant::now()));
         }
     }
+}
+
+/// Explains why a recovery has suspended the node, with the remedies.
+pub(super) fn explain_recovery(successor: &Successor, settings: &Settings) -> String {
+    let dir = settings.data_dir.display();
+    format!(
+        "this node is suspended: {}. {successor}. Nothing was discarded. To join the recovered \
+         cluster and keep this data in a subdirectory, run 'kv-server resolve {dir} --rejoin'. To \
+         keep serving the old cluster instead, run 'kv-server resolve {dir} --separate'",
+        Reason::SupersededByRecovery
+    )
 }
 
 /// Explains why a node waits, with the remedy.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{NodeId, Position};
 use raft_lifecycle::{
-    AddressBook, Caller, DirectoryId, Intent, Marks, Party, Rejections, Routes, Survey, WantedId,
+    AddressBook, Caller, Contents, DirectoryId, Intent, Marks, Party, PreviousStart, Recoveries,
+    Rejections, Routes, Survey, WantedId,
 };
 
 /// The address of a machine is its number.
@@ -28,6 +29,25 @@ pub(crate) struct Volume {
     /// The address of the node that has claimed it.
     pub(crate) superseded: Option<String>,
     pub(crate) book: AddressBook,
+    pub(crate) recovered_from: Recoveries,
+    pub(crate) superseded_by: Recoveries,
+    pub(crate) previous_start: PreviousStart,
+    pub(crate) past: Past,
+}
+
+/// What has really happened to a volume. Only the oracle reads this.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Past {
+    /// The timelines and the directories from which it was recovered.
+    pub(crate) ancestors: Vec<(u64, DirectoryId)>,
+    /// Its last start had `--force-new-cluster`.
+    pub(crate) was_forced: bool,
+    /// The recovered directories that have suspended it.
+    pub(crate) suspended_by: Vec<DirectoryId>,
+    /// While it is empty: the newest state of its former cluster that has responded to it.
+    pub(crate) newest_seen: State,
+    /// While it is empty: where the responding nodes have looked for each member.
+    pub(crate) directions: BTreeSet<(NodeId, Vec<String>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +127,8 @@ pub(crate) struct Machine {
     pub(crate) process: Process,
     /// Machines reach each other if they are on the same side.
     pub(crate) side: u8,
+    /// Its manifest has `--force-new-cluster`.
+    pub(crate) is_forced: bool,
 }
 
 impl Machine {
@@ -170,6 +192,22 @@ impl Machine {
         };
         peers.remove(&log.id);
         peers
+    }
+}
+
+impl Volume {
+    /// Returns what a node that does not run finds here.
+    pub(crate) fn contents(&self) -> Contents {
+        let Some(log) = &self.log else { return Contents::Empty };
+        if self.superseded.is_none() {
+            return Contents::Log { has_peers: log.first.len() > 1 || !log.met.is_empty() };
+        }
+        if !self.superseded_by.points().is_empty() {
+            return Contents::SupersededByRecovery;
+        }
+
+        let has_grown = !log.state.members.keys().eq(log.first.keys());
+        Contents::Superseded { has_client_data: !log.state.writes.is_empty() || has_grown }
     }
 }
 

@@ -9,6 +9,7 @@
 mod machine;
 mod operator;
 mod oracle;
+mod recovery;
 mod world;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ fn seeds(default: Range<u64>) -> Range<u64> {
 
 #[test]
 fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
-    let (seeds, mut reached) = (seeds(0..3000), BTreeMap::<_, u64>::new());
+    let (seeds, mut reached) = (seeds(0..3000), BTreeMap::<_, (u64, u64)>::new());
     let count = seeds.end - seeds.start;
     for seed in seeds {
         let mut operator = Operator::new(seed, count == 1);
@@ -32,11 +33,11 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
             panic!("SEEDS={seed}..{}: {violation}", seed + 1);
         }
         for (what, times) in operator.world.oracle.reached {
-            *reached.entry(what).or_default() += times;
+            reached.entry(what).or_insert((0, seed)).0 += times;
         }
     }
-    for (what, times) in &reached {
-        println!("{times:10}  {what}");
+    for (what, (times, first_seed)) in &reached {
+        println!("{times:10}  {what} (first in seed {first_seed})");
     }
     let missed: Vec<_> = oracle::PATHS.iter().filter(|it| !reached.contains_key(*it)).collect();
     assert!(count < 1000 || missed.is_empty(), "never reached: {missed:?}");
@@ -45,11 +46,13 @@ fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
 /// Each of these occurs about once in 100 000 seeds.
 #[test]
 fn the_rarest_cases_do_no_other_harm() {
-    for (seed, case) in [
-        (84_540, "a twin with a wildcard address is recognised by its id alone"),
-        (98_347, "undetectable: a founder rejects one that has founded again"),
+    for (seed, blunder_kinds, case) in [
+        (84_540, 24, "a twin with a wildcard address is recognised by its id alone"),
+        (98_347, 24, "undetectable: a founder rejects one that has founded again"),
+        (11_027, 31, "undetectable: a member list has a wrong address"),
     ] {
         let mut operator = Operator::new(seed, false);
+        operator.blunder_kinds = blunder_kinds;
         assert_eq!(operator.run(), Ok(()), "seed {seed}");
         assert!(operator.world.oracle.reached.contains_key(case), "seed {seed} misses: {case}");
     }
@@ -59,6 +62,15 @@ fn the_rarest_cases_do_no_other_harm() {
 fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
     for seed in 0..2000 {
         if let Err(violation) = Operator::new(seed, false).install_carefully() {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn an_installation_whose_nodes_are_all_emptied_bootstraps_again() {
+    for seed in 0..300 {
+        if let Err(violation) = Operator::new(seed, false).reinstall_carefully() {
             panic!("seed {seed}: {violation}");
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use raft_core::NodeId;
-use raft_lifecycle::{Bootstrap, DirectoryId, Intent, Marks, WantedId};
+use raft_lifecycle::{Bootstrap, DirectoryId, Intent, PreviousStart, Resolution, WantedId};
 
 use crate::machine::{Flags, Log, Member, Origin, Process, State, Volume, address};
 use crate::oracle::Checked;
@@ -12,6 +12,8 @@ use crate::world::World;
 
 /// The machines that the installations share. As many again are for a copy of a cluster.
 pub(crate) const MACHINES: usize = 7;
+
+const BLUNDER_KINDS: usize = 31;
 
 /// The rounds in which a cluster must settle.
 const SETTLING_ROUNDS: usize = 12;
@@ -35,6 +37,8 @@ type Installation = Vec<(usize, Flags)>;
 pub(crate) struct Operator {
     pub(crate) world: World,
     random: u64,
+    /// It makes only this many kinds of blunders, so that a new kind leaves a pinned seed as it is.
+    pub(crate) blunder_kinds: usize,
     installations: [Installation; 2],
     /// Snapshots of volumes.
     shelf: Vec<Volume>,
@@ -49,8 +53,13 @@ fn hash(value: impl Hash) -> u64 {
 impl Operator {
     pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
         let world = World::new(2 * MACHINES, is_traced);
-        let mut operator =
-            Self { world, random: seed, installations: [vec![], vec![]], shelf: vec![] };
+        let mut operator = Self {
+            world,
+            random: seed,
+            blunder_kinds: BLUNDER_KINDS,
+            installations: [vec![], vec![]],
+            shelf: vec![],
+        };
         let first = operator.plan_installation("a", 0);
         // A second installation of a chart has the very same flags.
         let offset = [0, 0, 1, 2][operator.below(4)];
@@ -191,7 +200,7 @@ impl Operator {
         let size = self.installations[installation].len();
         let place = self.below(size);
         let (at, other) = (self.installations[installation][place].0, self.below(MACHINES));
-        match self.below(24) {
+        match self.below(self.blunder_kinds) {
             0..=2 => {
                 self.world.trace(at, || "is stopped".into());
                 self.world.stop(at);
@@ -250,9 +259,19 @@ impl Operator {
                     }
                 })?;
             }
-            21 => self.recover(at),
+            21 => {
+                self.world.recover(at);
+                self.restart(at);
+            }
             22 => self.restore(installation, other),
             23 => self.copy(at),
+            24 => self.recover_from_outage(installation, at)?,
+            25 => self.drill(at, other),
+            26 => self.upgrade(),
+            27 => (0..MACHINES).for_each(|at| self.world.resolve(at, Resolution::Separate)),
+            28 => self.world.resolve(at, Resolution::Rejoin),
+            29 => self.reinstall(installation)?,
+            30 => self.installations[installation][place].1.intent.may_rejoin = false,
             _ => {}
         }
         Ok(())
@@ -297,36 +316,96 @@ impl Operator {
     }
 
     /// Returns the first state of a cluster with these members and the data of the node at `at`.
-    fn backup(
-        &mut self,
-        at: usize,
-        members: impl Iterator<Item = NodeId>,
-        token: Option<u64>,
-    ) -> Option<State> {
+    fn backup(&mut self, at: usize, members: impl Iterator<Item = NodeId>) -> Option<State> {
         let old = &self.world.machines[at].volume.log.as_ref().filter(|log| !log.is_blank())?.state;
         let mut state =
             State { at: old.at, writes: old.writes.clone(), ..State::of_founders(members) };
-        state.history = Some(self.world.oracle.begin(&state, token));
+        state.history = Some(self.world.oracle.begin(&state, None));
         Some(state)
     }
 
-    fn recover(&mut self, at: usize) {
-        let volume = &self.world.machines[at].volume;
-        let Some(Log { id, cluster_id, .. }) = volume.log else { return };
-        let mut marks = Marks::default();
-        marks.lineage = volume.marks.lineage.clone();
-        marks.lineage.succeed(cluster_id);
-        let Some(state) = self.backup(at, [id].into_iter(), marks.lineage.token) else { return };
-        let new_id = self.world.unique();
-        let volume = self.successor(id, new_id, BTreeMap::from([(id, address(at))]), state);
-        self.mount(at, Volume { marks, ..volume });
+    /// Recovers the node at `at` while the others are down. They return, some of them emptied.
+    fn recover_from_outage(&mut self, installation: usize, at: usize) -> Checked {
+        (0..MACHINES).for_each(|at| self.world.stop(at));
+        self.world.trace(at, || "gets --force-new-cluster after an outage".into());
+        self.world.machines[at].is_forced = true;
         self.restart(at);
+        self.pass(1)?;
+
+        self.world.machines[at].is_forced = self.below(2) == 0;
+        for (other, _) in self.installations[installation].clone() {
+            if other != at && self.below(2) == 0 {
+                self.mount(other, Volume::default());
+            }
+        }
+        self.start_all(installation, self.installations[installation].len())
+    }
+
+    /// Recovers a copy of a volume on another machine, whose flags still list the original's peers.
+    fn drill(&mut self, of: usize, at: usize) {
+        let original = &self.world.machines[of];
+        if of == at || !original.is_running() || original.log().is_blank() {
+            return;
+        }
+
+        let mut flags = original.flags().clone();
+        flags.intent.address = Some(address(at));
+        flags.list.entry(flags.intent.id).and_modify(|own| *own = address(at));
+        self.mount(at, original.volume.clone());
+        self.world.machines[at].flags = Some(flags);
+
+        self.world.recover(at);
+        self.restart(at);
+        self.world.oracle.reach("a drill runs");
+    }
+
+    /// Restarts the recovered nodes as if version 0.2.0 had run them until now.
+    fn upgrade(&mut self) {
+        for at in 0..MACHINES {
+            let volume = &mut self.world.machines[at].volume;
+            if !volume.past.ancestors.is_empty() {
+                volume.previous_start = PreviousStart::Unrecorded;
+                self.restart(at);
+            }
+        }
+    }
+
+    /// Empties the nodes of an installation. The last ones run on while the first ones start.
+    fn reinstall(&mut self, installation: usize) -> Checked {
+        let mut places: Vec<_> = (0..self.installations[installation].len()).collect();
+        let last = places.remove(self.below(places.len()));
+
+        for group in [places, vec![last]] {
+            for place in group {
+                self.mount(self.installations[installation][place].0, Volume::default());
+                self.start(installation, place);
+            }
+            self.pass(5)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that an installation whose nodes are all emptied forms one new cluster.
+    pub(crate) fn reinstall_carefully(&mut self) -> Checked {
+        self.install_carefully()?;
+        let size = self.installations[0].len();
+        // One of two members rejoins instead.
+        if size == 2 {
+            return Ok(());
+        }
+
+        self.reinstall(0)?;
+        self.pass(SETTLING_ROUNDS)?;
+        match &self.world.oracle.histories[..] {
+            [_, new] if new.state.members.len() == size => Ok(()),
+            histories => Err(format!("no new cluster of {size} members: {histories:?}")),
+        }
     }
 
     /// Restores a backup of the node at `source` on some of the founders, and empties the rest.
     fn restore(&mut self, installation: usize, source: usize) {
         let list = self.installations[installation][0].1.list.clone();
-        let Some(state) = self.backup(source, list.keys().copied(), None) else { return };
+        let Some(state) = self.backup(source, list.keys().copied()) else { return };
         let cluster_id = self.world.unique();
         for (place, (id, at)) in list.iter().enumerate() {
             let volume = self.successor(*id, cluster_id, list.clone(), state.clone());
@@ -394,6 +473,7 @@ impl Operator {
         let before: Vec<u64> = self.world.oracle.histories.iter().map(|it| it.commits).collect();
         self.pass(3)?;
         let World { machines, oracle, .. } = &mut self.world;
+        oracle.check_no_split(machines)?;
         for (number, commits) in before.into_iter().enumerate() {
             let Some(intact) = oracle.intact_majority(machines, number) else { continue };
             if oracle.histories[number].commits != commits {

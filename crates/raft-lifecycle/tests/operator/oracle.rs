@@ -1,9 +1,11 @@
-//! Knows what no node can know, and checks four rules:
+//! Knows what no node can know, and checks six rules:
 //!
 //! 1. No node with client data is emptied or ended.
 //! 2. No node serves or changes another cluster's data.
 //! 3. No acknowledged write is lost.
 //! 4. An intact majority serves without an operator.
+//! 5. A recovery supersedes the old cluster, and nothing else does.
+//! 6. An emptied member rejoins or forgets its cluster only when it may.
 //!
 //! Each exception is one of the cases that `docs/internals/design/life-cycle.md` lists as
 //! undetectable. It is recognised from the machines themselves, never from what a node has
@@ -12,15 +14,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::NodeId;
-use raft_lifecycle::{Bootstrap, DirectoryId};
+use raft_lifecycle::{Bootstrap, Contents, DirectoryId, Plan, PreviousStart, Resolution, Routes};
 
-use crate::machine::{Flags, Log, Machine, Origin, Process, State, address};
+use crate::machine::{Flags, Log, Machine, Network, Origin, Process, State, address};
 use crate::operator::MACHINES;
 
 pub(crate) type Checked<T = ()> = Result<T, String>;
 
 /// What a run of many seeds must reach.
-pub(crate) const PATHS: [&str; 13] = [
+pub(crate) const PATHS: [&str; 21] = [
+    "a drill runs",
+    "a leftover flag is ignored",
+    "a leftover flag is ignored after an upgrade",
+    "a new flag recovers",
+    "a returning member is suspended",
+    "a suspension is lifted",
+    "forgets a cluster whose members are empty",
+    "waits for a confirmation",
     "a copy of a cluster commits",
     "a removed founder waits",
     "a twin is suspended",
@@ -56,6 +66,10 @@ pub(crate) struct History {
 }
 
 impl History {
+    fn is_sound(&self) -> bool {
+        !self.has_old_copy && !self.has_impostor
+    }
+
     /// Returns true if these nodes are no majority without the founders that missed the first
     /// election, and know one that took part with an earlier directory. Such two never connect.
     pub(crate) fn needs_estranged_founder(&self, machines: &[Machine], among: &[usize]) -> bool {
@@ -75,6 +89,10 @@ impl History {
 pub(crate) struct Oracle {
     pub(crate) histories: Vec<History>,
     pub(crate) reached: BTreeMap<&'static str, u64>,
+    /// A start cannot fail, so the next step reports this.
+    pub(crate) violation_at_start: Option<String>,
+    /// The machines on which the operator has confirmed a rejoin.
+    pub(crate) confirmed: BTreeSet<usize>,
     /// The latest version of each directory.
     versions: BTreeMap<DirectoryId, u64>,
     /// The flags with which each directory was first started.
@@ -91,6 +109,17 @@ fn check(holds: bool, rule: &str, detail: impl FnOnce() -> String) -> Checked {
 
 fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
+/// Returns true if a voter of the node at `at` was recovered at its recorded address, `successor`.
+fn supersedes(machines: &[Machine], successor: usize, at: usize) -> bool {
+    let own = &machines[at];
+    let id = machines[successor].log().id;
+    let on_record = own.timeline().zip(own.log().met.get(&id).copied());
+
+    on_record.is_some_and(|it| machines[successor].volume.past.ancestors.contains(&it))
+        && own.log().state.is_voter(id)
+        && own.recorded_peers().get(&id) == Some(&address(successor))
 }
 
 impl Oracle {
@@ -180,8 +209,8 @@ impl Oracle {
         number: usize,
     ) -> Checked {
         let (flags, id) = (&self.first_flags[&machines[at].log().directory], machines[at].log().id);
-        // An operator who says --join has chosen the cluster.
-        if !flags.contacts.is_empty() {
+        // An operator who says --join or `resolve --rejoin` has chosen the cluster.
+        if !flags.contacts.is_empty() || self.confirmed.contains(&at) {
             return Ok(());
         }
         let name = state.members.get(&id).and_then(|member| member.name.as_ref());
@@ -264,7 +293,7 @@ impl Oracle {
     pub(crate) fn discards(&mut self, machine: &Machine) -> Checked {
         self.reach("a twin without client data is discarded");
         check(
-            machine.log().state.writes.is_empty(),
+            machine.log().state.writes.is_empty() && machine.volume.past.suspended_by.is_empty(),
             "no node with client data is emptied",
             String::new,
         )
@@ -304,6 +333,136 @@ impl Oracle {
         }
         self.reach("a twin is suspended");
         check(is_twin, "no node with client data is ended", || format!("machine {at} is suspended"))
+    }
+
+    /// Checks what a node with a log does about `--force-new-cluster`.
+    pub(crate) fn plans_with_log(&mut self, machine: &Machine, plan: &Plan) {
+        let volume = &machine.volume;
+        let has_peers = volume.contents() == Contents::Log { has_peers: true };
+
+        let expected = if !machine.is_forced || !has_peers {
+            Plan::Resume
+        } else if volume.previous_start == PreviousStart::Unrecorded {
+            self.reach("a leftover flag is ignored after an upgrade");
+            Plan::ResumeDespiteFlag
+        } else if volume.past.was_forced {
+            self.reach("a leftover flag is ignored");
+            Plan::ResumeDespiteFlag
+        } else {
+            self.reach("a new flag recovers");
+            Plan::Recover
+        };
+
+        if *plan != expected {
+            self.violation_at_start = Some(format!("only a new flag recovers: {plan:?}"));
+        }
+    }
+
+    /// Checks a node that stops serving because the node at `successor` was recovered.
+    pub(crate) fn is_superseded(
+        &mut self,
+        machines: &mut [Machine],
+        at: usize,
+        successor: usize,
+    ) -> Checked {
+        self.reach("a returning member is suspended");
+        let is_due = supersedes(machines, successor, at);
+
+        let directory = machines[successor].log().directory;
+        let earlier = &mut machines[at].volume.past.suspended_by;
+        let was_lifted = earlier.contains(&directory);
+        earlier.push(directory);
+
+        check(is_due && !was_lifted, "only a recovered voter supersedes a cluster", || {
+            format!("machine {successor} suspends machine {at}")
+        })
+    }
+
+    /// Checks that no member of a settled world serves beside the successor of its cluster.
+    pub(crate) fn check_no_split(&self, machines: &[Machine]) -> Checked {
+        let running = || (0..machines.len()).filter(|at| machines[*at].is_running());
+
+        for (at, successor) in running().flat_map(|at| running().map(move |other| (at, other))) {
+            let own = &machines[at];
+            let Some(history) = own.log().state.history.map(|it| &self.histories[it]) else {
+                continue;
+            };
+            let is_latest = own.log().state.at == history.state.at && history.is_sound();
+            let was_lifted = !own.volume.past.suspended_by.is_empty();
+            if !is_latest || was_lifted || !supersedes(machines, successor, at) {
+                continue;
+            }
+
+            // If the member itself runs elsewhere or was replaced, only a copy was recovered.
+            let id = machines[successor].log().id;
+            let runs_elsewhere = running()
+                .map(|it| &machines[it])
+                .any(|it| it.log().id == id && it.timeline() == own.timeline());
+            let was_replaced = differ(history.holders.get(&id), own.log().met.get(&id));
+            let is_dialled = own.network().routes[&id].all().contains(&address(successor));
+            check(
+                runs_elsewhere || was_replaced || !is_dialled,
+                "a recovery supersedes the old cluster",
+                || format!("machine {at} runs beside machine {successor}"),
+            )?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn rejoins(&mut self, machine: &Machine) -> Checked {
+        self.reach("rejoins");
+        let is_confirmed = machine.volume.marks.resolution == Some(Resolution::Rejoin);
+        check(machine.flags().intent.may_rejoin || is_confirmed, "a rejoin is allowed", String::new)
+    }
+
+    /// Notes what the emptied node at `at` could learn about its former cluster.
+    pub(crate) fn has_asked(machines: &mut [Machine], at: usize, asked: &[usize]) {
+        let Some(timeline) = machines[at].volume.marks.former.as_ref().map(|it| it.timeline) else {
+            return;
+        };
+
+        let running = asked.iter().map(|it| &machines[*it]).filter(|it| it.is_running());
+        let mut directions = BTreeSet::new();
+        for machine in running.clone().filter(|it| it.timeline() == timeline) {
+            let Network { routes, connected, .. } = machine.network();
+            for (id, recorded) in machine.recorded_peers() {
+                let tried = routes.get(&id).map_or_else(|| vec![recorded], Routes::all);
+                directions.insert((id, connected.get(&id).map_or(tried, |to| vec![address(*to)])));
+            }
+        }
+
+        let states =
+            running.map(|it| &it.log().state).chain([&machines[at].volume.past.newest_seen]);
+        let newest = states.filter(|it| it.timeline == timeline).max_by_key(|it| it.at);
+        machines[at].volume.past.newest_seen = newest.cloned().unwrap_or_default();
+        machines[at].volume.past.directions.extend(directions);
+    }
+
+    /// Checks that no member of which the node could know has its data at its address.
+    pub(crate) fn forgets(&mut self, machines: &[Machine], at: usize) -> Checked {
+        self.reach("forgets a cluster whose members are empty");
+        let seen = &machines[at].volume.past.newest_seen;
+
+        let survivor = (0..machines.len()).find(|other| {
+            let Some(log) = &machines[*other].volume.log else { return false };
+            let member = seen.members.get(&log.id);
+            let recorded = member.and_then(|it| it.address.as_ref().or(log.first.get(&log.id)));
+            log.state.history == seen.history && recorded == Some(&address(*other))
+        });
+        let was_misdirected = survivor.is_some_and(|other| {
+            let mut directions = machines[at].volume.past.directions.iter();
+            directions
+                .any(|(id, to)| *id == machines[other].log().id && !to.contains(&address(other)))
+        });
+        if was_misdirected {
+            self.reach("undetectable: a member list has a wrong address");
+            return Ok(());
+        }
+
+        let is_allowed = survivor.is_none() && machines[at].flags().intent.may_rejoin;
+        check(is_allowed, "only an empty cluster is forgotten", || {
+            format!("machine {at} forgets it beside {survivor:?}")
+        })
     }
 
     /// Checks a node that exits because it is no longer a member.
@@ -347,7 +506,6 @@ impl Oracle {
         };
         let intact: Vec<usize> = (0..machines.len()).filter(is_intact).collect();
         let has = |id| intact.iter().any(|at| machines[*at].log().id == id);
-        let is_sound = !history.has_old_copy && !history.has_impostor;
-        (is_sound && history.state.is_majority(has)).then_some(intact)
+        (history.is_sound() && history.state.is_majority(has)).then_some(intact)
     }
 }

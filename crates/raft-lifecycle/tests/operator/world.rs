@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use raft_core::{Index, NodeId, Position, Term};
 use raft_lifecycle::{
-    Addresses, Caller, Contents, DirectoryId, Former, Founder, Intent, Marks, Objection, Place,
-    Plan, Reason, Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide,
-    is_guest, review, shows_removal,
+    Addresses, Caller, DirectoryId, Former, Founder, Intent, Marks, Objection, Place, Plan, Reason,
+    Response, Roster, RosterPeer, Routes, Survey, Verdict, admit, choose_id, decide, is_guest,
+    review, shows_removal,
 };
 
 use crate::machine::{Log, Machine, Member, Network, Origin, Process, State, Volume, address};
@@ -60,6 +60,15 @@ impl World {
         if flags.contacts.is_empty() && log.id != flags.intent.id && !is_host {
             return;
         }
+        self.heed_flag(at);
+        self.run(at);
+    }
+
+    /// Starts the network of a node that has its log.
+    fn run(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        let log = machine.log();
+        let flags = machine.flags();
         let others = |all: &BTreeMap<NodeId, String>| {
             let is_other = |(id, it): &(NodeId, String)| *id != log.id && *it != address(at);
             all.clone().into_iter().filter(is_other).collect::<Vec<_>>()
@@ -91,6 +100,7 @@ impl World {
 
     /// Lets a machine do what it does in about one heartbeat.
     pub(crate) fn step(&mut self, at: usize) -> Checked {
+        self.oracle.violation_at_start.take().map_or(Ok(()), Err)?;
         match self.machines[at].process {
             Process::Stopped => return Ok(()),
             Process::Starting { .. } => return self.continue_start(at),
@@ -116,17 +126,14 @@ impl World {
         match process {
             Process::Stopped => Response::Silence,
             Process::Running(_) => Response::Running(self.roster(at)),
-            Process::Starting { .. } if volume.log.is_some() || volume.marks.former.is_some() => {
-                Response::Former
-            }
             Process::Starting { .. } => {
-                let Intent { id, cluster_id, token, .. } = self.machines[at].flags().intent;
-                Response::New { id, cluster_id, token }
+                let intent = &self.machines[at].flags().intent;
+                Response::before_start(intent, volume.contents(), &volume.marks)
             }
         }
     }
 
-    fn roster(&self, at: usize) -> Roster {
+    pub(crate) fn roster(&self, at: usize) -> Roster {
         let machine = &self.machines[at];
         let (log, network) = (machine.log(), machine.network());
         let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
@@ -137,6 +144,7 @@ impl World {
         roster.is_voter = is_voter(log.id);
         roster.is_recovering = log.is_recovering;
         roster.lineage = machine.volume.marks.lineage.clone();
+        roster.recovered_from = machine.volume.recovered_from.clone();
         if log.origin == Origin::Restored && !machine.flags().list.is_empty() {
             roster.lineage.succeed(machine.flags().intent.cluster_id);
         }
@@ -174,15 +182,29 @@ impl World {
                 self.create_log(at, place, Origin::Joined, State::default());
             }
             Plan::Rejoin(place, witnesses) => self.rejoin(at, place, &witnesses)?,
-            Plan::Discard => {
-                self.oracle.discards(&self.machines[at])?;
+            Plan::Discard | Plan::SetAside => {
+                if plan == Plan::Discard {
+                    self.oracle.discards(&self.machines[at])?;
+                }
                 let volume = std::mem::take(&mut self.machines[at].volume);
                 let former = Former::new(intent.id, intent.cluster_id, volume.superseded.unwrap());
                 self.machines[at].volume.marks.former = Some(former);
+                self.machines[at].volume.marks.resolution = volume.marks.resolution;
             }
+            Plan::Forget => {
+                self.oracle.forgets(&self.machines, at)?;
+                self.machines[at].volume = Volume::default();
+            }
+            Plan::Wait(Reason::RejoinUnconfirmed) => self.oracle.reach("waits for a confirmation"),
             Plan::Wait(Reason::Claimed { .. }) => self.oracle.reach("waits in doubt"),
             Plan::Wait(_) | Plan::Reject(_) => {}
-            other => panic!("{other:?}"),
+            Plan::Resume
+            | Plan::ResumeDespiteFlag
+            | Plan::Recover
+            | Plan::TakeOver
+            | Plan::Join(_) => {
+                panic!("{plan:?} for a node without a usable log")
+            }
         }
         Ok(())
     }
@@ -192,12 +214,9 @@ impl World {
         let process = std::mem::take(&mut self.machines[at].process);
         let Process::Starting { mut survey, rounds } = process else { panic!("it has started") };
         let volume = &self.machines[at].volume;
-        let contents = volume.log.as_ref().map_or(Contents::Empty, |log| {
-            let has_grown = !log.state.members.keys().eq(log.first.keys());
-            Contents::Superseded { has_client_data: !log.state.writes.is_empty() || has_grown }
-        });
+        let contents = volume.contents();
         let addresses = survey.addresses(intent, &volume.marks);
-        survey.record(addresses.into_iter().map(|it| (it.clone(), self.respond(at, &it))));
+        survey.record(addresses.iter().map(|it| (it.clone(), self.respond(at, it))));
         if rounds >= LISTENING_ROUNDS {
             survey.finish_listening();
         }
@@ -206,6 +225,12 @@ impl World {
         let machine = &mut self.machines[at];
         machine.process = Process::Starting { survey, rounds: rounds + 1 };
         machine.volume.marks.former = decision.former.or(machine.volume.marks.former.take());
+        if decision.former_members.is_some() {
+            machine.volume.marks.former_members = decision.former_members;
+        }
+
+        let asked: Vec<_> = addresses.iter().filter_map(|it| self.reach(at, it)).collect();
+        Oracle::has_asked(&mut self.machines, at, &asked);
         decision.plan
     }
 
@@ -255,6 +280,7 @@ impl World {
         if peers.remove(&id).is_some() && !state.members[&id].is_announced {
             let mut intent = Intent::new(id, roster.cluster_id, peers);
             intent.rejoins = true;
+            intent.may_rejoin = flags.may_rejoin;
             intent.name = flags.name.clone().filter(|_| !flags.joins);
             return Ok(Some(intent));
         }
@@ -274,7 +300,7 @@ impl World {
     }
 
     fn rejoin(&mut self, at: usize, place: Place, witnesses: &BTreeMap<NodeId, String>) -> Checked {
-        self.oracle.reach("rejoins");
+        self.oracle.rejoins(&self.machines[at])?;
         if witnesses.len() < place.peers.len() {
             self.oracle.reach("rejoins without a member that never ran");
         }
@@ -424,18 +450,28 @@ impl World {
         let mut addresses: Vec<String> = Vec::new();
         if log.origin == Origin::Restored || self.peers(at).keys().any(is_missing) {
             addresses.extend(network.routes.values().map(|routes| routes.current().to_owned()));
+            for (peer, recorded) in machine.recorded_peers() {
+                let is_route =
+                    network.routes.get(&peer).is_some_and(|it| it.all().contains(&recorded));
+                addresses.extend((is_route && is_missing(&peer)).then_some(recorded));
+            }
             addresses.extend(flags.list.values().chain(&flags.contacts).cloned());
         }
         let ask = |address: &String| (address.clone(), self.respond(at, address));
         let responses: BTreeMap<_, _> = addresses.iter().map(ask).collect();
+        let of_callers: BTreeMap<_, _> = callers.iter().map(|it| ask(&it.address)).collect();
+        if let Some((successor, point)) =
+            self.find_successor(at, responses.values().chain(of_callers.values()))
+        {
+            return self.suspend(at, successor, point);
+        }
+
         if log.origin == Origin::Founded && log.state.is_voter(log.id) {
             let mut survey = Survey::default();
             for caller in &callers {
                 survey.note_caller(caller.clone());
             }
-            survey.record(
-                responses.clone().into_iter().chain(callers.iter().map(|it| ask(&it.address))),
-            );
+            survey.record(responses.clone().into_iter().chain(of_callers));
             let mut intent = flags.intent.clone();
             intent.id = log.id;
             intent.cluster_id = log.cluster_id;
@@ -450,6 +486,7 @@ impl World {
                 may_have_client_data: !log.state.writes.is_empty(),
             };
             if let Some(claimant) = review(founder, &survey) {
+                self.trace(at, || format!("has surveyed {survey:?}"));
                 return self.give_way(at, claimant.address.clone());
             }
         }

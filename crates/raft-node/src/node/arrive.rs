@@ -62,7 +62,7 @@ pub(super) fn arrive(
         }
         // The state is a restored one, unless another node knows of a log that belongs to it.
         let is_restored = contents == Contents::Empty && file.path().exists();
-        let mut marks = markers.marks_of_empty(&intent)?;
+        let mut marks = markers.evidence(&intent)?;
         if is_restored {
             intent.bootstrap = Bootstrap::Majority;
             marks.former.take_if(|former| former.cluster_id != intent.cluster_id);
@@ -71,11 +71,13 @@ pub(super) fn arrive(
         if is_restored && (decision.former.is_some() || intent.rejoins) {
             return Err(RejoinError::StateIsThere { file: file.path().to_owned() }.into());
         }
-        decision.former.map(|former| markers.remember_since(&marks, former)).transpose()?;
+        markers.store_evidence(&marks, &decision)?;
         if matches!(decision.plan, Plan::Found(_) | Plan::Enter(_)) {
             // The cluster that it was rejoining has been replaced.
             Rejoin::abandon(dir)?;
         }
+
+        #[deny(clippy::wildcard_enum_match_arm, reason = "a new plan must not start the node")]
         let reason = match decision.plan {
             Plan::Found(mut place) | Plan::Enter(mut place) if is_restored => {
                 let unreadable = |source| StartError::State { file: file.path().into(), source };
@@ -101,11 +103,16 @@ pub(super) fn arrive(
                     let rejoin = rejoin.secured(settings.security.clone());
                     rejoin.finish(log_options, network, feature_level, timeout, |_| None)?;
                 }
+                markers.remove_former_members()?;
                 let (listener, marks) = (bind(&listen)?, markers.marks()?);
                 return Ok(Start { listener, inquirer: None, marks, enters: false });
             }
             Plan::Discard => {
                 markers.discard(&intent, file.path(), || Ok(()))?;
+                continue;
+            }
+            Plan::Forget => {
+                markers.forget_cluster()?;
                 continue;
             }
             // Only the program knows where its state is, so only it can move that aside.
@@ -116,7 +123,10 @@ pub(super) fn arrive(
                 return Err(error(&reason, timeout));
             }
             Plan::Wait(reason) | Plan::Reject(reason) => reason,
-            _ => break false,
+            Plan::Resume => break false,
+            plan @ (Plan::Recover | Plan::ResumeDespiteFlag | Plan::TakeOver | Plan::Join(_)) => {
+                return Err(StartError::Undecided(format!("no setting of a node allows {plan:?}")));
+            }
         };
         markers.note_waiting(&reason);
         // The program has asked for these waits.
@@ -134,6 +144,8 @@ pub(super) fn arrive(
             warn!("{} has an empty data directory, and is waiting: {reason}", settings.id);
         }
     };
+
+    markers.remove_former_members()?;
     Ok(Start { listener, inquirer: Some(inquirer), marks: markers.marks()?, enters })
 }
 

@@ -500,6 +500,51 @@ fn an_emptied_sole_founder_waits_beside_a_recovered_member_until_it_is_told_to_j
 }
 
 #[test]
+fn members_that_return_after_a_recovery_are_suspended_until_the_operator_decides() {
+    let mut cluster = founded_by_three();
+    (1..=3).for_each(|at| assert_follows(&cluster, at));
+    // A leader has met both other members.
+    wait_until_leads(&cluster, 1);
+    cluster.wait_until_equal();
+    cluster.kill(1);
+    cluster.client().put(STRAY, b"").unwrap();
+    cluster.kill_all();
+
+    offline("recover", &["--yes", "--data-dir", cluster.data_dir(1).to_str().unwrap()]);
+    (1..=3).for_each(|at| cluster.spawn(at));
+    (2..=3).for_each(|at| assert_waits(&mut cluster, at, "This node has later writes"));
+
+    resolve(&cluster, 2, "--rejoin");
+    wait_for("the recovered data", || {
+        let joined = timeline(&cluster, 2)?;
+        (Some(joined) == timeline(&cluster, 1)).then_some(())
+    });
+    assert!(cluster.data_dir(2).join("before-rejoin-1/meta").exists());
+    assert!(!cluster.data_dir(2).join("superseded-by").exists());
+
+    resolve(&cluster, 3, "--separate");
+    let old = wait_for("the old data", || timeline(&cluster, 3));
+    assert_ne!(Some(old), timeline(&cluster, 1));
+}
+
+#[test]
+fn a_cluster_whose_members_are_emptied_in_turn_bootstraps_again() {
+    let mut cluster = pods(3);
+    install(&mut cluster, 3);
+    (1..=2).for_each(|at| cluster.wipe(at));
+    (1..=2).for_each(|at| cluster.spawn(at));
+    (1..=2).for_each(|at| assert_waits(&mut cluster, at, "is waiting to rejoin"));
+
+    // The member list outlives a restart.
+    cluster.kill(1);
+    cluster.wipe(3);
+    cluster.spawn(1);
+    cluster.spawn(3);
+    cluster.wait_for_voters(&[1, 2, 3]);
+    assert!(!has_key(&cluster, cluster.leader(), PRECIOUS));
+}
+
+#[test]
 fn founders_that_have_missed_a_recovered_pod_report_it() {
     let mut cluster = pods(4);
     install(&mut cluster, 4);

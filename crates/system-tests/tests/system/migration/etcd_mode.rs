@@ -130,6 +130,55 @@ fn members_may_list_each_other_in_any_order_and_one_can_force_a_new_cluster() {
 }
 
 #[test]
+fn a_leftover_force_new_cluster_is_ignored_until_a_start_without_it() {
+    let force = &["--force-new-cluster"];
+    let mut etcd = AsEtcd::new();
+    etcd.start("ab", "ab", &[]);
+    etcd.kv('a').put("k", "v").unwrap();
+    etcd.kill("b");
+    etcd.stop('a');
+    etcd.start("a", "ab", force);
+
+    etcd.spawn("b", "ab", &[]);
+    etcd.wait_for_log('b', "This node has no later writes");
+    etcd.kill("b");
+    fs::remove_dir_all(etcd.data_dir('b')).unwrap();
+    etcd.start("b", "ab", &["--initial-cluster-state=existing"]);
+
+    let record = etcd.data_dir('a').join("force-new-cluster");
+    let mut members_after_restart = |flags: &[&str]| {
+        etcd.kill("a");
+        etcd.start("a", "ab", flags);
+        etcd.members('a').len()
+    };
+    assert_eq!(members_after_restart(force), 2);
+
+    // Version 0.2.0 has not recorded the flag.
+    fs::remove_file(record).unwrap();
+    assert_eq!(members_after_restart(force), 2);
+
+    assert_eq!(members_after_restart(&[]), 2);
+    assert_eq!(members_after_restart(force), 1);
+}
+
+#[test]
+fn without_automatic_rejoins_an_emptied_member_waits_until_it_is_resolved() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("abc", "abc", &["--auto-rejoin=false"]);
+    etcd.kv('a').put("k", "v").unwrap();
+
+    etcd.kill("b");
+    fs::remove_dir_all(etcd.data_dir('b')).unwrap();
+    etcd.spawn("b", "abc", &["--auto-rejoin=false", "--initial-cluster-state=existing"]);
+    etcd.wait_for_log('b', "automatic rejoins are turned off");
+
+    let mut resolve = kv_testkit::programs::server();
+    resolve.args(["resolve", "--rejoin"]).arg(etcd.data_dir('b'));
+    assert_eq!(kv_testkit::run(&mut resolve).0, Some(0));
+    etcd.wait_until_serving("b");
+}
+
+#[test]
 fn a_forced_cluster_has_no_member_that_was_added_and_never_started() {
     let mut etcd = AsEtcd::new();
     etcd.start("a", "a", &[]);

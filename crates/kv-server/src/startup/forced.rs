@@ -1,0 +1,71 @@
+//! Records whether a start had `--force-new-cluster`, so that the next one can tell a new request
+//! for a recovery from a flag that was left in a manifest.
+
+use std::path::Path;
+use std::{fs, io};
+
+use kv_node::members::Members;
+use log::warn;
+use raft_lifecycle::PreviousStart;
+use raft_storage::{FileDisk, Tree};
+
+use crate::config::Settings;
+use crate::data_dir::names::FORCE_NEW_CLUSTER;
+
+const PRESENT: &str = "present\n";
+
+/// Returns what `dir` says about the flag at the previous start.
+pub(super) fn previous_start(dir: &Path) -> PreviousStart {
+    match fs::read_to_string(dir.join(FORCE_NEW_CLUSTER)) {
+        Ok(record) if record == PRESENT => PreviousStart::WithFlag,
+        record => match record_of_absence(dir) {
+            Some(absent) if record.ok().as_ref() != Some(&absent) => PreviousStart::Unrecorded,
+            _ => PreviousStart::WithoutFlag,
+        },
+    }
+}
+
+/// Records the flag of this start. A node must start on a full disk, so a failure is only logged.
+pub(super) fn record(settings: &Settings) {
+    let dir = &settings.data_dir;
+    let record = match (settings.etcd.force_new_cluster, previous_start(dir)) {
+        (true, PreviousStart::WithFlag) | (false, PreviousStart::WithoutFlag) => return,
+        (true, _) => Some(PRESENT.to_owned()),
+        (false, _) => record_of_absence(dir),
+    };
+
+    if let Err(error) = store(&Tree::new(dir), record) {
+        warn!("cannot record whether this start has --force-new-cluster: {error}");
+    }
+}
+
+fn store(dir: &Tree, record: Option<String>) -> io::Result<()> {
+    let Some(record) = record else {
+        dir.remove_file(FORCE_NEW_CLUSTER)?;
+        return Ok(dir.sync()?);
+    };
+
+    dir.create_directory().map_err(io::Error::other)?;
+    Ok(dir.replace(FORCE_NEW_CLUSTER, record)?)
+}
+
+/// Returns the record for a start without the flag. Only a directory that the flag may have made
+/// needs one: its log began alone, with the data of another cluster.
+fn record_of_absence(dir: &Path) -> Option<String> {
+    let identity = raft_storage::identity(&FileDisk::existing(dir).ok()?).ok()??;
+    let first: Members = identity.description.parse().ok()?;
+    let is_recovered = first.iter().count() == 1 && first.cluster_id() != identity.cluster_id;
+
+    // Version 0.2.0 leaves the file in place during a recovery, but changes the cluster id.
+    is_recovered.then(|| format!("absent {:x}\n", identity.cluster_id))
+}
+
+/// Warns that the flag is ignored, and names the ways to a second recovery.
+pub(super) fn warn_of_leftover(dir: &Path) {
+    warn!(
+        "ignoring --force-new-cluster as a leftover of an earlier start, because the cluster has \
+         other members: remove the flag. If the quorum is lost again, stop this node and run \
+         'kv-server recover --data-dir {}', or start it once without the flag and then with it",
+        dir.display()
+    );
+}
