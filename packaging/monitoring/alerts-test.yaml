@@ -65,6 +65,8 @@ tests:
       - { series: 'kv_user_certificate_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 2500000+0x60 }
       - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="good"}', values: 32000000+0x60 }
       - { series: 'kv_authority_expiry_timestamp_seconds{job="quorate", instance="bad"}', values: 31000000+0x60 }
+      - { series: 'kv_rejoin_timestamp_seconds{job="quorate", instance="good"}', values: -83000+0x60 }
+      - { series: 'kv_rejoin_timestamp_seconds{job="quorate", instance="bad"}', values: -82000+0x60 }
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 1h
@@ -82,6 +84,7 @@ tests:
           - { labels: '{alertname="QuorateDiskFillingUp", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateQuotaNearlyReached", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateNoSpaceAlarm", instance="bad"}', value: 1 }
+          - { labels: '{alertname="QuorateNodeRejoined", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateStateCorrupt", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateConnectionsNearLimit", instance="bad"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateExpiring", instance="bad"}', value: 1 }

@@ -100,6 +100,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects writes because of the NOSPACE alarm."
           description: Compact the history or raise the quota. If the alarm stays, run etcdctl alarm disarm.
+      - alert: QuorateNodeRejoined
+        expr: time() - kv_rejoin_timestamp_seconds < 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has rejoined its cluster with an empty data directory."
+          description: >-
+            Check its volume before you restart any node. If the rejoin was intended, delete the file `rejoined` in its
+            data directory.
       - alert: QuorateStateCorrupt
         expr: kv_state_corrupt == 1
         labels: { severity: critical }

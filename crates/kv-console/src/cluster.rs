@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
     Details, Endpoint, Finding, Metrics, Observation, Survey, Verdict, diagnose, setting_text,
-    unprotected_ports,
+    warnings,
 };
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
@@ -127,7 +127,7 @@ pub(crate) fn trends(node: &impl Node) -> Result {
 pub(crate) fn doctor(node: &impl Node) -> Result {
     let mut seen = observe(node)?;
     add_settings(node, &mut seen);
-    let findings = [diagnose(&seen), unprotected_ports(&seen.details)];
+    let findings = [diagnose(&seen), warnings(&seen.details)];
     let rows: Value = findings.iter().flatten().map(finding).collect();
     Ok(json!({ "findings": rows, "nodes": seen.cluster.nodes.len() }))
 }

@@ -29,6 +29,9 @@ const NEARLY_REACHED: f64 = 0.9;
 /// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
 const RENEWAL_DAYS: f64 = 7.0;
 
+/// How long a rejoin is reported. The alert `QuorateNodeRejoined` uses the same period.
+const RECENT_REJOIN_HOURS: f64 = 24.0;
+
 /// The ports of a node, each with the way to protect it.
 const PORTS: [(&str, &str); 2] = [
     ("client", "require TLS (--secure or --cert-file), and a login or --trusted-ca-file"),
@@ -176,8 +179,31 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
     }
 }
 
-/// Finds ports that the network reaches unprotected. That may be intended, so it is no failure.
-pub fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
+/// Finds risks that may be intended, and are therefore no failure.
+pub fn warnings(details: &[Details]) -> Vec<Finding> {
+    details.iter().filter_map(recent_rejoin).chain(unprotected_ports(details)).collect()
+}
+
+fn recent_rejoin(node: &Details) -> Option<Finding> {
+    let metrics = node.metrics.as_ref()?;
+    let rejoined_at = metrics.number("kv_rejoin_timestamp_seconds")?;
+    let hours = (24.0 * metrics.days_until(rejoined_at)?).abs();
+    if hours >= RECENT_REJOIN_HOURS {
+        return None;
+    }
+
+    let age =
+        if hours < 2.0 { format!("{:.0} min", hours * 60.0) } else { format!("{hours:.0} h") };
+    Some(Finding::new(
+        Some(node.id),
+        format!("warning: the node rejoined with an empty data directory {age} ago"),
+        "check its volume and --data-dir before you restart any node; if the rejoin was intended, \
+         delete the file 'rejoined' in its data directory",
+    ))
+}
+
+/// Finds ports that the network reaches unprotected.
+fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
     let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
     let warning = |(node, (port, remedy)): (&Details, _)| {
         let is_unprotected = of_port(node.metrics.as_ref()?, "kv_port_unprotected", port)? > 0.0;
@@ -335,9 +361,23 @@ mod tests {
         let problems =
             |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
         let open = "warning: the raft port is open to anyone on the network";
-        assert_eq!(problems(unprotected_ports(&nodes)), [open]);
+        assert_eq!(problems(warnings(&nodes)), [open]);
         let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, &nodes);
         assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
+    }
+
+    #[test]
+    fn a_rejoin_is_a_warning_for_a_day() {
+        let warning_after = |minutes: u64| {
+            let clock = std::time::UNIX_EPOCH + Duration::from_mins(1 + minutes);
+            let metrics = Metrics::new("kv_rejoin_timestamp_seconds 60", Some(clock));
+            let node = Details { metrics: Some(metrics), ..Details::default() };
+            warnings(&[node]).pop().map(|warning| warning.problem)
+        };
+
+        assert!(warning_after(0).unwrap().ends_with("directory 0 min ago"));
+        assert!(warning_after(23 * 60).unwrap().ends_with("directory 23 h ago"));
+        assert_eq!(warning_after(24 * 60), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ mod survey;
 mod units;
 mod verdict;
 
-pub use checks::{diagnose, unprotected_ports};
+pub use checks::{diagnose, warnings};
 pub use finding::{Finding, State};
 pub use flags::setting_text;
 pub use metrics::{Metrics, Offset};

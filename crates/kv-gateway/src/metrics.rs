@@ -79,6 +79,7 @@ impl Collector for Numbers {
         page.awaited(&raft.awaited_members)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.foreign_nodes(&self.report.foreign_nodes)?;
+        page.last_rejoin(&self.report)?;
         page.log(log)?;
         page.store(store)?;
         let help = "Whether the NOSPACE alarm rejects writes that add data";
@@ -389,6 +390,12 @@ impl Page<'_> {
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
         let help = "Whether a changed TLS file is invalid, so that its old contents are in use";
         gauge("kv_tls_files_invalid", help, |it| it.has_invalid_files.map(u64::from))
+    }
+
+    fn last_rejoin(&mut self, report: &Report) -> fmt::Result {
+        let Some(at) = report.rejoined_at else { return Ok(()) };
+        let help = "When the node last rejoined with an empty data directory, since the Unix epoch";
+        self.gauge(&["kv_rejoin_timestamp_seconds"], help, at)
     }
 
     fn certificates(&mut self, report: &Report) -> fmt::Result {

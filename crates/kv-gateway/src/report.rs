@@ -24,6 +24,8 @@ pub struct Report {
     pub peer_connections_refused: u64,
     /// The claimed ids and the addresses of nodes of other clusters that it has met recently.
     pub foreign_nodes: Vec<(u64, String)>,
+    /// When the node last rejoined with an empty data directory, in seconds since 1970.
+    pub rejoined_at: Option<u64>,
     pub log: LogReport,
     pub store: StoreReport,
     /// How long it took to make a batch durable in the store's file.

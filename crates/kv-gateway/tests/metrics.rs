@@ -115,6 +115,7 @@ fn a_node_that_does_not_answer_has_no_metrics() {
 fn complete_report() -> Report {
     let mut report = report();
     report.raft.awaited_members = vec![2];
+    report.rejoined_at = Some(1);
     report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
     let (expires_at_unix_seconds, has_invalid_files) = (Some(1), Some(false));
     report.ports =

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use kv_client::Client;
-use kv_doctor::{Finding, State, Verdict, diagnose, unprotected_ports};
+use kv_doctor::{Finding, State, Verdict, diagnose, warnings};
 use serde::Serialize;
 
 use crate::cluster::health;
@@ -20,7 +20,8 @@ pub(crate) fn run(
     let mut seen = health::observe(client)?;
     health::add_configuration(client, &mut seen);
     let (health, findings) = (Verdict::of(&seen).state, &diagnose(&seen));
-    let (nodes, warnings) = (seen.cluster.nodes.len(), &unprotected_ports(&seen.details));
+    let nodes = seen.cluster.nodes.len();
+    let warnings = &warnings(&seen.details);
     print(&Report { nodes, health, findings, warnings }, format, out)?;
     match findings.len() {
         0 => Ok(()),

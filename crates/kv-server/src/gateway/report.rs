@@ -20,6 +20,7 @@ use raft_node::{Histogram, Meters};
 use raft_storage::{Disk, FileDisk};
 
 use crate::clients::{Bounds, ClientCounters};
+use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
 use crate::startup::Ports;
@@ -47,6 +48,7 @@ impl Reporter {
             peers,
             peer_connections_refused,
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
+            rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),
                 syncs: durations(&self.meters.log_syncs),

@@ -19,6 +19,7 @@ use super::StartError;
 use super::contact::View;
 use super::peers::network_config;
 use super::recovery::log_options;
+use crate::cluster::last_rejoin;
 use crate::config::Settings;
 
 /// How many of the longest election timeouts the other members have to respond.
@@ -75,6 +76,7 @@ pub(super) fn run(
     };
     let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security.clone());
     rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers)?;
+    last_rejoin::record(&settings.data_dir);
     Ok(settings)
 }
 

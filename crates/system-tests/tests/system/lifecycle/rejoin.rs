@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use kv_testkit::{Cluster, rejected, wait_for};
+use kv_testkit::programs::cli;
+use kv_testkit::{Cluster, rejected, run, wait_for, wait_until};
 
 use crate::lifecycle::fixtures::IMPATIENT_REJOIN;
 use crate::storage::snapshots::{
@@ -53,6 +54,25 @@ fn a_wiped_node_does_not_start_before_all_other_nodes_have_answered() {
     cluster.restart(away);
     cluster.wait_until_equal();
     assert_there(&cluster, 0..50);
+}
+
+#[test]
+fn doctor_reports_a_rejoin_after_a_restart_until_the_operator_dismisses_it() {
+    let mut cluster = Cluster::start(3);
+    cluster.wait_until_equal();
+    cluster.wipe(3);
+    cluster.restart(3);
+    cluster.wait_for_log(3, "can vote again");
+    cluster.kill(3);
+    cluster.restart(3);
+
+    let doctor = || run(cli(&cluster.endpoints()).arg("doctor")).1;
+    let warning = "node 3: warning: the node rejoined";
+    let report = wait_for("the warning", || Some(doctor()).filter(|it| it.contains(warning)));
+    assert_eq!(report.matches("the node rejoined").count(), 1, "{report}");
+
+    fs::remove_file(cluster.data_dir(3).join("rejoined")).unwrap();
+    wait_until("the warning to disappear", || !doctor().contains(warning));
 }
 
 #[test]
