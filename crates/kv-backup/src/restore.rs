@@ -100,10 +100,17 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
             format!("etcdutl snapshot restore {file:?} --bump-revision {bump} --mark-compacted")
         }
     };
+    let member_flags = match args.format {
+        FileFormat::Quorate => "the member's own flags, or its --config, or etcd's --config-file",
+        FileFormat::Etcd => {
+            "--name, --data-dir, --initial-advertise-peer-urls and --initial-cluster"
+        }
+    };
     written(writeln!(
         out,
         "{asked}wrote {} ({}): revision {}, as of {}, from series {series}\n\
-         load it on each member of a new cluster, with its flags: {next}",
+         load it on each member of a new cluster, with its flags: {next}\n\
+         Append {member_flags}. Every member needs the same, complete member list.",
         visible(&file),
         size_text(bytes),
         moment.revision,

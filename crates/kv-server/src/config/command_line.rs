@@ -9,12 +9,15 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
 use kv_proto::FEATURE_LEVEL;
 
-use super::options::{MemberOptions, NodeOptions};
+use super::options::NodeOptions;
+use super::restore::{RestoreArguments, RestoreOptions};
 use super::timing::TimingMode;
 
 /// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
 /// as a systemd unit should.
-const DEFAULT_DIR_VARIABLE: &str = "KV_DEFAULT_DATA_DIR";
+pub(super) const DEFAULT_DIR_VARIABLE: &str = "KV_DEFAULT_DATA_DIR";
+
+pub(super) const CONFIG_VARIABLE: &str = "KV_CONFIG";
 
 /// What `--version` prints after the name of the binary.
 static VERSION: LazyLock<String> =
@@ -55,9 +58,25 @@ impl Options {
         arguments: impl IntoIterator<Item = OsString>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<(Self, Configuration), ConfigurationError> {
-        let variables: Vec<_> = variables.into_iter().collect();
+        let arguments: Vec<_> = arguments.into_iter().collect();
+        let variables = variables.into_iter().collect();
+        match RestoreArguments::split(&arguments) {
+            Some(restore) => restore.load(variables),
+            None => Self::load_layers(arguments, variables),
+        }
+    }
+
+    /// Returns true if a node has a flag with this name.
+    pub(crate) fn has_flag(name: &str) -> bool {
+        Self::command().get_arguments().any(|flag| flag.get_long() == Some(name))
+    }
+
+    pub(super) fn load_layers(
+        arguments: Vec<OsString>,
+        variables: Vec<(OsString, OsString)>,
+    ) -> Result<(Self, Configuration), ConfigurationError> {
         let default_dir = variables.iter().find(|(name, _)| name == DEFAULT_DIR_VARIABLE).cloned();
-        let found = Configuration::load(Self::command(), "KV_CONFIG", arguments, variables)?;
+        let found = Configuration::load(Self::command(), CONFIG_VARIABLE, arguments, variables)?;
         let mut options: Self = found.options()?;
         if let (Some((_, dir)), None) = (default_dir, found.origin("data-dir")) {
             options.node.member.data_dir = dir.into();
@@ -90,9 +109,13 @@ pub enum Command {
     },
     /// Create a node's data directory from a snapshot, to start a new cluster
     ///
-    /// Run this once for each member of the new cluster, with the same snapshot, --cluster, --token
-    /// and --bump-revision. Then start the nodes as usual. The restored cluster has a new ID, so
-    /// old nodes cannot join it even if the addresses are the same.
+    /// Run this once for each member of the new cluster, with the same snapshot, member list,
+    /// --token and --bump-revision. Then start the nodes as usual. The restored cluster has a new
+    /// ID, so old nodes cannot join it even if the addresses are the same.
+    ///
+    /// Besides the options below, the command accepts all flags with which the member starts. These
+    /// can be etcd's flags or its --config-file. If the member has only etcd's environment
+    /// variables, append the word 'etcd'.
     Restore(Box<RestoreOptions>),
     /// Turn one surviving node into a new cluster
     ///
@@ -217,45 +240,6 @@ pub struct DemoOptions {
     /// Run only one node of a demo, with these flags
     #[arg(last = true, hide = true)]
     pub node: Vec<OsString>,
-}
-
-/// The flags of `restore`.
-#[derive(Clone, Debug, Args)]
-pub struct RestoreOptions {
-    /// The snapshot to restore
-    #[arg(long, value_name = "FILE")]
-    pub snapshot: PathBuf,
-
-    /// The identity of the new node. Its data directory must be empty or missing.
-    #[command(flatten)]
-    pub member: MemberOptions,
-
-    /// An arbitrary string that distinguishes this cluster from others restored from the same
-    /// snapshot with the same members
-    #[arg(long, value_name = "WORD", default_value = "", hide_default_value = true)]
-    pub token: String,
-
-    /// Keep the certificate authorities of a secure cluster: the file tls/keyring in the data
-    /// directory of any of its nodes [default: new ones, for a cluster of one node]
-    #[arg(long, value_name = "FILE")]
-    pub keyring: Option<PathBuf>,
-
-    /// Accept a --keyring whose authorities have replaced those of the backup in a later rotation
-    #[arg(long, requires = "keyring")]
-    pub newer_keyring: bool,
-
-    /// Restore the backup of a secure cluster without TLS, so that anyone who reaches the Raft port
-    /// can become root
-    #[arg(long, conflicts_with = "keyring")]
-    pub plaintext: bool,
-
-    /// The first revision of the new cluster.
-    #[command(flatten)]
-    pub revision: RevisionOptions,
-
-    /// The configuration file of the new node
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
 }
 
 /// The flags of `recover`.

@@ -3,7 +3,8 @@
 //! Reading order: `command_line` has the subcommands, and `options` the flags of a node. `settings`
 //! turns the flags into [`Settings`], whose values do not contradict each other. `origins` parses
 //! `--allow-origin`, and `client_bind` its flag. `timing` has the presets, `memory` the defaults
-//! that follow the machine, and `tls` the certificates.
+//! that follow the machine, and `tls` the certificates. `restore` loads the flags of a member that
+//! is being restored.
 
 mod announcement;
 mod client_bind;
@@ -13,6 +14,7 @@ mod node_id;
 mod options;
 mod origins;
 mod place;
+mod restore;
 mod settings;
 mod timing;
 mod tls;
@@ -20,15 +22,14 @@ mod tls;
 pub(crate) use announcement::Announcement;
 pub use client_bind::{ClientBind, Place};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
-pub(crate) use command_line::{
-    DemoOptions, RecoverOptions, ResolveOptions, RestoreOptions, RevisionOptions,
-};
+pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use memory::memory_defaults;
 pub(crate) use node_id::host_name;
 pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
 pub use origins::Origins;
 pub(crate) use place::is_anywhere;
+pub(crate) use restore::{MemberStart, RestoreArguments, RestoreOptions, flag_name};
 pub use settings::Settings;
 pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};

@@ -17,8 +17,9 @@ use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
 use self::given::Given;
-use self::translate::{Stored, translate};
+use self::translate::{Stored, translate, translate_restore};
 use crate::cluster::given_urls::GivenUrls;
+use crate::config::{Options, RestoreArguments, flag_name};
 use crate::startup::layout;
 
 #[derive(Debug)]
@@ -46,6 +47,13 @@ pub fn prepare(
     arguments: Vec<OsString>,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Start, String> {
+    if let Some(restore) = RestoreArguments::split(&arguments)
+        && let Some(flags) = etcd_flags(&restore.member)
+    {
+        let given = Given::read(flags, variables)?;
+        return translate_restore(&given, restore.own).map(Start::Node);
+    }
+
     let flags = match &*arguments {
         [program, flags @ ..] if Path::new(program).ends_with("etcd") => flags,
         [_, command, flags @ ..] if command == "etcd" => flags,
@@ -70,6 +78,17 @@ pub fn prepare(
         has_etcd_data: layout::has_etcd_data(&data_dir),
     };
     translate(&given, &stored).map(Start::Node)
+}
+
+/// Returns the flags of a member to restore, if they follow the word `etcd` or include a flag that
+/// only etcd has.
+fn etcd_flags(member: &[OsString]) -> Option<&[OsString]> {
+    if member.first()? == "etcd" {
+        return Some(&member[1..]);
+    }
+
+    let mut names = member.iter().filter_map(|word| flag_name(word.to_str()?));
+    names.any(|name| catalogue::find(name).is_some() && !Options::has_flag(name)).then_some(member)
 }
 
 /// Returns whom the data directory belongs to, unless the node must find its cluster again. A

@@ -1,6 +1,7 @@
 //! Writes the native flags that etcd's flags stand for.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
 use std::net::TcpListener;
@@ -52,11 +53,27 @@ pub(super) fn translate(given: &Given, stored: &Stored) -> Result<Translation, S
         translator.switch("strict-reconfig-check");
     }
     translator.by_fate()?;
+    translator.actions();
     translator.timing()?;
     translator.history()?;
     translator.limits()?;
     translator.tokens()?;
     translator.logging()?;
+    Ok(translator.out)
+}
+
+/// Appends the flags that identify the member to the `arguments` of `restore`. The member's
+/// listeners and certificates need not be given.
+pub(super) fn translate_restore(
+    given: &Given,
+    arguments: Vec<OsString>,
+) -> Result<Translation, String> {
+    let out = Translation { arguments, notes: given.unknown.clone(), is_quiet: false };
+    let mut translator = Translator { given, out };
+    translator.flag("data-dir", given.data_dir().display());
+    translator.switch("etcd-layout");
+    translator.restored_member()?;
+    translator.actions();
     Ok(translator.out)
 }
 
@@ -348,24 +365,10 @@ impl<'a> Translator<'a> {
         own: &Url,
     ) -> Result<(), String> {
         let name = self.given.name();
-        let Some(position) = members.keys().position(|other| other == name) else {
-            let names = joined(members.keys());
-            return Err(format!("--name {name} is not in --initial-cluster, which has {names}"));
-        };
+        self.position_in(members)?;
         let address = |(_, urls): (_, &Vec<Url>)| urls[0].address.clone();
         match self.given.get("initial-cluster-state").unwrap_or("new") {
-            "new" if members[name][0].address != own.address => Err(format!(
-                "--initial-advertise-peer-urls has {}, but --initial-cluster has {} for {name}: \
-                 use the same URL in both",
-                own.text, members[name][0].text
-            )),
-            "new" => {
-                self.flag("node-id", position + 1);
-                let token = self.given.get("initial-cluster-token");
-                self.flag("cluster-token", token.unwrap_or(DEFAULT_TOKEN));
-                self.flag("cluster", joined(members.iter().map(address)));
-                Ok(())
-            }
+            "new" => self.initial_member(members, own),
             "existing" if members.len() > 1 => {
                 self.flag("join", joined(members.iter().filter(|it| it.0 != name).map(address)));
                 Ok(())
@@ -375,6 +378,61 @@ impl<'a> Translator<'a> {
                 .into()),
             other => Err(format!("--initial-cluster-state is {other:?}: expected new or existing")),
         }
+    }
+
+    /// A restore creates a new cluster, whatever `--initial-cluster-state` says.
+    fn restored_member(&mut self) -> Result<(), String> {
+        let name = self.given.name();
+        let advertised = self.urls("initial-advertise-peer-urls")?;
+        let mut members = self.initial_cluster()?;
+        if members.is_empty() {
+            let listener = Url::parse("listen-peer-urls", self.listeners("listen-peer-urls")[0])?;
+            let own = advertised.first().cloned().unwrap_or(listener.reachable()?);
+            members.insert(name.to_owned(), vec![own]);
+        }
+        if members.len() > 1 && self.given.is_on("force-new-cluster") {
+            return Err("--force-new-cluster would make the restored member a separate cluster: \
+                        remove it from the member's flags"
+                .into());
+        }
+
+        self.position_in(&members)?;
+        let listed = &members[name][0];
+        let own = advertised.iter().find(|url| url.address == listed.address);
+        let own = own.or(advertised.first()).unwrap_or(listed);
+        self.flag("bind", &own.address);
+        self.initial_member(&members, own)
+    }
+
+    fn initial_member(
+        &mut self,
+        members: &BTreeMap<String, Vec<Url>>,
+        own: &Url,
+    ) -> Result<(), String> {
+        let name = self.given.name();
+        let position = self.position_in(members)?;
+        if members[name][0].address != own.address {
+            return Err(format!(
+                "--initial-advertise-peer-urls has {}, but --initial-cluster has {} for {name}: \
+                 use the same URL in both",
+                own.text, members[name][0].text
+            ));
+        }
+
+        let token = self.given.get("initial-cluster-token");
+        self.flag("node-id", position + 1);
+        self.flag("cluster-token", token.unwrap_or(DEFAULT_TOKEN));
+        self.flag("cluster", joined(members.values().map(|urls| &urls[0].address)));
+        Ok(())
+    }
+
+    /// Fails unless the members include this one.
+    fn position_in(&self, members: &BTreeMap<String, Vec<Url>>) -> Result<usize, String> {
+        let name = self.given.name();
+        members.keys().position(|other| other == name).ok_or_else(|| {
+            let names = joined(members.keys());
+            format!("--name {name} is not in --initial-cluster, which has {names}")
+        })
     }
 
     fn by_fate(&mut self) -> Result<(), String> {
@@ -398,12 +456,15 @@ impl<'a> Translator<'a> {
                 self.flag(name, joined(items(value)));
             }
         }
+        Ok(())
+    }
+
+    fn actions(&mut self) {
         for name in ["print-config", "check-config"] {
             if self.given.is_on(name) {
                 self.switch(name);
             }
         }
-        Ok(())
     }
 
     fn timing(&mut self) -> Result<(), String> {
@@ -528,7 +589,6 @@ impl<'a> Translator<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsString;
     use std::time::Duration;
 
     use super::*;

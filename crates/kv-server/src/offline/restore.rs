@@ -3,13 +3,18 @@
 //! Rules:
 //! 1. The whole snapshot is checked before anything is written.
 //! 2. The backup of a secure cluster makes a secure one, unless the operator says otherwise.
+//! 3. Members that are restored with different lists become separate clusters. So a list that is
+//!    known to be incomplete is rejected, and a single node is marked for a check at its start.
 
-use std::io::Write;
+use std::io::{self, Write};
 
+use kv_node::members::Members;
+use kv_proto::MemberProfiles;
 use raft_storage::Tree;
 
 use super::{OfflineError, snapshot};
-use crate::config::{MemberSettings, RestoreOptions};
+use crate::config::{MemberSettings, MemberStart, RestoreOptions};
+use crate::data_dir::names::RESTORED_ALONE;
 use crate::data_dir::restore::{Restoration, reject_used};
 use crate::ownership;
 use crate::secure::FirstKeyring;
@@ -26,6 +31,10 @@ const NEEDS_KEYRING: &str = "this is the backup of a secure cluster, whose nodes
     authorities: add --keyring with the file tls/keyring of an old node; or restore one node, and \
     add the others with join tokens; or give up TLS with --plaintext";
 
+const ALONE: &str = "It is the only member, so other nodes must join it with empty data \
+    directories. To restore several members instead, start over with the complete --cluster or \
+    --initial-cluster on each.";
+
 /// Restores the snapshot, and prints the result and the next steps.
 ///
 /// # Errors
@@ -41,17 +50,25 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         newer_keyring,
         plaintext,
         revision,
+        fewer_members,
+        mut start,
         config: _,
     } = options;
     let MemberSettings { node_id, members, data_dir: dir, .. } = MemberSettings::try_from(member)?;
+    let is_alone = members.iter().count() == 1;
+
     reject_used(&dir)?;
     let (summary, _) = snapshot::check(&file)?;
+    if start == MemberStart::AsEtcd && !fewer_members {
+        reject_incomplete_list(node_id, &members, &summary.profiles)?;
+    }
+
     let expected = if newer_keyring { &[] } else { summary.authorities.as_slice() };
     let (first_keyring, protection) = match keyring {
         Some(file) => (Some(FirstKeyring::read(&file, expected)), OLD_AUTHORITIES),
         None if summary.authorities.is_empty() => (None, ""),
         None if plaintext => (None, PLAINTEXT),
-        None if members.iter().count() == 1 => (Some(FirstKeyring::create()), NEW_AUTHORITIES),
+        None if is_alone => (Some(FirstKeyring::create()), NEW_AUTHORITIES),
         None => return Err(OfflineError::Refused(NEEDS_KEYRING.into())),
     };
     let first_keyring = first_keyring.transpose().map_err(OfflineError::Refused)?;
@@ -64,7 +81,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         token: &token,
         bump_revision: revision.bump_revision,
         keyring: first_keyring.as_ref(),
-        records: &[],
+        records: if is_alone { &[(RESTORED_ALONE, &[])] } else { &[] },
     };
     let ownership_advice = ownership::advice_for_new_node(&dir);
     let cluster_id = restoration.run(&Tree::new(&dir))?;
@@ -83,21 +100,103 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     if !protection.is_empty() {
         writeln!(out, "{protection}")?;
     }
-    let others: Vec<String> =
-        members.iter().filter(|(id, _)| *id != node_id).map(|(id, _)| id.to_string()).collect();
-    if !others.is_empty() {
+
+    if first_keyring.is_some() {
+        start.make_secure();
+    }
+    Ok(print_next_steps(node_id, &members, &start, out)?)
+}
+
+/// etcd reads `--initial-cluster` only at the first start, so installers such as kubeadm leave it
+/// without the members that were added later. A copy at another address may have any size.
+fn reject_incomplete_list(
+    node_id: u64,
+    members: &Members,
+    old: &MemberProfiles,
+) -> Result<(), OfflineError> {
+    let mut old_list = Vec::new();
+    let mut was_member = false;
+    for profile in old.0.values().filter(|profile| !profile.name.is_empty()) {
+        let Some(url) = profile.peer_urls.first() else { continue };
+        let address =
+            url.split_once("://").and_then(|(_, it)| it.trim_end_matches('/').parse().ok());
+        was_member |= address.as_ref() == members.address(node_id);
+        old_list.push(format!("{}={url}", profile.name));
+    }
+
+    let count = members.iter().count();
+    if !was_member || count >= old_list.len() {
+        return Ok(());
+    }
+    Err(OfflineError::Refused(format!(
+        "the snapshot's cluster had {} members, but --initial-cluster lists {count}, and members \
+         with different lists become separate clusters: restore each with --initial-cluster={} or, \
+         if the new cluster is to be smaller, add --fewer-members",
+        old_list.len(),
+        old_list.join(",")
+    )))
+}
+
+fn print_next_steps(
+    node_id: u64,
+    members: &Members,
+    start: &MemberStart,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let others: Vec<_> =
+        members.others(node_id).map(|(id, at)| format!("node {} ({at})", id.get())).collect();
+    if others.is_empty() {
+        writeln!(out, "{ALONE}")?;
+    } else {
         writeln!(
             out,
-            "Before starting the cluster, repeat this for node {} with the same snapshot and \
-             flags, but each with its own --node-id and --data-dir.",
-            others.join(" and node ")
+            "Before starting the cluster, repeat this for {} with the same snapshot and member \
+             list. Each must print the same cluster ID.",
+            others.join(" and ")
         )?;
     }
-    writeln!(
-        out,
-        "start it with: kv-server --node-id {node_id} --cluster {members} --data-dir {}{}",
-        dir.display(),
-        if first_keyring.is_some() { " --secure" } else { "" }
-    )?;
-    Ok(())
+
+    match start {
+        MemberStart::Native { arguments, .. } => {
+            let words: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
+            writeln!(out, "start it with: kv-server {}", words.join(" "))
+        }
+        MemberStart::AsEtcd => writeln!(out, "start it with its usual etcd flags"),
+    }
+}
+
+/// Quotes a word only if a shell would change it, so that scripts can split an ordinary command at
+/// its spaces.
+fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_=,.:/@+%[]".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::MemberProfile;
+
+    use super::*;
+
+    #[test]
+    fn only_a_shorter_list_at_an_old_address_is_incomplete() {
+        let profile =
+            |name: &str| MemberProfile::new(name.into(), vec![format!("https://{name}:1")], vec![]);
+        // The third member was added, and has never started.
+        let old = MemberProfiles((1..).zip(["a", "b", ""].map(profile)).collect());
+        let check = |list: &str| reject_incomplete_list(1, &list.parse().unwrap(), &old);
+
+        assert!(check("a:1").unwrap_err().to_string().contains("=a=https://a:1,b=https://b:1 "));
+        assert!(check("a:1,replacement:1").is_ok());
+        assert!(check("drill:1").is_ok());
+    }
+
+    #[test]
+    fn the_start_command_is_quoted_for_a_shell() {
+        let words = ["1=a:1,2=b:1", "ann's data", ""].map(shell_word);
+        assert_eq!(words, ["1=a:1,2=b:1", r"'ann'\''s data'", "''"]);
+    }
 }

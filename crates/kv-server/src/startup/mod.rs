@@ -7,6 +7,7 @@
 //! creates the replica. `peers` has the network settings, and `start_error` the reasons why a node
 //! does not start. `descriptors` limits the number of clients, and `ports` says how well they are
 //! protected. `forced` and `successor` keep a recovery from leaving two clusters.
+//! `restored_alone` checks the first start after a restore of a single node.
 
 mod contact;
 mod damaged_log;
@@ -19,6 +20,7 @@ mod placement;
 mod ports;
 mod recovery;
 mod rejoin;
+mod restored_alone;
 mod sequence;
 mod start_error;
 mod successor;

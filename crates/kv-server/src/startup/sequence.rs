@@ -18,7 +18,7 @@ use super::join::{self, Joined};
 use super::successor::Successor;
 use super::twin::{self, is_of_client};
 use super::waiting::{Waiting, explain, explain_recovery};
-use super::{Lobby, StartError, forced, placement, rejoin, takeover};
+use super::{Lobby, StartError, forced, placement, rejoin, restored_alone, takeover};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
 use crate::offline::recover;
@@ -84,6 +84,7 @@ pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
         successor: None,
     };
     let (settings, raft_port) = start.run(founds_secure)?;
+    restored_alone::check(&settings)?;
     Ok(Arrived { settings, lobby, raft_port })
 }
 

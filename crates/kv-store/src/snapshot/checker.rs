@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use kv_proto::FEATURE_LEVEL;
+use kv_proto::{FEATURE_LEVEL, MemberProfiles, MemberRecords};
 
 use super::SnapshotError;
 use super::piece::{Content, Piece, read_piece, take_record};
@@ -11,7 +11,7 @@ use crate::tables::SNAPSHOT_SIZE;
 use crate::tables::journal::LoadedJournal;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::timed::TableChange;
-use crate::tables::{AUTHORITY_IDS, MEMBERS, REVISION_TIME};
+use crate::tables::{AUTHORITY_IDS, MEMBER_RECORDS, MEMBERS, PROFILES, REVISION_TIME};
 use crate::value_log::{Position, Record, State};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Summary {
     pub records: u64,
     /// The members of the cluster, as the log set them; empty if it never did.
     pub members: Vec<u8>,
+    /// The names and URLs of the members that have announced them.
+    pub profiles: MemberProfiles,
     /// The time of a backup, if it has recorded one.
     pub time: Option<RevisionTime>,
     /// The ids of the authorities, if it is known to be the backup of a secure cluster.
@@ -193,12 +195,19 @@ impl Verifier {
     /// If a piece is missing.
     pub fn finish(self) -> Result<Summary, SnapshotError> {
         let (state, content, _) = self.0.finish()?;
+
+        // The profile of a removed member stays in its table until the next announcement.
+        let members = MemberRecords::decode(state.tables.get(MEMBER_RECORDS)).unwrap_or_default();
+        let mut profiles = MemberProfiles::decode(state.tables.get(PROFILES)).unwrap_or_default();
+        profiles.0.retain(|id, _| !members.is_removed(*id));
+
         Ok(Summary {
             position: state.checkpoint.position,
             revision: state.checkpoint.revision.get(),
             state_digest: state.checkpoint.digest,
             records: content.records,
             members: state.tables.get(MEMBERS).to_vec(),
+            profiles,
             time: RevisionTime::decode(state.tables.get(REVISION_TIME)),
             authorities: String::from_utf8_lossy(state.tables.get(AUTHORITY_IDS))
                 .split_whitespace()

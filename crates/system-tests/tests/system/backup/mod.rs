@@ -4,3 +4,4 @@ mod archives;
 mod backups;
 pub(crate) mod recover;
 pub(crate) mod restore;
+mod restored_alone;

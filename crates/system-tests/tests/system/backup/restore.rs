@@ -15,7 +15,7 @@ fn save(cluster: &Cluster, id: usize, file: &Path) {
 }
 
 /// Returns the content of a backup file.
-pub(super) fn download(client: &Client, options: BackupOptions) -> Vec<u8> {
+pub(crate) fn download(client: &Client, options: BackupOptions) -> Vec<u8> {
     let mut bytes = Vec::new();
     for piece in client.backup(options).unwrap() {
         bytes.extend_from_slice(&piece.unwrap().bytes);
@@ -47,7 +47,7 @@ pub(crate) fn everything(client: &mut Client) -> RangeReply {
 }
 
 /// Returns a cluster of one node with old revisions, and a backup of it.
-fn one_with_backup() -> (Cluster, PathBuf) {
+pub(super) fn one_with_backup() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(1);
     let mut client = cluster.client();
     for number in 0..50_u64 {

@@ -4,5 +4,6 @@ mod etcd_members;
 mod etcd_mode;
 mod etcd_restore;
 mod fixtures;
+mod native_restore;
 mod released;
 mod takeover;

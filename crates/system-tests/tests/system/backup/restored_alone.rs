@@ -1,0 +1,79 @@
+//! Nodes that were restored without a member list never serve as separate clusters.
+
+use std::path::Path;
+
+use kv_testkit::programs::server;
+use kv_testkit::{Cluster, rejected, run, wait_until};
+
+use crate::backup::restore::{everything, one_with_backup};
+
+const REJECTION: &str = "would serve as a separate cluster";
+
+fn restore_alone(cluster: &Cluster, node: usize, file: &Path) {
+    let mut command = server();
+    command.args(["restore", "--node-id", &node.to_string()]);
+    command.args(["--bind", &cluster.raft_address(node)]);
+    command.arg("--snapshot").arg(file).arg("--data-dir").arg(cluster.data_dir(node));
+
+    let (code, _, error) = run(&mut command);
+    assert_eq!(code, Some(0), "{error}");
+}
+
+#[track_caller]
+fn assert_is_rejected(cluster: &Cluster, node: usize) {
+    let (code, error) = rejected(&mut cluster.command(node));
+    assert!(code == Some(1) && error.contains(REJECTION), "{error}");
+}
+
+#[test]
+fn only_the_first_to_start_serves_and_the_others_join_it_once_they_are_empty() {
+    let (old, file) = one_with_backup();
+    let mut cluster = Cluster::unstarted(3).with_flags(&["--bootstrap=all"]);
+    cluster.numbers().for_each(|node| restore_alone(&cluster, node, &file));
+
+    cluster.restart(2);
+    assert_is_rejected(&cluster, 1);
+    assert_is_rejected(&cluster, 3);
+
+    // A supervisor retries while the serving node restarts.
+    cluster.stop(2);
+    assert_is_rejected(&cluster, 1);
+    cluster.restart(2);
+
+    for node in [1, 3] {
+        cluster.wipe(node);
+        cluster.restart(node);
+    }
+    cluster.wait_for_voters(&[1, 2, 3]);
+    assert_eq!(everything(&mut cluster.client_of(3)), everything(&mut old.client()));
+}
+
+#[test]
+fn at_most_one_of_three_concurrent_starts_succeeds() {
+    let (_old, file) = one_with_backup();
+    let mut cluster = Cluster::unstarted(3);
+    cluster.numbers().for_each(|node| restore_alone(&cluster, node, &file));
+
+    cluster.numbers().for_each(|node| cluster.spawn(node));
+    let is_rejected = |node: &usize| cluster.log(*node).contains(REJECTION);
+    wait_until("every node to decide", || {
+        cluster.numbers().all(|node| is_rejected(&node) || cluster.ready_as(node).is_some())
+    });
+    assert!(cluster.numbers().filter(is_rejected).count() >= 2);
+}
+
+#[test]
+fn join_is_rejected_only_at_the_first_start() {
+    let (_old, file) = one_with_backup();
+    let mut cluster = Cluster::unstarted(2);
+    let join = ["--join", &cluster.raft_address(2)];
+    restore_alone(&cluster, 1, &file);
+
+    cluster.set_member_flags(1, &join);
+    assert_is_rejected(&cluster, 1);
+
+    cluster.set_member_flags(1, &[]);
+    cluster.restart(1);
+    cluster.stop(1);
+    cluster.restart_with(1, &join);
+}

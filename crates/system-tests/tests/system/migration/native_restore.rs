@@ -1,0 +1,74 @@
+//! `kv-server restore` for members that run with etcd's flags.
+
+use std::fs;
+use std::process::Command;
+
+use kv_client::{BackupOptions, Client, Options};
+use kv_testkit::programs::server;
+use kv_testkit::{TIMEOUT, rejected, run, wait_until};
+
+use crate::backup::restore::download;
+use crate::migration::fixtures::{AsEtcd, EXISTING};
+
+fn client(etcd: &AsEtcd, name: char) -> Client {
+    Client::new([etcd.client_address(name)], Options { timeout: TIMEOUT }).unwrap()
+}
+
+/// Removes a member's data, and returns the command that `kv-backup restore` prints.
+fn restore(etcd: &AsEtcd, name: char) -> Command {
+    if etcd.data_dir(name).exists() {
+        fs::remove_dir_all(etcd.data_dir(name)).unwrap();
+    }
+
+    let mut command = server();
+    command.current_dir(etcd.directory()).args(["restore", "--snapshot", "backup"]);
+    command
+}
+
+fn restore_with_flags(etcd: &AsEtcd, name: char, initial: &str) -> Command {
+    let mut command = restore(etcd, name);
+    command.env("ETCD_NAME", name.to_string()).args(etcd.command(name, initial).get_args());
+    command
+}
+
+#[test]
+fn three_members_are_restored_as_one_cluster_or_not_at_all() {
+    let mut etcd = AsEtcd::new();
+    etcd.start("abc", "abc", &[]);
+    wait_until("all names", || etcd.members('a').iter().all(|member| member.name.len() == 1));
+    client(&etcd, 'a').put(b"before", b"").unwrap();
+    let backup = download(&client(&etcd, 'a'), BackupOptions::default());
+    fs::write(etcd.directory().join("backup"), backup).unwrap();
+    etcd.kill("abc");
+
+    // Without the member list, no member starts.
+    for name in "abc".chars() {
+        let (code, _, error) = run(restore(&etcd, name).arg("--data-dir").arg(etcd.data_dir(name)));
+        assert_eq!(code, Some(0), "{error}");
+        assert!(etcd.rejected(name, "abc", &[]).contains("would serve as a separate cluster"));
+    }
+
+    // Each manifest of kubeadm lists only the members that existed when it was written.
+    for (name, initial) in [('a', "a"), ('b', "ab")] {
+        let (_, error) = rejected(&mut restore_with_flags(&etcd, name, initial));
+        assert!(error.contains(&format!(",c={}", etcd.peer_url('c'))), "{error}");
+        assert!(!etcd.data_dir(name).exists());
+    }
+    assert_eq!(run(restore_with_flags(&etcd, 'a', "a").arg("--fewer-members")).0, Some(0));
+
+    for name in "abc".chars() {
+        let (_, out, error) = run(&mut restore_with_flags(&etcd, name, "abc"));
+        assert!(out.contains("usual etcd flags") && !out.contains("--node-id"), "{out}{error}");
+    }
+    etcd.spawn("a", "a", &[]);
+    etcd.spawn("b", "ab", &EXISTING);
+    etcd.spawn("c", "abc", &EXISTING);
+    etcd.wait_until_serving("abc");
+
+    client(&etcd, 'a').put(b"after", b"").unwrap();
+    for name in "abc".chars() {
+        assert_eq!(etcd.members(name).len(), 3);
+        assert!(client(&etcd, name).get(b"before").unwrap().reply.is_some());
+        assert!(client(&etcd, name).get(b"after").unwrap().reply.is_some());
+    }
+}
