@@ -13,6 +13,15 @@ use super::OfflineError;
 use crate::config::RecoverOptions;
 use crate::data_dir::recover::{self, LOSSES_FILE, OnDamage, Survivor};
 use crate::log_messages;
+use crate::secure::keyring_file;
+
+const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \
+    they join the new cluster. If this node was no initial member, first give it the addresses of \
+    the initial members in --join.";
+
+/// An emptied member of a secure cluster has lost its certificates too.
+const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with this node's Raft \
+    address in --join, with a new --join-token from 'kv-cli join-token', and without --cluster.";
 
 /// Describes the data of the survivor, asks for confirmation, and creates the new cluster.
 ///
@@ -44,14 +53,13 @@ pub fn run(
     let new = raft_storage::verify(&FileDisk::existing(dir)?)?;
     let node = new.identity.node_id.get();
     let address = new.identity.description.split_once('=').map_or("", |(_, address)| address);
+    let joining = if keyring_file(dir).exists() { JOIN_WITH_TOKENS } else { JOIN_WITH_FLAGS };
     writeln!(
         out,
         "node {node} is now the only member of the new cluster {:016x}, which begins after {}; the \
          old files are in {aside}\n\
          start it with: kv-server --node-id {node} --bind {address} --data-dir {}\n\
-         Its usual flags work too. Never start the other members on their old data: with their \
-         usual flags, this release and empty data directories, they join the new cluster. If this \
-         node was no founder, first give it the addresses of the founders in --join.",
+         Its usual flags work too. Never start the other members on their old data: {joining}",
         new.identity.cluster_id,
         new.recovered.last,
         dir.display(),

@@ -337,6 +337,7 @@ fn a_backup_has_no_authority_and_a_recovered_node_keeps_its_own() {
     let before = authority(1);
     let recovered = run(server().args(["recover", "--yes", "--data-dir"]).arg(cluster.data_dir(1)));
     assert_eq!(recovered.0, Some(0), "{recovered:?}");
+    assert!(recovered.1.contains("--join-token"), "{recovered:?}");
     cluster.restart_as(1, node(&cluster, 1, &[]));
     assert!(root(&cluster, 1).get(b"key").unwrap().reply.is_some());
     assert_eq!(authority(1), before);
