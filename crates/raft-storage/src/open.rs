@@ -18,7 +18,7 @@ use crate::meta::{self, Identity, Meta};
 use crate::options::Options;
 use crate::preallocated_segments::{ExistingFiles, PreallocatedSegments};
 use crate::preallocation::{
-    self, NEW_RESERVE_FILE, SegmentFile, find_reserve, is_written, remove_reserve,
+    self, NEW_RESERVE_FILE, RESERVE_FILE, SegmentFile, find_reserve, is_written, remove_reserve,
 };
 use crate::recovery::{Collector, Recovered};
 use crate::room::{is_full, remove_left_over};
@@ -76,16 +76,16 @@ fn writer<D: Disk>(
         // Only a copy-on-write file system needs space to overwrite a file. The reserve is large
         // enough for this, and is created again later.
         let freed = remove_reserve(disk);
-        freed.map_err(|error| OpenError::io("clean up", &disk.directory(), error))?;
+        freed.map_err(|error| OpenError::io("remove", &disk.path(RESERVE_FILE), error))?;
         rewritten = rewrite_tail(&segment.file, scanned);
     }
     rewritten.map_err(|error| OpenError::io("sync", &disk.path(&name), error))?;
     let hard_state_copy = open_hard_state_copy(disk, meta, scanned, copy)?;
     let (segment_sectors, reserve_sectors) = (options.segment_sectors(), options.reserve_sectors());
-    let failed = |error| OpenError::io("clean up", &disk.directory(), error);
-    let ready = remove_leftovers(disk, meta, scanned).map_err(failed)?;
-    let found =
-        ExistingFiles { ready, reserve: find_reserve(disk, reserve_sectors).map_err(failed)? };
+    let ready = remove_leftovers(disk, meta, scanned)?;
+    let reserve = find_reserve(disk, reserve_sectors)
+        .map_err(|error| OpenError::io("open", &disk.path(RESERVE_FILE), error))?;
+    let found = ExistingFiles { ready, reserve };
     let in_background = options.background;
     let preallocated = PreallocatedSegments::new(
         disk.clone(),
@@ -253,24 +253,35 @@ fn remove_leftovers<D: Disk>(
     disk: &D,
     meta: &Meta,
     scanned: &ScanResult,
-) -> std::io::Result<Option<SegmentFile<D::File>>> {
+) -> Result<Option<SegmentFile<D::File>>, OpenError> {
+    let failed = |error| OpenError::io("clean up", &disk.directory(), error);
+    let remove = |name: &str| {
+        disk.remove(name).map_err(|error| OpenError::io("remove", &disk.path(name), error))
+    };
+
     // Names that were given just before a crash: from here on the log relies on them.
-    disk.sync_directory()?;
+    disk.sync_directory().map_err(failed)?;
+
     let next = scanned.end.segment.checked_add(1);
     // From the last one down, with a sync after each: a crash in between must not leave a gap.
     for number in scanned.unused.iter().rev().filter(|number| Some(**number) != next) {
-        disk.remove(&file_name(*number))?;
-        disk.sync_directory()?;
+        remove(&file_name(*number))?;
+        disk.sync_directory().map_err(failed)?;
     }
-    for name in disk.list()? {
+
+    for name in disk.list().map_err(failed)? {
         let is_left_over =
             name == meta::NEW_FILE || name == NEW_RESERVE_FILE || is_unfinished(&name);
         let is_compacted = number_of(&name).is_some_and(|number| number < meta.first_segment);
         if is_left_over || is_compacted {
-            disk.remove(&name)?;
+            remove(&name)?;
         }
     }
-    scanned.unused.first().map(|number| open_segment(disk, *number)).transpose()
+
+    let Some(&number) = scanned.unused.first() else { return Ok(None) };
+    open_segment(disk, number)
+        .map(Some)
+        .map_err(|error| OpenError::io("open", &disk.path(&file_name(number)), error))
 }
 
 /// Makes `segment` the first one of the log. Earlier segments are recycled if they can be, and
