@@ -9,6 +9,7 @@ mod history;
 mod interrupted;
 mod memory;
 mod names;
+mod ownership;
 mod removed_files;
 mod repairs;
 mod reserved_blocks;
