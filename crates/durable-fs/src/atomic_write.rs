@@ -128,7 +128,7 @@ impl Draft<'_> {
     }
 
     /// Returns the path of the temporary file.
-    pub fn path(&self) -> &Path {
+    pub fn temporary(&self) -> &Path {
         &self.pending.write.temporary
     }
 
@@ -140,7 +140,7 @@ impl Draft<'_> {
     /// If the disk fails or is full.
     pub fn sync(&self) -> io::Result<()> {
         let synced = self.pending.write.file_system.sync_file(&self.file);
-        synced.map_err(|error| path_error("sync", self.path(), error))
+        synced.map_err(|error| path_error("sync", self.temporary(), error))
     }
 
     /// Gives the file its final name, and returns the file.

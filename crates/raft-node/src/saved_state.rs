@@ -163,8 +163,8 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub(crate) fn open(&self) -> io::Result<StateReader> {
-        StateReader::open(self.file.path())
-            .map_err(|error| path_error("read", self.file.path(), error))
+        StateReader::open(self.file.temporary())
+            .map_err(|error| path_error("read", self.file.temporary(), error))
     }
 
     /// Replaces the old file, durably.

@@ -41,7 +41,7 @@ impl Request {
         let mut draft =
             AtomicWrite::new(&self.0, 0o600).owned_like_directory().unsynced().begin()?;
         draft.write_all(content.expose().as_bytes())?;
-        draft.file().lock().map_err(|error| path_error("lock", draft.path(), error))?;
+        draft.file().lock().map_err(|error| path_error("lock", draft.temporary(), error))?;
         draft.commit()
     }
 
