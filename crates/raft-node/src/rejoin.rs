@@ -136,12 +136,7 @@ impl Rejoin {
 
         let locked = dir.lock(LOCK_FILE);
         let _lock = locked.map_err(|error| path_error("lock", dir.join(LOCK_FILE), error))?;
-        let mut names = dir.names()?;
-        names.retain(|name| is_file_of_log(name) || [META_FILE, PEERS_FILE].contains(&&**name));
-        // After a crash, files without `meta` would look like a log that has lost it.
-        names.sort_by_key(|name| name == META_FILE);
-        names.iter().try_for_each(|name| dir.remove_file(name))?;
-        dir.sync()?;
+        remove_log(dir)?;
         markers.remove(REJOINING)
     }
 
@@ -217,21 +212,37 @@ impl Rejoin {
     }
 }
 
-/// Removes the log of an attempt that got no answer, because its flags, such as the cluster's id,
-/// may have been wrong. A log that has a term is kept.
+/// Removes the log of an attempt that got no response, because its flags, such as the cluster's id,
+/// may have been wrong. An intact log that has a term is kept.
 fn remove_failed_attempt(dir: &Tree) -> Result<(), RejoinError> {
     // Another process may be using the directory. Opening the log then reports that.
     let Ok(_lock) = dir.lock(LOCK_FILE) else { return Ok(()) };
-    if raft_storage::identity(dir)?.is_some() {
-        let found = raft_storage::verify(dir).map_err(|error| io::Error::other(error.to_string()));
-        if found?.recovered.hard_state != HardState::default() {
-            return Ok(());
-        }
-        dir.remove_file(META_FILE).map_err(io::Error::from)?;
+    if raft_storage::identity(dir)?.is_none() {
+        // The file lists the peers that know the lost directory. None knows the new one.
+        return Ok(Markers::on(dir).remove(PEERS_FILE)?);
     }
-    // The file lists the peers that know the lost directory. None knows the new one.
-    dir.remove_file(PEERS_FILE).map_err(io::Error::from)?;
-    Ok(dir.sync().map_err(io::Error::from)?)
+
+    let log = raft_storage::verify(dir).map_err(io::Error::other)?.recovered;
+    // An interrupted `remove_log` leaves a log that lacks its segment.
+    let is_partly_removed = log.damage.is_some() && log.last.index == Index::ZERO;
+    if log.hard_state == HardState::default() || is_partly_removed {
+        remove_log(dir)?;
+    }
+    Ok(())
+}
+
+/// Removes the log of an unfinished rejoin, and its list of peers.
+fn remove_log(dir: &Tree) -> io::Result<()> {
+    for name in dir.names()? {
+        if is_file_of_log(&name) || name == PEERS_FILE {
+            dir.remove_file(name)?;
+        }
+    }
+    // After a crash, files without `meta` would look like a log that has lost it.
+    dir.sync()?;
+
+    dir.remove_file(META_FILE)?;
+    Ok(dir.sync()?)
 }
 
 /// Writes the state of a node that recovers and has voted for itself in this term.
