@@ -77,7 +77,7 @@ impl Superseded {
         if self.is_written(is_of_client)? {
             return Ok(false);
         }
-        self.discard(state_file).map(|()| true)
+        self.discard(&[state_file.to_owned()]).map(|()| true)
     }
 
     fn is_written(&self, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
@@ -88,7 +88,7 @@ impl Superseded {
         is_written(self.dir.clone(), is_of_client)
     }
 
-    fn discard(&self, state_file: &Path) -> io::Result<()> {
+    fn discard(&self, state_files: &[PathBuf]) -> io::Result<()> {
         self.dir.remove_file(META_FILE)?;
         self.dir.sync()?;
 
@@ -99,8 +99,10 @@ impl Superseded {
                 self.dir.remove_file(name)?;
             }
         }
-        // A relative `state_file` starts at the working directory, not at the data directory.
-        self.dir.remove_file(path::absolute(state_file)?)?;
+        for file in state_files {
+            // A relative path starts at the working directory, not at the data directory.
+            self.dir.remove_file(path::absolute(file)?)?;
+        }
         Ok(self.dir.sync()?)
     }
 }
@@ -125,14 +127,25 @@ impl Markers {
         state_file: &Path,
         save: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
+        self.discard_all(intent, &[state_file.to_owned()], save)
+    }
+
+    /// Like [`discard`](Self::discard), for a state that has several files.
+    pub fn discard_all(
+        &self,
+        intent: &Intent,
+        state_files: &[PathBuf],
+        save: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         let Some(superseded) = Superseded::read(self)? else { return Ok(()) };
         let mut marks = Marks::default();
         let source = superseded.contact.clone().unwrap_or_default();
         marks.former = Some(Former::new(intent.id, intent.cluster_id, source));
         marks.resolution = self.marks()?.resolution;
+
         save()?;
         self.store(&marks)?;
-        superseded.discard(state_file)?;
+        superseded.discard(state_files)?;
         self.set_joined(None)?;
         self.remove(SUPERSEDED_BY)?;
         self.remove(SUPERSEDED)

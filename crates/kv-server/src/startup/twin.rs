@@ -10,7 +10,7 @@ use raft_lifecycle::Intent;
 use raft_node::life_cycle::Markers;
 use raft_storage::Tree;
 
-use crate::config::{Settings, state_file};
+use crate::config::Settings;
 use crate::data_dir::set_aside;
 
 /// Returns false for the commands that a node with these settings proposes by itself.
@@ -46,7 +46,11 @@ pub(super) fn give_up(
 }
 
 pub(super) fn give_up_on(dir: &Tree, intent: &Intent, has_client_data: bool) -> io::Result<()> {
-    Markers::on(dir).discard(intent, &state_file(dir.path()), || {
+    // Segments without their manifest would look like a damaged state.
+    let names = dir.names()?.into_iter().filter(|name| kv_store::is_state_file(name));
+    let state_files: Vec<_> = names.map(|name| dir.join(&name)).collect();
+
+    Markers::on(dir).discard_all(intent, &state_files, || {
         if has_client_data {
             let aside = set_aside::copy_node(dir).map_err(io::Error::other)?;
             warn!("the previous data of this node is now in {}", aside.display());
