@@ -17,10 +17,10 @@ use kv_proto::{
 };
 use kv_store::{Position, Store, StoreError};
 use log::error;
-use raft_storage::Tree;
+use raft_storage::{META_FILE, Tree};
 
 use super::{Database, addresses, explain};
-use crate::data_dir::names::CONVERTING;
+use crate::data_dir::names::{self, CONVERTING, Role};
 use crate::data_dir::{ClusterOrigin, Stage};
 use crate::offline::OfflineError;
 
@@ -37,17 +37,35 @@ impl Conversion<'_> {
     /// The term of all entries of the state. They were in no log of this cluster.
     pub(crate) const TERM: u64 = 1;
 
+    /// Removes what an interrupted conversion has left. A node whose log is in place stays.
+    pub(crate) fn clean_up(dir: &Tree) -> Result<(), OfflineError> {
+        if !dir.has(CONVERTING) {
+            return Ok(());
+        }
+
+        // If `meta` has just moved up, a power loss must not move it back.
+        let stage = Stage::open(dir, CONVERTING)?;
+        stage.tree().sync()?;
+
+        if !dir.has(META_FILE) {
+            for name in dir.file_names()? {
+                if names::role(&name) == Some(Role::Data) {
+                    dir.remove_file(name)?;
+                }
+            }
+            // Only the stage shows that those files were incomplete, so it must outlast them.
+            dir.sync()?;
+        }
+        stage.remove()
+    }
+
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
     pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
         let Self { wal, timeline, members } = *self;
         let voters = members.iter().filter(|(member, _)| is_founder(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
 
-        let converting = Stage::open(dir, CONVERTING)?;
-        // The stage itself stays, because it marks the files that have moved up already.
-        for name in converting.tree().names()? {
-            converting.tree().remove_file(name)?;
-        }
+        let converting = Stage::begin(dir, CONVERTING)?;
         let store = Store::open_on(converting.tree().clone(), &kv_store::Options::default())?;
         store.on_full_disk(|is_full| {
             if is_full {

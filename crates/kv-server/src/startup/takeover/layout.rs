@@ -25,7 +25,7 @@ use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
 use crate::data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
 use crate::data_dir::{Unfinished, next_numbered, recover, set_aside, unfinished};
-use crate::offline::etcd::{DATABASE, Database, SNAP, WAL};
+use crate::offline::etcd::{Conversion, DATABASE, Database, SNAP, WAL};
 
 /// The content of [`DATABASE`] in place of etcd's. k0s and RKE2 look for etcd's files to see
 /// whether a member has started before, and etcd stops at this one instead of starting empty.
@@ -174,6 +174,11 @@ pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Resul
             "{shown}/member is on another file system, but this node keeps its data in {shown} \
              itself: make sure that this is persistent too"
         );
+    }
+
+    // Without a log, the takeover cleans up, once it has verified etcd's files.
+    if has_log {
+        Conversion::clean_up(tree).map_err(|why| why.to_string())?;
     }
 
     if is_replaced && (is_etcd || unfinished(dir) == Some(Unfinished::SetAside)) {

@@ -85,12 +85,22 @@ pub(super) fn renew(dir: &Tree, applied_index: u64) -> io::Result<()> {
     let note = "Quorate's data is beside the directory member. If this file is missing, a node \
                 moves that data aside.";
 
+    // The marker may be one ahead of the durable record, but never two. A killed process may have
+    // left the record unsynced.
+    if last.is_some() {
+        dir.sync_file(ETCD_INDEX)?;
+    }
+
     // Both files are written in place, which works on a full disk.
     dir.overwrite(MARKER, format!("{marker:016x}\n{note}\n").as_bytes())?;
+    // The record also describes the database, which a killed process may just have replaced.
     dir.child(SNAP).sync()?;
 
     dir.overwrite(ETCD_INDEX, format!("{applied_index:020} marker {marker:016x}\n").as_bytes())?;
-    Ok(dir.sync()?)
+    if last.is_none() {
+        dir.sync()?;
+    }
+    Ok(())
 }
 
 fn number(text: &str) -> Option<u64> {

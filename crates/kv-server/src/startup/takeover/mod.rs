@@ -127,6 +127,7 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
 
 /// Prepares `dir` for the node's own files, whether the node converts `database` or follows.
 pub(super) fn claim_directory(dir: &Tree, database: &Database) -> Result<(), OfflineError> {
+    Conversion::clean_up(dir)?;
     marker::renew(dir, database.applied_index).map_err(OfflineError::Disk)
 }
 
