@@ -5,3 +5,8 @@ pub use crate::output::halt::Halt;
 pub use crate::startup::Lobby;
 pub use crate::system::SystemClock;
 pub use crate::threads::WatchThread;
+
+/// Returns true if the table of a data directory's entries has this name.
+pub fn is_known_entry(name: &str) -> bool {
+    crate::data_dir::names::role(name).is_some()
+}

@@ -10,6 +10,8 @@
 //! `restored_alone` checks the first start after a restore of a single node.
 
 mod contact;
+#[cfg(test)]
+mod crash_tests;
 mod damaged_log;
 pub(crate) mod descriptors;
 mod forced;

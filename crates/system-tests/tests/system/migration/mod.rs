@@ -5,5 +5,6 @@ mod etcd_mode;
 mod etcd_restore;
 mod fixtures;
 mod native_restore;
+mod known_entries;
 mod released;
 mod takeover;

@@ -1,0 +1,164 @@
+//! The takeover of etcd's data, and the upkeep of `member/`.
+
+use std::fs;
+
+use raft_node::life_cycle::Markers;
+use raft_storage::Tree;
+
+use super::disk::read_image;
+use super::fixtures::{
+    ETCD_FILES, check_old_node, create_etcd_member, create_node, etcd_options, etcd_sample, start,
+};
+use super::harness::Harness;
+use super::rejoin::Rejoining;
+use super::{Checked, Outcome, Procedure, ensure};
+use crate::offline::etcd::{Conversion, DATABASE, Database, addresses};
+use crate::startup::{layout, takeover};
+
+/// Converts etcd's database. The variants are the decisions of the members after a crash.
+enum Convert {
+    ThenConvertAgain,
+    /// Another member has converted its database meanwhile.
+    ThenFollow,
+}
+
+/// Runs a start up to the members' decision. Returns `None` if the node has its log.
+fn begin(dir: &Tree) -> Checked<Option<Database>> {
+    layout::prepare_on(dir, etcd_options())?;
+    if Markers::on(dir).has_usable_log() {
+        return Ok(None);
+    }
+
+    ensure(takeover::is_convertible(dir.path()), "the node ignores etcd's data")?;
+    let database = Database::open(dir.path())?;
+    takeover::claim_directory(dir, &database)?;
+    Ok(Some(database))
+}
+
+impl Procedure for Convert {
+    fn set_up(&self, dir: &Tree) {
+        create_etcd_member(dir);
+    }
+
+    fn run(&self, dir: &Tree) -> Checked {
+        let Some(mut database) = begin(dir)? else { return Ok(()) };
+        let wal = database.wal()?;
+
+        let mut members = Vec::new();
+        for member in database.members(wal)? {
+            let address = addresses(&member.peer_urls).next().unwrap();
+            members.push((member, address));
+        }
+        Conversion { wal, timeline: 1, members: &members }.run(&mut database, dir)?;
+        Ok(())
+    }
+
+    fn resume(&self, dir: &Tree) -> Checked {
+        match self {
+            Self::ThenConvertAgain => self.run(dir),
+            Self::ThenFollow => begin(dir).map(drop),
+        }
+    }
+
+    fn check(&self, dir: &Tree) -> Checked<Outcome> {
+        ensure(!layout::is_replaced(dir.path())?, "the next start would set the node aside")?;
+        ensure(dir.has("etcd-index"), "a removal of member/ would go unnoticed")?;
+        let mut database = Database::open(dir.path())?;
+
+        if matches!(self, Self::ThenFollow) && !Markers::on(dir).has_usable_log() {
+            Rejoining.run(dir)?;
+            return Rejoining.check(dir).map(|_| Outcome::Old);
+        }
+
+        let revision = start(dir)?.store.revision();
+        ensure(revision.get() == database.revision()?, "revisions are lost")?;
+        ensure(!dir.has("converting"), "a lost log would bring etcd's data back")?;
+        Ok(Outcome::New)
+    }
+}
+
+/// A start with etcd's flags, which leaves a placeholder in `member/`.
+#[derive(PartialEq)]
+enum Mark {
+    NewDirectory,
+    AfterTakeover,
+}
+
+impl Procedure for Mark {
+    fn set_up(&self, dir: &Tree) {
+        create_node(dir);
+        if *self == Self::AfterTakeover {
+            create_etcd_member(dir);
+            layout::try_to_mark(dir).unwrap();
+        }
+    }
+
+    fn run(&self, dir: &Tree) -> Checked {
+        layout::prepare_on(dir, etcd_options())?;
+        layout::try_to_mark(dir)?;
+        if layout::has_etcd_data(dir.path()) {
+            layout::try_to_retire(dir)?;
+        }
+        Ok(())
+    }
+
+    fn check(&self, dir: &Tree) -> Checked<Outcome> {
+        ensure(!layout::is_replaced(dir.path())?, "the next start would set the node aside")?;
+        check_old_node(dir)?;
+        let database = fs::read(dir.join(DATABASE))?;
+        ensure(database.ends_with(b"etcd cannot use it.\n"), "etcd could start here")?;
+
+        if *self == Self::AfterTakeover {
+            let member = read_image(&dir.join("member"));
+            for (_, sample) in ETCD_FILES {
+                let original = etcd_sample(sample);
+                let is_kept = member.values().flatten().any(|bytes| **bytes == *original);
+                ensure(is_kept, "a file of etcd is lost")?;
+            }
+        }
+
+        fs::remove_dir_all(dir.join("member"))?;
+        ensure(layout::is_replaced(dir.path())?, "a removal of member/ goes unnoticed")?;
+        Ok(Outcome::New)
+    }
+}
+
+#[test]
+fn an_interrupted_conversion_starts_over() {
+    let mut harness = Harness::new(&Convert::ThenConvertAgain);
+
+    harness.assert_survives_faults();
+    harness.assert_catches_removed_sync_of(&["data", "data/converting", "data/member/snap"]);
+}
+
+#[test]
+fn after_an_interrupted_conversion_a_node_can_follow_another_member() {
+    Harness::new(&Convert::ThenFollow).assert_survives_faults();
+}
+
+#[test]
+fn an_interrupted_first_start_is_not_taken_for_a_removal_of_member() {
+    let mut harness = Harness::new(&Mark::NewDirectory);
+
+    harness.assert_survives_faults();
+    harness.assert_catches_removed_sync_of(&[
+        "data",
+        "data/etcd-index",
+        "data/member",
+        "data/member/snap",
+        "data/member/snap/db.tmp",
+        "data/member/snap/quorate",
+    ]);
+}
+
+#[test]
+fn retiring_the_files_of_etcd_loses_none() {
+    let mut harness = Harness::new(&Mark::AfterTakeover);
+
+    harness.assert_survives_faults();
+    harness.assert_catches_removed_sync_of(&[
+        "data/member",
+        "data/member/before-takeover-1",
+        "data/member/before-takeover-1/snap",
+    ]);
+}
