@@ -26,11 +26,10 @@
 //! * `cluster` calls other members, and knows what they must learn of this node.
 //! * [`offline`] has the subcommands for stopped nodes. `timeline` chooses the revision at which a
 //!   restored or recovered cluster continues.
-//! * `data_dir` has the procedures that replace a node's files. They share their error type with
-//!   [`offline`], and every module may use the table of file names.
 //! * [`ownership`] lets a subcommand act as the data directory's owner under `sudo`.
 //! * `log_messages` has the log messages, and `config` turns flags into validated values.
 //! * `incomplete` marks the directory of a node that has to catch up.
+//! * `data_dir` names the entries of the data directory, inspects it, and stages replacements.
 //! * `system` has the clocks and random numbers.
 //! * `output` writes to standard output and standard error without blocking ([`stdio`]), and
 //!   formats the log ([`logging`]).

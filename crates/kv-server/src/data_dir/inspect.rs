@@ -63,7 +63,7 @@ const TRASH_OF_USER: &str = ".Trash-";
 
 /// Returns the name of an item in a directory that may be data. `None` means that the directory
 /// counts as empty.
-pub(super) fn first_in_use(dir: &Path) -> io::Result<Option<OsString>> {
+pub(crate) fn first_in_use(dir: &Path) -> io::Result<Option<OsString>> {
     for item in fs::read_dir(dir)? {
         let item = item?;
         let is_note = item.file_name().to_str().and_then(names::role) == Some(Role::Note);

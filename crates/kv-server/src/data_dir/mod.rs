@@ -1,9 +1,8 @@
-//! The data directory: what it may contain, and the procedures that replace its contents.
+//! The data directory: what it may contain, and how its contents are replaced.
 //!
 //! Reading order: [`names`] is the table of all entries, `inspect` finds an interrupted procedure,
-//! and `stage` is the staged replacement. [`restore`], [`recover`] and [`set_aside`] build on these
-//! three. `bootstrap` creates the log of a new cluster, and `losses` lists what a recovery cannot
-//! save.
+//! and `stage` is the staged replacement. [`set_aside`] builds on these three, and so do the
+//! restore, the recovery and the conversion in `offline`. [`optional`] reads optional files.
 //!
 //! Invariants:
 //!
@@ -18,16 +17,11 @@
 //! This module does not decide when a procedure runs (`startup`), and does not talk to the operator
 //! (`offline`). The rejoin is in `raft-node`, because the library needs it too.
 
-mod bootstrap;
 mod inspect;
-mod losses;
 pub(crate) mod names;
 pub(crate) mod optional;
-pub(crate) mod recover;
-pub(crate) mod restore;
 pub(crate) mod set_aside;
 mod stage;
 
-pub(crate) use self::bootstrap::ClusterOrigin;
-pub(crate) use self::inspect::{Unfinished, unfinished};
-pub(crate) use self::stage::{Stage, next_numbered};
+pub(crate) use self::inspect::{Unfinished, first_in_use, unfinished};
+pub(crate) use self::stage::{Stage, StageError, last_numbered, move_durably, next_numbered};

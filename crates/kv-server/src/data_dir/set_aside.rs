@@ -8,13 +8,12 @@ use super::names::{
     BEFORE_REJOIN, BEFORE_REJOIN_PARTIAL, BEFORE_RESTORE, BEFORE_RESTORE_PARTIAL, CREDENTIALS,
     ETCD_INDEX, KEYRING, TLS, moves_with_node,
 };
-use super::stage::{Stage, move_durably};
-use crate::offline::OfflineError;
+use super::stage::{Stage, StageError, move_durably};
 
 /// Moves the node out of `dir`, or finishes an interrupted move. Returns the node's new directory.
 ///
 /// The files of other programs stay, such as their configuration or a snapshot.
-pub(crate) fn move_node(dir: &Tree) -> Result<PathBuf, OfflineError> {
+pub(crate) fn move_node(dir: &Tree) -> Result<PathBuf, StageError> {
     let _lock = dir.lock_log()?;
     let stage = Stage::open(dir, BEFORE_RESTORE_PARTIAL)?;
 
@@ -31,7 +30,7 @@ pub(crate) fn move_node(dir: &Tree) -> Result<PathBuf, OfflineError> {
 }
 
 /// Creates a data directory within `dir` that has the same files, and returns its path.
-pub(crate) fn copy_node(dir: &Tree) -> Result<PathBuf, OfflineError> {
+pub(crate) fn copy_node(dir: &Tree) -> Result<PathBuf, StageError> {
     let stage = Stage::begin(dir, BEFORE_REJOIN_PARTIAL)?;
 
     // Hard links would not preserve the data, because the log reuses its files.

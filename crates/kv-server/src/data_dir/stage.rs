@@ -1,8 +1,8 @@
 //! [`Stage`]: the subdirectory in which a procedure assembles its result.
 
-use raft_storage::{LOCK_FILE, META_FILE, Tree};
+use std::{fmt, io};
 
-use crate::offline::OfflineError;
+use raft_storage::{LOCK_FILE, META_FILE, OpenError, Tree, TreeError};
 
 /// A subdirectory of the data directory whose name records how far a procedure has come. That name
 /// is durable whenever a `Stage` exists.
@@ -17,13 +17,13 @@ pub(crate) struct Stage {
 
 impl Stage {
     /// Creates an empty stage, in place of an incomplete one.
-    pub(crate) fn begin(dir: &Tree, name: &str) -> Result<Self, OfflineError> {
+    pub(crate) fn begin(dir: &Tree, name: &str) -> Result<Self, StageError> {
         dir.child(name).remove_all()?;
         Self::open(dir, name)
     }
 
     /// Continues with the stage of an interrupted procedure, or creates an empty one.
-    pub(crate) fn open(dir: &Tree, name: &str) -> Result<Self, OfflineError> {
+    pub(crate) fn open(dir: &Tree, name: &str) -> Result<Self, StageError> {
         let tree = dir.child(name);
         tree.create_directory()?;
         Ok(Self { dir: dir.clone(), tree })
@@ -34,7 +34,7 @@ impl Stage {
     }
 
     /// Renames the stage, which marks its contents as complete.
-    pub(crate) fn advance(self, name: &str) -> Result<Self, OfflineError> {
+    pub(crate) fn advance(self, name: &str) -> Result<Self, StageError> {
         let tree = self.dir.child(name);
         self.tree.sync()?;
         self.tree.rename_to(&tree)?;
@@ -43,14 +43,14 @@ impl Stage {
     }
 
     /// Gives the stage its final, numbered name.
-    pub(crate) fn keep_as(self, prefix: &str) -> Result<Tree, OfflineError> {
+    pub(crate) fn keep_as(self, prefix: &str) -> Result<Tree, StageError> {
         let name = next_numbered(&self.dir, prefix);
         Ok(self.advance(&name)?.tree)
     }
 
     /// Moves the files of a complete node into the data directory, and removes the stage. An
     /// interrupted call can be retried.
-    pub(crate) fn publish(self) -> Result<(), OfflineError> {
+    pub(crate) fn publish(self) -> Result<(), StageError> {
         let mut names = self.tree.file_names()?;
         names.retain(|name| name != META_FILE && name != LOCK_FILE);
         move_durably(&self.tree, &self.dir, &names)?;
@@ -59,18 +59,18 @@ impl Stage {
         self.remove()
     }
 
-    pub(crate) fn remove(self) -> Result<(), OfflineError> {
+    pub(crate) fn remove(self) -> Result<(), StageError> {
         self.tree.remove_all()?;
         Ok(self.dir.sync()?)
     }
 }
 
 /// Moves those of the entries that an earlier attempt has not moved, and makes all moves durable.
-pub(super) fn move_durably(
+pub(crate) fn move_durably(
     from: &Tree,
     to: &Tree,
     names: &[impl AsRef<str>],
-) -> Result<(), OfflineError> {
+) -> Result<(), StageError> {
     for name in from.names()? {
         if names.iter().any(|selected| selected.as_ref() == name) {
             from.move_to(&name, to)?;
@@ -87,7 +87,7 @@ pub(crate) fn next_numbered(dir: &Tree, prefix: &str) -> String {
 }
 
 /// Returns the name before [`next_numbered`].
-pub(super) fn last_numbered(dir: &Tree, prefix: &str) -> String {
+pub(crate) fn last_numbered(dir: &Tree, prefix: &str) -> String {
     format!("{prefix}-{}", count_numbered(dir, prefix))
 }
 
@@ -96,3 +96,34 @@ fn count_numbered(dir: &Tree, prefix: &str) -> usize {
         |number: &usize| dir.join(&format!("{prefix}-{number}")).symlink_metadata().is_ok();
     (1..usize::MAX).take_while(exists).count()
 }
+
+/// The reason why a step of a procedure has failed. It names the path.
+#[derive(Debug)]
+pub(crate) enum StageError {
+    /// The directory cannot be created or locked.
+    Open(OpenError),
+    Disk(io::Error),
+}
+
+impl From<OpenError> for StageError {
+    fn from(error: OpenError) -> Self {
+        Self::Open(error)
+    }
+}
+
+impl From<TreeError> for StageError {
+    fn from(error: TreeError) -> Self {
+        Self::Disk(error.into())
+    }
+}
+
+impl fmt::Display for StageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open(error) => error.fmt(f),
+            Self::Disk(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for StageError {}

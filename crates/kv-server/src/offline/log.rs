@@ -7,8 +7,8 @@ use raft_storage::inspect::inspect as print;
 use raft_storage::{FileDisk, Recovered, Verified};
 
 use super::OfflineError;
-use crate::data_dir::recover::after_harmless_damage;
 use crate::log_messages;
+use crate::offline::new_cluster::recover::after_harmless_damage;
 
 /// Prints every record of the log in `dir`.
 pub fn inspect(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {

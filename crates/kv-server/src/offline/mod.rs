@@ -1,7 +1,7 @@
 //! The subcommands of `kv-server`, for logs, snapshots and data directories of stopped nodes.
 //!
 //! Reading order: [`log`] and [`snapshot`] only read. [`restore`] and [`recover`] are the commands
-//! for the procedures in `data_dir`. `etcd` converts etcd's files, when a node starts on them.
+//! for the procedures in `new_cluster`. `etcd` converts etcd's files, when a node starts on them.
 //! [`downgrade`] prepares a directory for an earlier release.
 //! [`reset`] has the two commands for a running node.
 //!
@@ -11,6 +11,7 @@
 pub mod downgrade;
 pub(crate) mod etcd;
 pub mod log;
+pub(crate) mod new_cluster;
 pub mod recover;
 pub mod reset;
 pub mod resolve;
@@ -27,6 +28,7 @@ use raft_storage::inspect::InspectError;
 use raft_storage::{OpenError, ReadError, TreeError, WriteError};
 
 use crate::config::SettingsError;
+use crate::data_dir::StageError;
 
 /// The reason why a subcommand has failed: a sentence with the file or value, and the remedy.
 #[derive(Debug)]
@@ -92,6 +94,15 @@ from! {
     WriteError => Write,
     StoreError => Store,
     io::Error => Output,
+}
+
+impl From<StageError> for OfflineError {
+    fn from(error: StageError) -> Self {
+        match error {
+            StageError::Open(error) => Self::Open(error),
+            StageError::Disk(error) => Self::Disk(error),
+        }
+    }
 }
 
 impl From<TreeError> for OfflineError {

@@ -11,8 +11,8 @@ use raft_storage::{FileDisk, Tree};
 
 use super::OfflineError;
 use crate::config::RecoverOptions;
-use crate::data_dir::recover::{self, LOSSES_FILE, OnDamage, Survivor};
 use crate::log_messages;
+use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage, Survivor};
 use crate::secure::keyring_file;
 
 const JOIN_WITH_FLAGS: &str = "with their usual flags, this release and empty data directories, \

@@ -15,7 +15,7 @@ use raft_storage::Tree;
 use super::{OfflineError, snapshot};
 use crate::config::{MemberSettings, MemberStart, RestoreOptions};
 use crate::data_dir::names::RESTORED_ALONE;
-use crate::data_dir::restore::{Restoration, reject_used};
+use crate::offline::new_cluster::restore::{Restoration, reject_used};
 use crate::ownership;
 use crate::secure::FirstKeyring;
 

@@ -15,7 +15,7 @@ use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 use super::recovery::{has_peers, store_options};
 use super::start_error::StartError;
 use crate::config::Settings;
-use crate::data_dir::recover::corrected_remains;
+use crate::offline::new_cluster::recover::corrected_remains;
 
 /// Beside a damaged state, the log keeps two such pieces of the entries that the state has.
 const PIECE_BYTES: usize = 8 << 20;

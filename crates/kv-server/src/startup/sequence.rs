@@ -21,7 +21,7 @@ use super::waiting::{Waiting, explain, explain_recovery};
 use super::{Lobby, StartError, forced, placement, rejoin, restored_alone, takeover};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
-use crate::offline::recover;
+use crate::offline::{new_cluster, recover};
 use crate::output::halt::{Halt, restart};
 use crate::secure;
 
@@ -209,7 +209,7 @@ impl Start<'_> {
             Contents::Log { has_peers } => {
                 let has_peers = has_peers
                     || settings.members.iter().count() > 1
-                    || self.intent.recovers && data_dir::recover::has_announced_member(dir);
+                    || self.intent.recovers && new_cluster::recover::has_announced_member(dir);
                 Contents::Log { has_peers }
             }
             Contents::Empty if takeover::is_due(settings) => Contents::Convertible,

@@ -20,9 +20,10 @@ use log::error;
 use raft_storage::{META_FILE, Tree};
 
 use super::{Database, addresses, explain};
+use crate::data_dir::Stage;
 use crate::data_dir::names::{self, CONVERTING, Role};
-use crate::data_dir::{ClusterOrigin, Stage};
 use crate::offline::OfflineError;
+use crate::offline::new_cluster::ClusterOrigin;
 
 /// What a node needs besides etcd's database.
 pub(crate) struct Conversion<'a> {
@@ -56,7 +57,7 @@ impl Conversion<'_> {
             // Only the stage shows that those files were incomplete, so it must outlast them.
             dir.sync()?;
         }
-        stage.remove()
+        Ok(stage.remove()?)
     }
 
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.

@@ -11,13 +11,13 @@ use kv_node::members::Members;
 use kv_proto::{Command, Put, Range};
 use kv_store::Store;
 use raft_core::{Entry, HardState, Index, NodeId, Payload, PersistId, Position, Term, Write};
-use raft_storage::{Log, Tree};
+use raft_storage::{Log, Tree, Verified};
 
 use super::disk::read_image;
 use super::model::Image;
 use super::{Checked, ensure};
 use crate::config::{EtcdOptions, NodeOptions, Settings};
-use crate::startup::Recovery;
+use crate::startup::recovery::{self, Recovery};
 
 /// A file of the operator, which no procedure may remove.
 pub(super) const FOREIGN_FILE: &str = "config.yaml";
@@ -106,18 +106,23 @@ pub(super) fn files_after(create: impl FnOnce(&Tree)) -> Image {
     read_image(dir.path())
 }
 
-/// Opens the log and the state as the server does.
+/// Opens a node that a procedure has created, as the server does.
 pub(super) fn start(dir: &Tree) -> Checked<Recovery> {
     let mut options = DEFAULTS.clone();
     options.member.data_dir = dir.path().to_owned();
 
-    let identity = raft_storage::identity(dir)?.ok_or("there is no log")?;
+    let Verified { identity, recovered, .. } = raft_storage::verify(dir)?;
+    ensure(recovered.damage.is_none(), "the log is damaged")?;
+
     let members = identity.description.parse::<Members>()?.with_cluster_id(identity.cluster_id);
     let mut settings = Settings::new(options, Some((identity.node_id.get(), members)))?;
     settings.log_segment_bytes = log_options().segment_bytes;
     settings.log_reserve_bytes = log_options().reserve_bytes;
 
-    Ok(crate::startup::recover(&settings)?)
+    let node = recovery::recover(&settings)?;
+    let is_aligned = recovered.start.index.get() == node.store.applied_index();
+    ensure(is_aligned, "the log does not begin where the state ends")?;
+    Ok(node)
 }
 
 pub(super) fn has_key(store: &Store, key: &str) -> bool {

@@ -61,7 +61,7 @@ impl<'a> Harness<'a> {
         }
 
         // The procedure has reported success, so its result must not need another attempt.
-        for image in BTreeSet::from_iter(model.after_power_loss()) {
+        for image in model.after_power_loss() {
             let disk = TestDisk::new(&Model::of(&image));
             let outcome = self.procedure.check(&disk.data_dir())?;
             ensure(outcome == Outcome::New, "a power loss undoes the finished procedure")?;

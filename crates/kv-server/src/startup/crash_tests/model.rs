@@ -123,11 +123,11 @@ impl Model {
 
     /// Returns the trees that a power loss leaves if it loses nothing, everything, the contents of
     /// files, or any single change of names.
-    pub(super) fn after_power_loss(&self) -> Vec<Image> {
-        let mut images = vec![self.visible(), self.image(|_| true, Writes::Lost)];
+    pub(super) fn after_power_loss(&self) -> BTreeSet<Image> {
+        let mut images = BTreeSet::from([self.visible(), self.image(|_| true, Writes::Lost)]);
         images.extend([Writes::Lost, Writes::Zeroed].map(|writes| self.image(|_| false, writes)));
         for lost in 0..self.pending.len() {
-            images.push(self.image(|index| index == lost, Writes::Kept));
+            images.insert(self.image(|index| index == lost, Writes::Kept));
         }
         images
     }

@@ -12,7 +12,7 @@ use super::fixtures::{
 };
 use super::harness::Harness;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::data_dir::recover::{self, LOSSES_FILE, OnDamage};
+use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage};
 use crate::startup::StartError;
 use crate::startup::recovery::reject_unusable;
 use crate::timeline::Bump;

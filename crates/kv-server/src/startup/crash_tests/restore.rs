@@ -10,7 +10,7 @@ use tempfile::NamedTempFile;
 use super::fixtures::{KEYS, create_node, has_key, members, start};
 use super::harness::Harness;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::data_dir::restore::{Restoration, reject_used};
+use crate::offline::new_cluster::restore::{Restoration, reject_used};
 use crate::offline::snapshot;
 use crate::secure::FirstKeyring;
 use crate::startup::StartError;

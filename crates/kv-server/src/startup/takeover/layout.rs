@@ -24,8 +24,9 @@ use raft_storage::{META_FILE, Tree};
 use super::marker::{self, MARKER, Record};
 use crate::config::EtcdOptions;
 use crate::data_dir::names::{BEFORE_TAKEOVER, ETCD_INDEX, MEMBER};
-use crate::data_dir::{Unfinished, next_numbered, recover, set_aside, unfinished};
+use crate::data_dir::{Unfinished, next_numbered, set_aside, unfinished};
 use crate::offline::etcd::{Conversion, DATABASE, Database, SNAP, WAL};
+use crate::offline::new_cluster::recover;
 
 /// The content of [`DATABASE`] in place of etcd's. k0s and RKE2 look for etcd's files to see
 /// whether a member has started before, and etcd stops at this one instead of starting empty.

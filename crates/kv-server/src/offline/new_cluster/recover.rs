@@ -29,10 +29,11 @@ use raft_storage::{
 
 use super::bootstrap::{self, ClusterOrigin, record_bump};
 use super::losses::Report;
-use super::names::{BEFORE_RECOVERY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node};
-use super::stage::{Stage, last_numbered, move_durably, next_numbered};
-use super::{Unfinished, unfinished};
 use crate::config::state_file;
+use crate::data_dir::names::{
+    BEFORE_RECOVERY, RECOVERED, RECOVERING, RECOVERING_PARTIAL, moves_with_node,
+};
+use crate::data_dir::{Stage, Unfinished, last_numbered, move_durably, next_numbered, unfinished};
 use crate::offline::OfflineError;
 use crate::timeline::{self, Bump};
 
@@ -318,7 +319,8 @@ impl<'a> Survivor<'a> {
         markers.store(&marks).map_err(OfflineError::Disk)?;
         markers.set_recovered_from(cluster_id, &recoveries).map_err(OfflineError::Disk)?;
 
-        stage.advance(RECOVERING).map(drop)
+        stage.advance(RECOVERING)?;
+        Ok(())
     }
 
     /// Returns this recovery and the earlier ones, whose old members may still return too.
@@ -423,5 +425,5 @@ fn move_old_files(dir: &Tree, to: &Tree) -> Result<(), OfflineError> {
 
     let mut names = dir.file_names()?;
     names.retain(|name| moves_with_node(name));
-    move_durably(dir, to, &names)
+    Ok(move_durably(dir, to, &names)?)
 }

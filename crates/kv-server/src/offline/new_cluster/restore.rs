@@ -13,9 +13,8 @@ use kv_store::snapshot::{Restore, Summary};
 use raft_storage::{META_FILE, Tree};
 
 use super::bootstrap::{ClusterOrigin, record_bump};
-use super::inspect::first_in_use;
-use super::names::{self, KEYRING, RESTORING, Role, TLS};
-use super::{Stage, Unfinished, unfinished};
+use crate::data_dir::names::{self, KEYRING, RESTORING, Role, TLS};
+use crate::data_dir::{Stage, Unfinished, first_in_use, unfinished};
 use crate::offline::{OfflineError, snapshot};
 use crate::ownership;
 use crate::secure::FirstKeyring;
