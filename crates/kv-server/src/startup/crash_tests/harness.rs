@@ -156,6 +156,11 @@ fn record(before: &Model, action: impl FnOnce(&Tree) -> Checked) -> Vec<Step> {
 fn shape(image: &Image) -> u64 {
     let mut hasher = DefaultHasher::new();
     for (path, contents) in image {
+        // An incomplete copy is removed unread, and two attempts leave thousands of variants of it.
+        if path.starts_with("data/before-rejoin.partial/") {
+            continue;
+        }
+
         let segment = path.strip_suffix(".seg").and_then(|stem| stem.rsplit_once('.'));
         segment.map_or(path.as_str(), |(prefix, _id)| prefix).hash(&mut hasher);
 

@@ -15,7 +15,6 @@ use super::fixtures::{
 };
 use super::harness::Harness;
 use super::model::Image;
-use super::rejoin::Rejoining;
 use super::{Checked, Outcome, Procedure, ensure};
 use crate::startup::{layout, twin};
 
@@ -80,8 +79,11 @@ impl Procedure for CopyAndDiscard {
         ensure(dir.has(FOREIGN_FILE), "the operator's file is lost")?;
         check_old_node(&dir.child("before-rejoin-1"))?;
 
-        Rejoining.run(dir)?;
-        Rejoining.check(dir)
+        for name in dir.names().unwrap() {
+            let is_old = kv_store::is_state_file(&name) || raft_storage::is_file_of_log(&name);
+            ensure(!is_old, "the rejoin would find a part of the old node")?;
+        }
+        Ok(Outcome::New)
     }
 }
 

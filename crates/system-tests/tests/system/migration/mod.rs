@@ -4,7 +4,7 @@ mod etcd_members;
 mod etcd_mode;
 mod etcd_restore;
 mod fixtures;
-mod native_restore;
 mod known_entries;
+mod native_restore;
 mod released;
 mod takeover;
