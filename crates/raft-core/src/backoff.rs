@@ -11,9 +11,9 @@
 //! 4. Once there is a leader, the back-off drops to the limit of rule 3. It then halves after each
 //!    [`HALF_LIFE`] in which the configured timeout would have been long enough.
 //!
-//! A pre-vote that fails counts only if the leader interrupts it. So a follower on a jittery link
-//! backs off, and a partitioned node does not. Read leases, and the promise that they rely on,
-//! always use the configured timeout: see [`lease`](crate::lease).
+//! A timeout that causes no election counts when the leader turns out to be alive. So a follower or
+//! a learner on a jittery link backs off, and a partitioned node does not. Read leases, and the
+//! promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
 
 use core::time::Duration;
 

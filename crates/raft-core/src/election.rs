@@ -115,6 +115,8 @@ impl Raft {
 
         // The current election cannot have failed while this node's part in it awaits the disk.
         let is_storing_term = self.term_write_since.is_some();
+        self.has_timed_out |= !is_storing_term;
+
         if self.is_fit_to_campaign() && !is_storing_term {
             self.ask_for_pre_votes(out);
         } else if !matches!(self.role, Role::Candidate(_)) {

@@ -50,6 +50,8 @@ pub struct Raft {
     pub(crate) term_write_since: Option<Time>,
     /// Whether this node has given up a pre-vote in this term in favour of another node's.
     pub(crate) has_withdrawn: bool,
+    /// Whether an election timeout has expired in this term, and no leader was heard since.
+    pub(crate) has_timed_out: bool,
     pub(crate) proposals: Proposals,
     /// Reads that may be answered once everything up to their index has been handed out.
     pub(crate) ready_reads: VecDeque<(Index, Ticket)>,
@@ -159,6 +161,7 @@ impl Raft {
             backoff: Backoff::default(),
             term_write_since: None,
             has_withdrawn: false,
+            has_timed_out: false,
             role,
             proposals: Proposals::default(),
             ready_reads: VecDeque::new(),
@@ -330,6 +333,7 @@ impl Raft {
         self.term_write_since = Some(self.now);
         if term != self.hard_state.term {
             self.has_withdrawn = false;
+            self.has_timed_out = false;
             // What still waits for the disk would arrive in a term that is over.
             self.held.forget_ended_term();
         }

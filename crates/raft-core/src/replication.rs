@@ -338,9 +338,10 @@ impl Raft {
     #[cold]
     fn follow_newcomer(&mut self, from: NodeId, out: &mut Vec<Action>) -> bool {
         // The timeout was a false alarm. It has deposed nobody, but has failed this node's reads.
-        if matches!(self.role, Role::PreCandidate(_)) && self.leader_heard_at.is_some() {
+        if self.has_timed_out && self.leader_heard_at.is_some() {
             self.backoff.on_election(self.now, &self.config);
         }
+        self.has_timed_out = false;
 
         match &mut self.role {
             Role::Follower(follower) if follower.leader.is_none() => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{NodeId, Outcome, ReadMode, RoleKind, Term, Time};
+use raft_core::{ConfigChange, NodeId, Outcome, ReadMode, RoleKind, Term, Time};
 
 use crate::cluster::{Cluster, n};
 
@@ -208,13 +208,11 @@ fn a_partitioned_follower_does_not_back_off() {
     assert_eq!(cluster.nodes[&n(3)].raft.as_ref().unwrap().progress_timeout(), CONFIGURED_MAX);
 }
 
-#[test]
-fn a_follower_on_a_jittery_link_stops_timing_out() {
-    let mut cluster = Cluster::new(3);
-    cluster.elect(n(1));
-
+/// Interrupts the links between node 3 and `peers` again and again, for longer than the configured
+/// timeout. Node 3 must learn to keep its leader, node 1.
+fn assert_adapts_to_jitter(cluster: &mut Cluster, peers: &[u64]) {
     for gap in 0..20 {
-        cluster.isolate(n(3));
+        cluster.cut_between(&[3], peers);
         cluster.run(400 * MILLISECOND);
         assert!(gap < 10 || cluster.status(n(3)).leader == Some(n(1)), "gap {gap}");
 
@@ -224,18 +222,27 @@ fn a_follower_on_a_jittery_link_stops_timing_out() {
 }
 
 #[test]
-fn the_pre_votes_of_a_deaf_node_do_not_block_the_election() {
+fn a_follower_on_a_jittery_link_stops_timing_out() {
     let mut cluster = Cluster::new(3);
-    cluster.settle();
-    cluster.cut((n(2), n(1)));
-    cluster.cut((n(3), n(1)));
+    cluster.elect(n(1));
 
-    for _ in 0..2 {
-        cluster.campaign(n(2));
-        cluster.campaign(n(1));
-        cluster.deliver_kind("PreVote");
-        cluster.settle();
-    }
+    assert_adapts_to_jitter(&mut cluster, &[1, 2]);
+}
 
-    assert_eq!(cluster.leader(), Some(n(2)));
+#[test]
+fn a_follower_whose_pre_votes_are_rejected_stops_timing_out() {
+    let mut cluster = Cluster::new(5);
+    cluster.elect(n(1));
+
+    assert_adapts_to_jitter(&mut cluster, &[1]);
+}
+
+#[test]
+fn a_learner_on_a_jittery_link_stops_timing_out() {
+    let mut cluster = Cluster::with_joining(2, 1);
+    cluster.elect(n(1));
+    cluster.change(n(1), ConfigChange::AddLearner(n(3)));
+    cluster.run(SECOND);
+
+    assert_adapts_to_jitter(&mut cluster, &[1]);
 }
