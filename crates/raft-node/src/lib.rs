@@ -132,8 +132,10 @@ pub mod low_level {
 #[doc(hidden)]
 pub mod life_cycle {
     pub use crate::inquirer::Inquirer;
-    pub use crate::markers::{IDENTITY, JOINED, Markers, REJOINING, SUPERSEDED};
-    pub use crate::records::{FORMER_MEMBERS, RECOVERED_FROM, SUPERSEDED_BY};
+    pub use crate::markers::{
+        FORMER_MEMBERS, IDENTITY, JOINED, Markers, RECOVERED_FROM, REJOINING, SUPERSEDED,
+        SUPERSEDED_BY,
+    };
 }
 
 /// The logic of members, addresses and versions, for `raft-node-sim`. Not a stable API.

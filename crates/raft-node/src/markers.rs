@@ -25,6 +25,12 @@ pub const JOINED: &str = "joined";
 pub const REJOINING: &str = "rejoining";
 /// The file that marks a superseded directory.
 pub const SUPERSEDED: &str = "superseded";
+/// The file with the recoveries that have made this directory.
+pub const RECOVERED_FROM: &str = "recovered-from";
+/// The file with the recoveries of other members that have suspended this node.
+pub const SUPERSEDED_BY: &str = "superseded-by";
+/// The file with the [`FormerMembers`] of an emptied node.
+pub const FORMER_MEMBERS: &str = "former-members";
 
 /// Reads and writes the markers of one data directory. Every change is durable on return.
 #[derive(Clone, Debug)]

@@ -9,16 +9,9 @@ use raft_lifecycle::{
 };
 use raft_storage::META_FILE;
 
-use crate::markers::Markers;
+use crate::markers::{FORMER_MEMBERS, Markers, RECOVERED_FROM, SUPERSEDED_BY};
 use crate::rejoin::Rejoin;
 use crate::superseded::Superseded;
-
-/// The file with the recoveries that have made this directory.
-pub const RECOVERED_FROM: &str = "recovered-from";
-/// The file with the recoveries of other members that have suspended this node.
-pub const SUPERSEDED_BY: &str = "superseded-by";
-/// The file with the [`FormerMembers`] of an emptied node.
-pub const FORMER_MEMBERS: &str = "former-members";
 
 #[expect(clippy::missing_errors_doc, reason = "each fails if the disk does")]
 impl Markers {

@@ -19,8 +19,7 @@ use raft_lifecycle::{Contents, Former, Intent, Marks};
 use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{Log, META_FILE, Options, Tree};
 
-use crate::markers::{Markers, SUPERSEDED, exists};
-use crate::records::SUPERSEDED_BY;
+use crate::markers::{Markers, SUPERSEDED, SUPERSEDED_BY, exists};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
