@@ -71,7 +71,7 @@ impl FormerMembers {
             let known = addresses.len();
             addresses.extend(peer.addresses.iter().filter(|it| peer.is_at(it)).cloned());
 
-            // The member has no address, or only that of another one, which cannot respond for both.
+            // The member has no address, or shares it with one that cannot respond for both.
             if addresses.len() == known {
                 addresses.insert(String::new());
             }

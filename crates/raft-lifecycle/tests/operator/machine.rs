@@ -46,7 +46,7 @@ pub(crate) struct Past {
     pub(crate) suspended_by: Vec<DirectoryId>,
     /// While it is empty: the newest state of its former cluster that has responded to it.
     pub(crate) newest_seen: State,
-    /// While it is empty: where the responding nodes have looked for each member.
+    /// While it is empty: where the responding nodes were, and have looked for their peers.
     pub(crate) directions: BTreeSet<(NodeId, Vec<String>)>,
 }
 

@@ -423,7 +423,12 @@ impl Oracle {
 
         let running = asked.iter().map(|it| &machines[*it]).filter(|it| it.is_running());
         let mut directions = BTreeSet::new();
-        for machine in running.clone().filter(|it| it.timeline() == timeline) {
+        for (source, machine) in asked.iter().map(|it| (*it, &machines[*it])) {
+            if !machine.is_running() || machine.timeline() != timeline {
+                continue;
+            }
+
+            directions.insert((machine.log().id, vec![address(source)]));
             let Network { routes, connected, .. } = machine.network();
             for (id, recorded) in machine.recorded_peers() {
                 let tried = routes.get(&id).map_or_else(|| vec![recorded], Routes::all);

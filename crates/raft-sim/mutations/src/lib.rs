@@ -81,12 +81,16 @@ pub const PATCHES: [Patch; 25] = {
 
 /// The mistakes that stand for no bug of etcd, and that an ordinary test finds: the name of each,
 /// the test's program, and a part of the test's name.
-pub const FOUND_BY_TESTS: [(&str, &str, &str); 10] = [
+pub const FOUND_BY_TESTS: [(&str, &str, &str); 14] = [
     ("leftover-believed", "operator", "a_careless_operator"),
     ("caller-adopted", "operator", "a_careless_operator"),
     ("listed-cluster-ignored", "operator", "a_careless_operator"),
     ("record-outranks-flags", "operator", "a_careless_operator"),
     ("unlisted-called", "operator", "a_careless_operator"),
+    ("drill-believed", "operator", "a_careless_operator"),
+    ("recovery-ignored", "operator", "a_careless_operator"),
+    ("leftover-flag-obeyed", "operator", "a_careless_operator"),
+    ("silence-is-empty", "operator", "a_careless_operator"),
     ("loss-forgotten", "raft", "a_leader_counts_only_what_a_damaged_log_shares"),
     ("loss-unreported", "raft", "a_leader_reports_a_loss_that_an_append_finds"),
     ("rollback-confirms", "raft", "the_wait_for_a_member_outlasts_restarts"),
