@@ -156,7 +156,7 @@ fn record(before: &Model, action: impl FnOnce(&Tree) -> Checked) -> Vec<Step> {
 fn shape(image: &Image) -> u64 {
     let mut hasher = DefaultHasher::new();
     for (path, contents) in image {
-        // An incomplete copy is removed unread, and two attempts leave thousands of variants of it.
+        // An incomplete copy is removed unread, and two attempts leave many variants of it.
         if path.starts_with("data/before-rejoin.partial/") {
             continue;
         }

@@ -65,7 +65,9 @@ impl Procedure for CopyAndDiscard {
     }
 
     fn run(&self, dir: &Tree) -> Checked {
-        if let Contents::Superseded { has_client_data } = Markers::on(dir).contents(|_| true)? {
+        if Markers::on(dir).is_superseded() {
+            // `Markers::contents` has the same result, but would create a reserve of 16 MiB.
+            let has_client_data = dir.has("meta");
             let intent = Intent::new(NodeId::new(1), members().cluster_id(), BTreeMap::new());
             twin::give_up_on(dir, &intent, has_client_data)?;
         }
