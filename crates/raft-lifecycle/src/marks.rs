@@ -90,6 +90,13 @@ impl FromStr for Marks {
 }
 
 impl Marks {
+    /// For a node without entries: returns true if the node has entered a restored cluster before
+    /// that cluster's first election. The members had no names then, so the node must compare its
+    /// name in each handshake.
+    pub fn has_entered_early(&self) -> bool {
+        self.timeline.is_none() && !self.lineage.predecessors.is_empty()
+    }
+
     /// Returns the members of the cluster in [`former`](Self::former), if the node has seen them.
     pub(crate) fn members_of_former(&self) -> Option<&FormerMembers> {
         let former = self.former.as_ref()?;

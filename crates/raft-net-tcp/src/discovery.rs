@@ -266,10 +266,15 @@ impl Discoverer {
         lock(&self.state).marks.lineage.token
     }
 
-    /// Returns what a founder without entries adds to its side of a handshake.
+    /// Returns what an initial member without entries adds to its side of a handshake.
     pub(crate) fn new_founder(&self) -> Option<Party> {
         let state = lock(&self.state);
-        let intent = self.founder.as_ref().filter(|_| state.last == Position::ORIGIN)?;
+        if state.last != Position::ORIGIN {
+            return None;
+        }
+
+        let early_entrant = state.intent.as_ref().filter(|_| state.marks.has_entered_early());
+        let intent = self.founder.as_ref().or(early_entrant)?;
         let name = intent.name.as_ref().map(checksum);
         Some(Party { is_latecomer: state.marks.timeline.is_some(), name, ..Party::default() })
     }

@@ -1,11 +1,12 @@
 //! Nodes that find each other, or find that they must not.
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use raft_core::{Index, Position, Term};
-use raft_lifecycle::{RecoveryPoint, Response};
+use raft_lifecycle::{Intent, RecoveryPoint, Response};
 use raft_net_tcp::{
     Directory, DirectoryId, Discovery, Finding, Introduction, NetEvent, Network, RefusalCode,
     RequestsError, Security, inquire, inquire_all,
@@ -32,11 +33,21 @@ fn start_on(
     timeline: u64,
     index: u64,
 ) -> Discovering {
+    start_with(Discovery::default(), listener, node, peers, timeline, index)
+}
+
+fn start_with(
+    mut discovery: Discovery,
+    listener: TcpListener,
+    node: u64,
+    peers: &[(u64, SocketAddr)],
+    timeline: u64,
+    index: u64,
+) -> Discovering {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), config(node, peers));
     let path = dir.path().to_owned();
     config.directory =
         Some(Directory { id: DirectoryId::new(100 * timeline + node), path, rejoins: false });
-    let mut discovery = Discovery::default();
     discovery.last = Position::new(Term::new(1), Index::new(index));
     discovery.applied = discovery.last;
     let ((tell, events), (found, findings)) = (channel(), channel());
@@ -119,6 +130,29 @@ fn a_node_of_another_timeline_is_not_told_that_it_was_removed() {
     let member = start(1, &[], 8, 300);
     let leftover = start(4, &[(1, member.node.address())], 7, 100);
     assert_eq!(refusal(&leftover.node), RefusalCode::Cluster);
+}
+
+#[test]
+fn a_node_that_entered_a_restored_cluster_early_rejects_another_name() {
+    let (member_listener, member_address) = listener();
+    let (listener, address) = listener();
+    let config = config(2, &[(1, member_address)]);
+    let mut intent = Intent::new(id(2), config.cluster_id, BTreeMap::new());
+    intent.name = Some("staging-2".into());
+
+    let mut discovery = Discovery::default();
+    discovery.intent = Some(intent);
+    discovery.has_joined = true;
+    discovery.marks.lineage.succeed(99);
+    let _entrant =
+        Network::start_discovering(listener, config, Introduction::new(4), discovery, drop, drop)
+            .unwrap();
+
+    let mut discovery = Discovery::default();
+    discovery.names.insert(id(2), "production-2".into());
+    let member = start_with(discovery, member_listener, 1, &[(2, address)], 7, 100);
+
+    assert_eq!(refusal(&member.node), RefusalCode::Cluster);
 }
 
 #[test]

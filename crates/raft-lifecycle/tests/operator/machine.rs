@@ -164,7 +164,8 @@ impl Machine {
 
     pub(crate) fn party(&self, other: NodeId) -> Party {
         let (log, marks) = (self.log(), &self.volume.marks);
-        let is_new = log.origin == Origin::Founded && log.is_blank();
+        let is_initial = log.origin == Origin::Founded || marks.has_entered_early();
+        let is_new = is_initial && log.is_blank();
         let hash =
             |name: Option<&String>| Some(name?.bytes().fold(0, |sum, it| sum * 31 + u32::from(it)));
         Party {

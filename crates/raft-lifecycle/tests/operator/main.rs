@@ -50,6 +50,7 @@ fn the_rarest_cases_do_no_other_harm() {
         (84_540, 24, "a twin with a wildcard address is recognised by its id alone"),
         (98_347, 24, "undetectable: a founder rejects one that has founded again"),
         (281_544, 31, "undetectable: a member list has a wrong address"),
+        (279_512, 31, "enters a restored cluster"),
         (11_027, 31, "undetectable: a member list has a wrong address"),
     ] {
         let mut operator = Operator::new(seed, false);
