@@ -35,6 +35,7 @@ use crate::types::{Index, NodeId, PersistId, Position, Term, Ticket, Time};
 ///
 /// See the crate's documentation for how to drive it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) now: Time,
