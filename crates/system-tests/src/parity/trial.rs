@@ -25,7 +25,7 @@ const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mo
 const PHASE_LIMIT: Duration = Duration::from_secs(50);
 
 /// The start may take longer by this many syncs, which create the data directory.
-const START_SYNCS: u32 = 30;
+const START_SYNCS: u32 = 60;
 
 const ABANDONED_LEASE_TTL: Duration = Duration::from_secs(5);
 
