@@ -114,7 +114,7 @@ impl<'a> Cluster<'a> {
         // Every node that is alone at this address derives the same cluster id, so that proves
         // nothing.
         let is_confirmed = intent.rejoins || marks.resolution == Some(Resolution::Rejoin);
-        let is_successor = self.succeeds(intent.cluster_id);
+        let is_successor = self.succeeds(intent.cluster_id) || self.chosen_contact(marks).is_some();
         let is_named = !intent.is_cluster_id_derived
             || is_successor && is_confirmed
             || !intent.listed.is_empty()
@@ -160,6 +160,17 @@ impl<'a> Cluster<'a> {
     /// Returns true if the cluster was restored or recovered in place of the one with this id.
     pub(crate) fn succeeds(&self, cluster_id: u64) -> bool {
         self.all.iter().any(|roster| roster.lineage.predecessors.contains(&cluster_id))
+    }
+
+    /// Returns the address of the recovered member that has suspended this node, if the operator
+    /// has chosen this cluster. The node's flags may name only members that are gone.
+    pub(crate) fn chosen_contact(&self, marks: &Marks) -> Option<&'a String> {
+        // The mark from a suspension has an address, but no timeline.
+        let former = marks.former.as_ref().filter(|it| it.timeline.is_none())?;
+        let contact = self.current.iter().find(|it| it.address == former.source)?;
+
+        let is_successor = !contact.lineage.predecessors.is_empty();
+        (is_successor && marks.resolution == Some(Resolution::Rejoin)).then_some(&contact.address)
     }
 
     /// Returns the member that this node is.

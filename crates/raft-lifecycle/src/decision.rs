@@ -201,7 +201,8 @@ impl<'a> EmptyNode<'a> {
             return Plan::Wait(Reason::Asking).into();
         }
         let former = running.filter(|_| self.marks.former.is_none()).map(|it| it.member.clone());
-        Decision { former, claims, ..Plan::Join(None).into() }
+        let contact = self.clusters.iter().find_map(|it| it.chosen_contact(self.marks));
+        Decision { former, claims, ..Plan::Join(contact.cloned()).into() }
     }
 
     /// Applies the rules, from the strongest evidence to none.

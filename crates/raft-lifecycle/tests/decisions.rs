@@ -1,8 +1,10 @@
 //! Decisions about responses that the simulation of an operator does not produce.
 
+use std::collections::BTreeMap;
+
 use raft_core::{Index, NodeId, Position, Term};
 use raft_lifecycle::{
-    Contents, DirectoryId, FormerMembers, Founder, Intent, Marks, Plan, Reason, Recoveries,
+    Contents, DirectoryId, Former, FormerMembers, Founder, Intent, Marks, Plan, Reason, Recoveries,
     RecoveryPoint, Resolution, Response, Roster, RosterPeer, Survey, decide, find_successor,
     review,
 };
@@ -206,6 +208,35 @@ fn only_a_voter_that_was_recovered_in_its_place_supersedes_a_cluster() {
     harmless("a removal that the node has missed", |it| drop(it.fellow.peers.remove(0)));
     harmless("a member that has moved", |it| it.fellow.peers[0].is_connected = true);
     harmless("a lifted suspension", |it| it.dismissed = it.recovered.recovered_from.clone());
+}
+
+#[test]
+fn a_resolved_node_joins_the_recovered_member_although_its_flags_do_not_name_it() {
+    let mut recovered = Roster::new(NodeId::new(2), address(2), CLUSTER + 1);
+    recovered.applied = at(1, 10);
+    recovered.timeline = Some(2);
+    recovered.lineage.succeed(CLUSTER);
+    let mut survey = Survey::default();
+    survey.record([(address(2), Response::Running(recovered))]);
+    survey.finish_listening();
+
+    // After a takeover, the flags do not yield the cluster's id.
+    let mut alone = Intent::new(NodeId::new(1), CLUSTER + 2, BTreeMap::new());
+    alone.address = Some(address(1));
+    alone.is_cluster_id_derived = true;
+    alone.can_join = true;
+    let mut with_other_contacts = alone.clone();
+    with_other_contacts.joins = true;
+
+    let join = Plan::Join(Some(address(2)));
+    for intent in [alone, with_other_contacts] {
+        let mut marks = Marks::default();
+        marks.former = Some(Former::new(intent.id, intent.cluster_id, address(2)));
+        assert_ne!(decide(&intent, Contents::Empty, &marks, &survey).plan, join);
+
+        marks.resolution = Some(Resolution::Rejoin);
+        assert_eq!(decide(&intent, Contents::Empty, &marks, &survey).plan, join);
+    }
 }
 
 #[test]
