@@ -87,6 +87,7 @@ fn main() -> ExitCode {
         }
     };
     let data_dir = options.node.member.data_dir.clone();
+    ownership::warn_of_start_as_root(&data_dir);
     let code = match serve(options.node, signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(StartError::Flags(error)) => {
@@ -94,7 +95,7 @@ fn main() -> ExitCode {
             ExitCode::from(USAGE)
         }
         Err(error) => {
-            print_failure(&error, Some(&data_dir));
+            print_failure(&error, ownership::diagnose_start(&data_dir));
             ExitCode::FAILURE
         }
     };
@@ -128,7 +129,13 @@ fn warn_of(configuration: &Configuration) {
 /// Runs a subcommand.
 fn offline(command: Command) -> ExitCode {
     let node_dir = node_dir(&command).map(Path::to_owned);
-    let _as_owner = node_dir.as_deref().and_then(ownership::act_as_owner);
+    let _as_owner = match node_dir.as_deref().map(ownership::act_as_owner).transpose() {
+        Ok(switched) => switched,
+        Err(error) => {
+            print_error(&error);
+            return ExitCode::FAILURE;
+        }
+    };
 
     let out = &mut stdout();
     let done = match command {
@@ -162,7 +169,7 @@ fn offline(command: Command) -> ExitCode {
         // The reader of the output has closed it, like `head` does: this is no failure.
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            print_failure(&error, node_dir.as_deref());
+            print_failure(&error, node_dir.as_deref().and_then(ownership::diagnose_command));
             ExitCode::from(if error.is_usage() { USAGE } else { FAILURE })
         }
     }
@@ -183,8 +190,8 @@ fn node_dir(command: &Command) -> Option<&Path> {
 }
 
 /// Prints an error, and the remedy if the data directory has files of another user.
-fn print_failure(error: &dyn Display, data_dir: Option<&Path>) {
-    match data_dir.and_then(ownership::diagnose) {
+fn print_failure(error: &dyn Display, diagnosis: Option<String>) {
+    match diagnosis {
         Some(diagnosis) => print_error(&format_args!("{error}. {diagnosis}")),
         None => print_error(&error),
     }

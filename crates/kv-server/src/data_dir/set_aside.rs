@@ -6,7 +6,7 @@ use raft_storage::{LOCK_FILE, Tree};
 
 use super::names::{
     BEFORE_REJOIN, BEFORE_REJOIN_PARTIAL, BEFORE_RESTORE, BEFORE_RESTORE_PARTIAL, CREDENTIALS,
-    ETCD_INDEX, KEYRING, TLS, moves_with_node,
+    ETCD_INDEX, KEYRING, TLS, moves_with_node, role,
 };
 use super::stage::{Stage, StageError, move_durably};
 
@@ -29,12 +29,16 @@ pub(crate) fn move_node(dir: &Tree) -> Result<PathBuf, StageError> {
     Ok(stage.keep_as(BEFORE_RESTORE)?.path().to_owned())
 }
 
-/// Creates a data directory within `dir` that has the same files, and returns its path.
+/// Creates a data directory within `dir` that has the node's files, and returns its path.
 pub(crate) fn copy_node(dir: &Tree) -> Result<PathBuf, StageError> {
     let stage = Stage::begin(dir, BEFORE_REJOIN_PARTIAL)?;
 
+    // An operator's file, such as a backup, may be large or readable only by root.
+    let mut names = dir.file_names()?;
+    names.retain(|name| name != LOCK_FILE && role(name).is_some());
+
     // Hard links would not preserve the data, because the log reuses its files.
-    for name in dir.file_names()?.iter().filter(|name| *name != LOCK_FILE) {
+    for name in &names {
         if let Err(error) = dir.copy_to(name, stage.tree()) {
             // The incomplete copy may have filled the disk.
             let _ = stage.remove();

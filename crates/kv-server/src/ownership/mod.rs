@@ -11,6 +11,7 @@
 mod switch;
 
 use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -18,17 +19,17 @@ use log::warn;
 use raft_storage::LOCK_FILE;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
-use rustix::process::{getegid, geteuid};
+use rustix::process::{getegid, geteuid, getuid};
 
 pub use self::switch::Switched;
-use crate::data_dir::names;
+use crate::data_dir::names::{self, AUDIT, RECOVERED, RECOVERING, Role};
 
 const ROOT: u32 = 0;
 
 /// The permission bits with which a group may read and write.
 const GROUP_READ_WRITE: u32 = 0o060;
 
-/// The levels of subdirectories that [`diagnose`] searches: enough for `member/snap/db`.
+/// The levels of subdirectories that a diagnosis searches: enough for `member/snap/db`.
 const MAX_DEPTH: usize = 2;
 
 /// A user and a group. They are numbers, because a container's user often has no name.
@@ -65,33 +66,100 @@ struct NodeFile {
     metadata: Metadata,
 }
 
-/// Makes this thread, and the threads that it starts, act as the owner of `dir` until the result is
-/// dropped. Where that is impossible, warns and names the `chown` that the node will need.
-#[must_use = "the thread is the caller again when this is dropped"]
-pub fn act_as_owner(dir: &Path) -> Option<Switched> {
-    let files = node_files(dir);
-    let owner = Owner::of_node(&files)?;
-    if owner.user == geteuid().as_raw() {
-        return None;
+impl NodeFile {
+    /// A command reads, moves or replaces a record, but never writes into one.
+    fn is_record(&self) -> bool {
+        let role = self.path.file_name().and_then(|name| names::role(name.to_str()?));
+        self.metadata.is_file() && matches!(role, Some(Role::Record | Role::Note))
     }
 
-    let obstacle = match files.iter().find(|file| !owner.can_use(&file.metadata)) {
-        // The owner could not open this file. The node may well run as root, as containers often
-        // do in a directory of the host's user.
+    fn describe_mismatch(&self) -> String {
+        format!(
+            "User {} owns {}, but this process runs as user {}",
+            self.metadata.uid(),
+            self.path.display(),
+            geteuid().as_raw()
+        )
+    }
+}
+
+/// Makes this thread, and the threads that it starts, act as the owner of `dir` until the result is
+/// dropped. Where that is impossible, warns and names the `chown` that the node will need.
+///
+/// # Errors
+///
+/// If the thread keeps its user, and would follow a link of another user.
+pub fn act_as_owner(dir: &Path) -> io::Result<Option<Switched>> {
+    let files = node_files(dir);
+    let Some(owner) = Owner::of_node(&files) else { return Ok(None) };
+    if owner.user == geteuid().as_raw() {
+        return Ok(None);
+    }
+
+    let (foreign_records, foreign_data): (Vec<_>, Vec<_>) =
+        files.iter().filter(|file| !owner.can_use(&file.metadata)).partition(|it| it.is_record());
+    let mut to_read = vec![dir];
+    to_read.extend(foreign_records.iter().map(|file| file.path.as_path()));
+
+    let obstacle = match foreign_data.first() {
+        // The owner could not write to this file. The node may well run as root, as containers
+        // often do in a directory of the host's user.
         Some(file) => format!("{} belongs to user {}", file.path.display(), file.metadata.uid()),
-        None => match Switched::to(owner, dir) {
-            Ok(switched) => return Some(switched),
+        None => match Switched::to(owner, &to_read) {
+            Ok(switched) => return Ok(Some(switched)),
             Err(error) => error.to_string(),
         },
     };
 
-    warn!(
-        "this command cannot act as user {} ({obstacle}). If the node runs as that user, run this \
-         afterwards: {}",
-        owner.user,
-        owner.chown_command(dir)
-    );
-    None
+    // A caller who has forgotten `sudo` creates no files.
+    if is_denied(dir, Access::WRITE_OK) {
+        return Ok(None);
+    }
+
+    let problem = format!("this command cannot act as user {} ({obstacle})", owner.user);
+    if let Some(link) = find_foreign_link(dir) {
+        return Err(io::Error::other(format!(
+            "{problem}, so it does not follow the link {}: remove the link",
+            link.display()
+        )));
+    }
+
+    let chown = owner.chown_command(dir);
+    warn!("{problem}. If the node runs as that user, run this afterwards: {chown}");
+    Ok(None)
+}
+
+/// Returns a link that a command would follow, and that root has not created.
+fn find_foreign_link(dir: &Path) -> Option<PathBuf> {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    // The audit log may be on another disk, and no command opens it.
+    let is_opened = |name: &str| name != AUDIT && is_of_node(name);
+
+    entries(dir)
+        .filter(|entry| entry.file_name().to_str().is_some_and(is_opened))
+        .chain(entries(&dir.join(RECOVERING)))
+        .chain(entries(&dir.join(RECOVERED)))
+        .find(|entry| entry.metadata().is_ok_and(|it| it.is_symlink() && it.uid() != ROOT))
+        .map(|entry| entry.path())
+}
+
+/// Warns if root starts a node in the directory of another user. The node keeps its user, because
+/// it may need root's certificates or ports.
+pub fn warn_of_start_as_root(dir: &Path) {
+    // The first start creates the lock file, so this node has always run as root.
+    let is_usual = fs::metadata(dir.join(LOCK_FILE)).is_ok_and(|lock| lock.uid() == ROOT);
+    if !geteuid().is_root() || is_usual {
+        return;
+    }
+
+    if let Some(owner) = Owner::of_node(&node_files(dir)) {
+        warn!(
+            "this node runs as root in a directory of user {}. If you later start the node as \
+             that user, first run: {}",
+            owner.user,
+            owner.chown_command(dir)
+        );
+    }
 }
 
 /// Returns the advice for root, who is about to create a node in a directory that shows no other
@@ -111,10 +179,37 @@ pub(crate) fn advice_for_new_node(dir: &Path) -> Option<String> {
     ))
 }
 
-/// Names a file of the node in `dir` that this process cannot use because another user owns it,
-/// and the remedy. Returns `None` if there is no such file.
-pub fn diagnose(dir: &Path) -> Option<String> {
+/// Explains the failure of a subcommand, if another user owns a file of the node in `dir`.
+pub fn diagnose_command(dir: &Path) -> Option<String> {
+    if getuid().is_root() {
+        return diagnose_start(dir);
+    }
+
+    let mismatch = find_denied(dir)?.describe_mismatch();
+    Some(format!("{mismatch}. Run the command with sudo"))
+}
+
+/// Explains the failure of a start, if another user owns a file of the node in `dir`.
+pub fn diagnose_start(dir: &Path) -> Option<String> {
+    let denied = find_denied(dir)?;
+    let mismatch = denied.describe_mismatch();
+
+    // A `chown` to an operator who starts a service's node by hand would lock the service out.
+    let user = denied.metadata.uid();
+    if user != ROOT {
+        return Some(format!(
+            "{mismatch}. Start the node as user {user}. If the node's user has changed, change \
+             the owner of the directory and its contents"
+        ));
+    }
+
     let caller = Owner { user: geteuid().as_raw(), group: getegid().as_raw() };
+    let chown = caller.chown_command(dir);
+    Some(format!("{mismatch}. If {} is the node's user, run: {chown}", caller.user))
+}
+
+/// Returns a file of the node in `dir` that this process cannot use because another user owns it.
+fn find_denied(dir: &Path) -> Option<NodeFile> {
     let known_files = all_known_files(dir);
 
     // A recursive `chown` of a directory that was named by mistake, such as /var/lib, does harm.
@@ -123,22 +218,21 @@ pub fn diagnose(dir: &Path) -> Option<String> {
         return None;
     }
 
-    let is_denied = |file: &NodeFile, access| {
-        file.metadata.uid() != caller.user
-            && accessat(CWD, &file.path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
+    let is_obstacle = |file: &NodeFile, access| {
+        file.metadata.uid() != geteuid().as_raw() && is_denied(&file.path, access)
     };
-    let denied = node_files(dir)
+    node_files(dir)
         .into_iter()
-        .find(|file| is_denied(file, Access::READ_OK | Access::WRITE_OK))
-        .or_else(|| known_files.into_iter().find(|file| is_denied(file, Access::READ_OK)))?;
+        .find(|file| !file.is_record() && is_obstacle(file, Access::READ_OK | Access::WRITE_OK))
+        .or_else(|| known_files.into_iter().find(|file| is_obstacle(file, Access::READ_OK)))
+}
 
-    Some(format!(
-        "User {0} owns {1}, but this process runs as user {2}. If {2} is the node's user, run: {3}",
-        denied.metadata.uid(),
-        denied.path.display(),
-        caller.user,
-        caller.chown_command(dir)
-    ))
+fn is_denied(path: &Path, access: Access) -> bool {
+    accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
+}
+
+fn is_of_node(name: &str) -> bool {
+    names::moves_with_node(name) || name == LOCK_FILE
 }
 
 /// Lists the entries of `dir` that its node must be able to write, and lastly `dir` itself. Other
@@ -146,7 +240,7 @@ pub fn diagnose(dir: &Path) -> Option<String> {
 fn node_files(dir: &Path) -> Vec<NodeFile> {
     let Some(metadata) = fs::metadata(dir).ok().filter(Metadata::is_dir) else { return Vec::new() };
 
-    let mut files = list(dir, |name| names::moves_with_node(name) || name == LOCK_FILE);
+    let mut files = list(dir, is_of_node);
     files.push(NodeFile { path: dir.to_owned(), metadata });
     files
 }

@@ -19,16 +19,16 @@ pub struct Switched {
 }
 
 impl Switched {
-    /// Switches to `owner`, with access to `dir`. After an error, the thread is unchanged.
-    pub(super) fn to(owner: Owner, dir: &Path) -> io::Result<Self> {
+    /// Switches to `owner`, with access to `to_read`. After an error, the thread is unchanged.
+    pub(super) fn to(owner: Owner, to_read: &[&Path]) -> io::Result<Self> {
         let caller = Self { user: geteuid(), group: getegid(), groups: getgroups()? };
-        assume(owner, dir)?;
+        assume(owner, to_read)?;
         Ok(caller)
     }
 }
 
 #[cfg(target_os = "linux")]
-fn assume(owner: Owner, dir: &Path) -> io::Result<()> {
+fn assume(owner: Owner, to_read: &[&Path]) -> io::Result<()> {
     use rustix::thread::{self, CapabilitySet};
 
     // The user changes last, because that clears the thread's effective capabilities.
@@ -36,9 +36,9 @@ fn assume(owner: Owner, dir: &Path) -> io::Result<()> {
     thread::set_thread_res_gid(None, Gid::from_raw(owner.group), None)?;
     thread::set_thread_res_uid(None, Uid::from_raw(owner.user), None)?;
 
-    // On the host, a container's volume is below a directory that only root may enter. This
-    // capability lets the thread pass through and read, but not write.
-    if dir.canonicalize().is_err() {
+    // On the host, a container's volume is below a directory that only root may enter, and a start
+    // as root leaves records that only root may read. This capability allows both, but no write.
+    if to_read.iter().any(|path| path.canonicalize().and_then(std::fs::File::open).is_err()) {
         let mut capabilities = thread::capabilities(None)?;
         capabilities.effective = CapabilitySet::DAC_READ_SEARCH;
         thread::set_capabilities(None, capabilities)?;
@@ -47,7 +47,7 @@ fn assume(owner: Owner, dir: &Path) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn assume(_: Owner, _: &Path) -> io::Result<()> {
+fn assume(_: Owner, _: &[&Path]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -40,7 +40,7 @@ impl Restoration<'_> {
     pub(crate) fn run(&self, dir: &Tree) -> Result<u64, OfflineError> {
         // The snapshot is opened first, because only the caller may be able to read it.
         let opened = snapshot::open(self.snapshot)?;
-        let _as_owner = ownership::act_as_owner(dir.path());
+        let _as_owner = ownership::act_as_owner(dir.path()).map_err(OfflineError::Disk)?;
 
         let stage = Stage::begin(dir, RESTORING)?;
         let cluster_id = self.create_node(opened, stage.tree())?;

@@ -1,7 +1,7 @@
 //! A node that runs as a service's user, and an operator who works as root.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -181,7 +181,12 @@ fn resolve_gives_its_copy_to_the_owner() {
     fs::write(&marker, "\n").unwrap();
     chown(marker, Some(USER), Some(GROUP)).unwrap();
 
+    // The owner cannot read root's backup, which is no part of the node.
+    let backup = service.data.join("backup");
+    fs::rename(service.path("backup"), &backup).unwrap();
     succeed(&mut service.sudo("resolve --separate", &service.data));
+    fs::remove_file(backup).unwrap();
+
     assert!(service.data.join("before-rejoin-1").exists());
     assert_owned(&service.data);
 }
@@ -200,6 +205,48 @@ fn a_link_in_the_directory_does_not_reach_roots_files() {
     let (_, _, error) = run(&mut service.recover(&service.data));
     assert!(!service.path("outside").exists());
     assert!(error.contains(lock.to_str().unwrap()), "{error}");
+
+    // Now the command has to stay root. It would move the files of a stage into the directory.
+    fs::remove_file(&lock).unwrap();
+    chown(service.data.join("meta"), Some(0), None).unwrap();
+    let stage = service.data.join("recovered");
+    symlink(service.cluster.directory(), &stage).unwrap();
+    lchown(&stage, Some(USER), Some(GROUP)).unwrap();
+
+    let (_, _, error) = run(&mut service.recover(&service.data));
+    assert!(backup.exists());
+    assert!(error.contains(stage.to_str().unwrap()), "{error}");
+}
+
+#[test]
+fn a_start_as_root_warns_and_a_record_that_it_leaves_does_not_spoil_a_recovery() {
+    let mut service = Service::create(&[]);
+
+    let mut node = Process::spawn(&mut service.cluster.command(1));
+    node.wait_for_log("runs as root");
+    let record = service.data.join("revision-time");
+    wait_until("the record", || record.exists());
+    node.kill();
+    follow_advice(&node.log());
+
+    chown(record, Some(0), Some(0)).unwrap();
+    let output = succeed(&mut service.recover(&service.data));
+    assert!(!output.contains("WARN"), "{output}");
+    service.assert_serves();
+}
+
+#[test]
+fn an_operator_who_forgets_sudo_is_not_told_to_take_the_directory() {
+    let service = Service::create(&[]);
+    let operator = "--reuid=54323 --regid=54323 --clear-groups";
+
+    for (command, remedy) in [
+        (service.recover(&service.data), "with sudo".to_owned()),
+        (service.cluster.command(1), format!("Start the node as user {USER}")),
+    ] {
+        let (_, error) = rejected(&mut service.setpriv(operator, &command));
+        assert!(error.contains(&remedy) && !error.contains("chown"), "{error}");
+    }
 }
 
 #[test]
