@@ -62,7 +62,7 @@ impl Options {
         let variables = variables.into_iter().collect();
         match RestoreArguments::split(&arguments) {
             Some(restore) => restore.load(variables),
-            None => Self::load_layers(arguments, variables),
+            None => Self::load_layers(Self::command(), arguments, variables),
         }
     }
 
@@ -72,11 +72,12 @@ impl Options {
     }
 
     pub(super) fn load_layers(
+        parser: clap::Command,
         arguments: Vec<OsString>,
         variables: Vec<(OsString, OsString)>,
     ) -> Result<(Self, Configuration), ConfigurationError> {
         let default_dir = variables.iter().find(|(name, _)| name == DEFAULT_DIR_VARIABLE).cloned();
-        let found = Configuration::load(Self::command(), CONFIG_VARIABLE, arguments, variables)?;
+        let found = Configuration::load(parser, CONFIG_VARIABLE, arguments, variables)?;
         let mut options: Self = found.options()?;
         if let (Some((_, dir)), None) = (default_dir, found.origin("data-dir")) {
             options.node.member.data_dir = dir.into();

@@ -4,9 +4,11 @@
 //! and the start cannot disagree about the member list or the data directory.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::{Args, Parser};
+use clap::builder::Resettable;
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Args, CommandFactory, Parser};
 use flags::{Configuration, ConfigurationError, Origin};
 
 use super::command_line::{
@@ -15,12 +17,14 @@ use super::command_line::{
 use super::options::MemberOptions;
 use super::settings::MemberSettings;
 
-/// The configuration file of the packaged systemd unit.
-const SERVICE_CONFIG: &str = "/etc/kv-server.toml";
+const USAGE: &str = "kv-server restore [OPTIONS] --snapshot <FILE>";
 
-const JOINS: &str = "a member with --join has no member list, so it would be restored as a \
-    separate cluster: give it --node-id and --cluster with all members instead, or leave its data \
-    directory empty and let it join a restored node";
+const JOINS: &str = "--join is not a member list, so each member that is restored with it becomes \
+    a separate cluster: restore every member with --node-id and the complete --cluster, or restore \
+    only one member and let the others join with empty data directories";
+
+const NO_DATA_DIR: &str = "the configuration file has no data-dir, so this restores into \
+    ./kv-data: for the packaged systemd unit, restore with --data-dir /var/lib/kv-server instead";
 
 /// The flags of `restore`.
 #[derive(Clone, Debug, Args)]
@@ -51,10 +55,6 @@ pub struct RestoreOptions {
     /// can become root
     #[arg(long, conflicts_with = "keyring")]
     pub plaintext: bool,
-
-    /// Accept an --initial-cluster with fewer members than the snapshot's cluster had
-    #[arg(long)]
-    pub fewer_members: bool,
 
     /// The first revision of the new cluster.
     #[command(flatten)]
@@ -140,7 +140,8 @@ impl RestoreArguments {
         let default_dir = variable(DEFAULT_DIR_VARIABLE);
 
         let arguments = [&self.own[..1], &self.member].concat();
-        let (mut options, found) = Options::load_layers(arguments, variables)?;
+        let loaded = Options::load_layers(member_parser(), arguments, variables);
+        let (mut options, mut found) = loaded.map_err(|error| self.suggest_own_flag(error))?;
         let (Some(Command::Restore(mut restore)), None) = (own.command, &options.command) else {
             return Err(rejected("restore cannot be combined with another command"));
         };
@@ -150,15 +151,16 @@ impl RestoreArguments {
             restore.token = options.node.cluster_token.clone().unwrap_or_default();
         }
 
-        if !options.node.join.is_empty() {
-            return Err(rejected(&found.explain(JOINS)));
+        match found.origin("join") {
+            Some(Origin::Flag) => return Err(rejected(JOINS)),
+            // This may be the only node to be restored. Its first start checks that.
+            Some(_) => found.warnings.push(found.explain(JOINS)),
+            None => {}
         }
+
         let has_dir = found.origin("data-dir").is_some() || default_dir.is_some();
-        if !has_dir && restore.config.as_deref() == Some(Path::new(SERVICE_CONFIG)) {
-            return Err(rejected(&format!(
-                "{SERVICE_CONFIG} has no data-dir, and the service has its own default: add \
-                 --data-dir, which is /var/lib/kv-server for the packaged unit"
-            )));
+        if !has_dir && restore.config.is_some() {
+            found.warnings.push(NO_DATA_DIR.to_owned());
         }
 
         if !options.node.etcd.etcd_layout {
@@ -170,6 +172,28 @@ impl RestoreArguments {
         options.command = Some(Command::Restore(restore));
         Ok((options, found))
     }
+
+    /// Reports an unknown flag as a mistyped flag of `restore`. The member's parser would suggest
+    /// `--key-file` for `--keyrin`.
+    fn suggest_own_flag(&self, error: ConfigurationError) -> ConfigurationError {
+        if let ConfigurationError::Flags(error) = &error
+            && error.kind() == ErrorKind::UnknownArgument
+            && let Some(flag) = error.get(ContextKind::InvalidArg)
+        {
+            let arguments = self.own.iter().cloned().chain([flag.to_string().into()]);
+            if let Err(error) = Options::try_parse_from(arguments) {
+                return ConfigurationError::Flags(error);
+            }
+        }
+        error
+    }
+}
+
+/// Returns a parser for a part of a node's options. For example, the file may have `cert-file`,
+/// while only the service's command line has the `--key-file` that a start requires.
+fn member_parser() -> clap::Command {
+    let parser = Options::command().mut_args(|flag| flag.requires(Resettable::Reset));
+    parser.mut_arg("advertise", |flag| flag.requires("bind")).override_usage(USAGE)
 }
 
 /// Returns the flags that identify the member, and that neither the typed flags nor the file have.
@@ -260,11 +284,11 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_joined_needs_a_member_list() {
+    fn a_member_list_replaces_the_join_of_a_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "join = 'a:1'\njoin-token = 't'\nreplace = 1\ndata-dir = 'd'").unwrap();
         let config = format!("--config {}", file.path().display());
-        assert!(load(&config, &[]).unwrap_err().contains("separate cluster"));
+        assert!(load("--join a:1", &[]).unwrap_err().contains("separate cluster"));
 
         let flags = format!("{config} --node-id 2 --cluster {THREE}");
         let restore = load(&flags, &[]).unwrap();

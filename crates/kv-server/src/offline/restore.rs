@@ -50,7 +50,6 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         newer_keyring,
         plaintext,
         revision,
-        fewer_members,
         mut start,
         config: _,
     } = options;
@@ -59,7 +58,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
 
     reject_used(&dir)?;
     let (summary, _) = snapshot::check(&file)?;
-    if start == MemberStart::AsEtcd && !fewer_members {
+    if start == MemberStart::AsEtcd {
         reject_incomplete_list(node_id, &members, &summary.profiles)?;
     }
 
@@ -130,8 +129,9 @@ fn reject_incomplete_list(
     }
     Err(OfflineError::Refused(format!(
         "the snapshot's cluster had {} members, but --initial-cluster lists {count}, and members \
-         with different lists become separate clusters: restore each with --initial-cluster={} or, \
-         if the new cluster is to be smaller, add --fewer-members",
+         with different lists become separate clusters: restore each with --initial-cluster={}. \
+         For a smaller cluster, restore with only --data-dir and --node-id={node_id} \
+         --cluster={members} instead of etcd's flags, and start the member with its usual flags",
         old_list.len(),
         old_list.join(",")
     )))

@@ -1,5 +1,6 @@
 //! Nodes that were restored without a member list never serve as separate clusters.
 
+use std::fs;
 use std::path::Path;
 
 use kv_testkit::programs::server;
@@ -76,4 +77,47 @@ fn join_is_rejected_only_at_the_first_start() {
     cluster.restart(1);
     cluster.stop(1);
     cluster.restart_with(1, &join);
+}
+
+#[test]
+fn nodes_that_share_a_file_with_join_become_one_cluster() {
+    let (old, file) = one_with_backup();
+    let mut cluster = Cluster::unstarted(2);
+    let config = cluster.directory().join("node.toml");
+    fs::write(&config, format!("join = '{}'", cluster.contacts(&[1, 2]))).unwrap();
+
+    for node in cluster.numbers() {
+        cluster.set_member_flags(node, &["--config", config.to_str().unwrap()]);
+        let mut restore = server();
+        restore.args(["restore", "--snapshot"]).arg(&file).args(cluster.command(node).get_args());
+        let (code, _, warning) = run(&mut restore);
+        assert!(code == Some(0) && warning.contains("separate cluster"), "{warning}");
+    }
+    cluster.restart(1);
+    assert_is_rejected(&cluster, 2);
+
+    // The rejection ends when the other node is seen to be empty.
+    cluster.stop(1);
+    cluster.wipe(1);
+    cluster.spawn(1);
+    cluster.wait_for_log(1, "waiting");
+    cluster.restart(2);
+    cluster.wait_until_ready(1);
+    assert_eq!(everything(&mut cluster.client_of(1)), everything(&mut old.client()));
+}
+
+#[test]
+fn a_partial_file_is_accepted_and_a_mistyped_flag_is_not() {
+    let (old, file) = one_with_backup();
+    fs::write(old.directory().join("node.toml"), "cert-file = 'node.crt'").unwrap();
+    let mut restore = server();
+    restore.current_dir(old.directory());
+    restore.args(["restore", "--config", "node.toml", "--snapshot"]).arg(file);
+
+    let (code, _, warning) = run(&mut restore);
+    assert!(code == Some(0) && warning.contains("has no data-dir"), "{warning}");
+
+    let (code, _, error) = run(restore.arg("--keyrin"));
+    assert_eq!(code, Some(2));
+    assert!(error.contains("'--keyring'") && error.contains("kv-server restore"), "{error}");
 }

@@ -54,7 +54,20 @@ fn three_members_are_restored_as_one_cluster_or_not_at_all() {
         assert!(error.contains(&format!(",c={}", etcd.peer_url('c'))), "{error}");
         assert!(!etcd.data_dir(name).exists());
     }
-    assert_eq!(run(restore_with_flags(&etcd, 'a', "a").arg("--fewer-members")).0, Some(0));
+
+    // With its address in a native flag, one member is restored alone, and another can join it.
+    for name in "ab".chars() {
+        let mut command = restore(&etcd, name);
+        command.args(["--cluster", &etcd.peer_address(name)]);
+        assert_eq!(run(command.arg("--data-dir").arg(etcd.data_dir(name))).0, Some(0));
+    }
+    etcd.start("a", "abc", &[]);
+    assert!(etcd.rejected('b', "abc", &[]).contains("has data of its own"));
+
+    fs::remove_dir_all(etcd.data_dir('b')).unwrap();
+    etcd.start("b", "abc", &EXISTING);
+    assert!(client(&etcd, 'b').get(b"before").unwrap().reply.is_some());
+    etcd.kill("ab");
 
     for name in "abc".chars() {
         let (_, out, error) = run(&mut restore_with_flags(&etcd, name, "abc"));
