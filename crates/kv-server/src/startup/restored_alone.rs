@@ -9,8 +9,8 @@
 //! the other.
 //!
 //! A silent node does not prevent the start, because it may be started only after this one is
-//! ready, and then asks in turn. That requires its flags to name this node. Where they probably do
-//! not, the start is rejected without asking.
+//! ready, and then asks in turn. That requires its flags to name this node. kubeadm's flags may
+//! not, so one start with etcd's flags is rejected without asking: see [`check_flags`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -81,10 +81,6 @@ fn check_flags(settings: &Settings, earlier_rival: &str) -> Result<(), StartErro
     }
 
     if !settings.contacts.is_empty() {
-        // A list that includes this node is one that all nodes share.
-        if !settings.contacts.contains(&settings.own_address()) {
-            return Err(rejection(settings, "--join", "names only other nodes").into());
-        }
         return check_nodes(settings, "--join", &settings.contacts, earlier_rival);
     }
     Ok(())

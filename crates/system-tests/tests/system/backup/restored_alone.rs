@@ -64,19 +64,17 @@ fn at_most_one_of_three_concurrent_starts_succeeds() {
 }
 
 #[test]
-fn join_is_rejected_only_at_the_first_start() {
+fn join_is_rejected_only_if_the_contact_has_data_of_its_own() {
     let (_old, file) = one_with_backup();
     let mut cluster = Cluster::unstarted(2);
-    let join = ["--join", &cluster.raft_address(2)];
-    restore_alone(&cluster, 1, &file);
+    for (node, contact) in [(1, 2), (2, 1)] {
+        restore_alone(&cluster, node, &file);
+        let contact = cluster.raft_address(contact);
+        cluster.set_member_flags(node, &["--join", &contact]);
+    }
 
-    cluster.set_member_flags(1, &join);
-    assert_is_rejected(&cluster, 1);
-
-    cluster.set_member_flags(1, &[]);
     cluster.restart(1);
-    cluster.stop(1);
-    cluster.restart_with(1, &join);
+    assert_is_rejected(&cluster, 2);
 }
 
 #[test]
