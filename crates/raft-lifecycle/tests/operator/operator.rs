@@ -185,6 +185,11 @@ impl Operator {
     fn mount(&mut self, at: usize, volume: Volume) -> Volume {
         self.world.trace(at, || format!("gets the volume {volume:?}"));
         self.world.stop(at);
+
+        // `resolve` writes to the volume, so a confirmation moves with the volume.
+        if volume.marks.resolution == Some(Resolution::Rejoin) {
+            self.world.oracle.confirmed.insert(at);
+        }
         std::mem::replace(&mut self.world.machines[at].volume, volume)
     }
 
