@@ -61,6 +61,11 @@ fn the_rarest_cases_do_no_other_harm() {
 }
 
 #[test]
+fn members_whose_changed_flags_misplace_each_other_are_no_intact_majority() {
+    assert_eq!(Operator::new(7_001_876, false).run(), Ok(()));
+}
+
+#[test]
 fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
     for seed in 0..2000 {
         if let Err(violation) = Operator::new(seed, false).install_carefully() {

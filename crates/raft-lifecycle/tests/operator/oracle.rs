@@ -97,6 +97,8 @@ pub(crate) struct Oracle {
     versions: BTreeMap<DirectoryId, u64>,
     /// The flags with which each directory was first started.
     first_flags: BTreeMap<DirectoryId, Flags>,
+    /// The directories that were also started with another list of members.
+    relisted: BTreeSet<DirectoryId>,
     /// The founders that could have known better, and why.
     careless: BTreeMap<DirectoryId, &'static str>,
     /// The directories that were started from an old copy, or changed in two places.
@@ -138,7 +140,12 @@ impl Oracle {
     }
 
     pub(crate) fn started(&mut self, machine: &Machine) {
-        self.first_flags.entry(machine.log().directory).or_insert_with(|| machine.flags().clone());
+        let directory = machine.log().directory;
+        let first = self.first_flags.entry(directory).or_insert_with(|| machine.flags().clone());
+        if first.list != machine.flags().list {
+            self.relisted.insert(directory);
+        }
+
         self.note_if_old(machine.log());
     }
 
@@ -509,7 +516,18 @@ impl Oracle {
                     && self.first_flags[&log.directory].list == machine.flags().list
             })
         };
-        let intact: Vec<usize> = (0..machines.len()).filter(is_intact).collect();
+        let in_place: Vec<usize> = (0..machines.len()).filter(is_intact).collect();
+
+        // A flag that has changed outranks the record, even if the flag has only changed back.
+        let misplaces = |at: usize, peer: usize| {
+            differ(machines[at].flags().list.get(&machines[peer].log().id), Some(&address(peer)))
+        };
+        let is_misled = |at: usize| {
+            self.relisted.contains(&machines[at].log().directory)
+                && in_place.iter().any(|&it| it != at && misplaces(at, it) && misplaces(it, at))
+        };
+
+        let intact: Vec<usize> = in_place.iter().copied().filter(|at| !is_misled(*at)).collect();
         let has = |id| intact.iter().any(|at| machines[*at].log().id == id);
         (history.is_sound() && history.state.is_majority(has)).then_some(intact)
     }
