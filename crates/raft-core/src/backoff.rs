@@ -12,8 +12,8 @@
 //!    [`HALF_LIFE`] in which the configured timeout would have been long enough.
 //!
 //! A timeout that causes no election counts when the leader turns out to be alive. So a follower or
-//! a learner on a jittery link backs off, and a partitioned node does not. Read leases, and the
-//! promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
+//! a learner on a jittery link backs off, and a long partition counts only once. Read leases, and
+//! the promise that they rely on, always use the configured timeout: see [`lease`](crate::lease).
 
 use core::time::Duration;
 

@@ -48,6 +48,7 @@ impl Raft {
         self.now = origin;
         self.election_timer.normalise();
         self.backoff = Backoff::default();
+        self.has_timed_out = false;
         self.term_write_since = None;
         self.leader_heard_at = self.leader_heard_at.map(|_| origin);
         self.recovery.forget_times();
