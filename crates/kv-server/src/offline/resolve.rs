@@ -17,7 +17,7 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     let (resolution, effect) = if options.rejoin {
         (Resolution::Rejoin, "will rejoin the cluster that claims it")
     } else {
-        (Resolution::Separate, "will ignore clusters that its flags do not list")
+        (Resolution::Separate, "will stay separate from the other cluster")
     };
     // Its own authority is not that of its cluster.
     if options.rejoin && !dir.join(META_FILE).exists() && secure::has_only_own_authority(dir) {

@@ -129,8 +129,8 @@ fn reject_incomplete_list(
     }
     Err(OfflineError::Refused(format!(
         "the snapshot's cluster had {} members, but --initial-cluster lists {count}, and members \
-         with different lists become separate clusters: restore each with --initial-cluster={}. \
-         For a smaller cluster, restore with only --data-dir and --node-id={node_id} \
+         with different lists become separate clusters: restore each with --initial-cluster={} \
+         instead. For a smaller cluster, restore with only --data-dir and --node-id={node_id} \
          --cluster={members} instead of etcd's flags, and start the member with its usual flags",
         old_list.len(),
         old_list.join(",")
