@@ -66,6 +66,13 @@ fn members_whose_changed_flags_misplace_each_other_are_no_intact_majority() {
 }
 
 #[test]
+fn a_moved_or_rolled_back_volume_may_return_to_its_own_cluster() {
+    for seed in [1_034_079, 1_070_790] {
+        assert_eq!(Operator::new(seed, false).run(), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_fresh_installation_founds_one_cluster_in_every_start_order() {
     for seed in 0..2000 {
         if let Err(violation) = Operator::new(seed, false).install_carefully() {

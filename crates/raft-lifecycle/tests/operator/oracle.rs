@@ -220,6 +220,14 @@ impl Oracle {
         if !flags.contacts.is_empty() || self.confirmed.contains(&at) {
             return Ok(());
         }
+
+        // An early copy of a member's own directory is empty too, and may predate a new name.
+        let directory = machines[at].log().directory;
+        let is_member = self.histories[number].holders.get(&id) == Some(&directory);
+        if is_member && self.rolled_back.contains(&directory) {
+            return Ok(());
+        }
+
         let name = state.members.get(&id).and_then(|member| member.name.as_ref());
         let is_other = differ(flags.intent.token, self.histories[number].token)
             || differ(flags.intent.name.as_ref(), name);
