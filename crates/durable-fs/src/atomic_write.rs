@@ -43,7 +43,7 @@ impl<'a> AtomicWrite<'a> {
     pub fn unique_temporary(self) -> Self {
         // The standard library seeds the hasher from the operating system.
         let number = RandomState::new().build_hasher().finish();
-        let temporary = self.path.with_added_extension(format!("{number:016x}.tmp"));
+        let temporary = self.path.with_added_extension(format!("{number:016x}.new"));
         Self { temporary, ..self }
     }
 
