@@ -80,7 +80,8 @@ fn contents(
     let of_nodes = all.iter().map(|it| &it.nodes.0).chain(saved.keyring.provisional.values());
     let lists = all.iter().map(|it| issue::revocation_list(it));
     let hosts: Vec<_> = facts.hosts.iter().cloned().collect();
-    let (tls, credentials) = (Path::new(TLS), Path::new(CREDENTIALS));
+    let tls = Path::new(TLS);
+    let credentials = Path::new(CREDENTIALS);
     let mut files = vec![
         (tls.join(names::NODE_CA), of_nodes.map(String::as_str).collect()),
         (tls.join(names::CLIENT_CA), all.iter().map(|it| &*it.clients.0).collect()),

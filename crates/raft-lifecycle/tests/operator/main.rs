@@ -25,7 +25,8 @@ fn seeds(default: Range<u64>) -> Range<u64> {
 
 #[test]
 fn a_careless_operator_does_only_the_harm_that_no_node_can_detect() {
-    let (seeds, mut reached) = (seeds(0..3000), BTreeMap::<_, (u64, u64)>::new());
+    let seeds = seeds(0..3000);
+    let mut reached = BTreeMap::<_, (u64, u64)>::new();
     let count = seeds.end - seeds.start;
     for seed in seeds {
         let mut operator = Operator::new(seed, count == 1);
