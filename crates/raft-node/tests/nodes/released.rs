@@ -2,8 +2,9 @@
 //! `tests/released/README.md` lists the commands that wrote them.
 
 use std::collections::BTreeMap;
-use std::process::Command;
+use std::fs::File;
 
+use flate2::read::GzDecoder;
 use raft_node::{Node, RequestError, Typed, TypedState};
 use serde::{Deserialize, Serialize};
 
@@ -48,10 +49,10 @@ fn deposit(account: &str, amount: u64) -> Order {
 /// Returns a stopped cluster with the sample's directory and `backup`.
 fn unpack(version: &str) -> Cluster<Typed<Bank>> {
     let cluster = Cluster::unstarted(1, |_| Typed::new(Bank::default()));
-    let sample = format!("{SAMPLES}/typed-{version}.tar.gz");
-    let unpacked =
-        Command::new("tar").args(["-xzf", &sample, "-C"]).arg(cluster.dir.path()).status();
-    assert!(unpacked.expect("tar runs").success());
+    let sample = File::open(format!("{SAMPLES}/typed-{version}.tar.gz")).unwrap();
+
+    // Until its exec, a child process would hold the directory locks of all concurrent tests.
+    tar::Archive::new(GzDecoder::new(sample)).unpack(cluster.dir.path()).unwrap();
     cluster
 }
 
