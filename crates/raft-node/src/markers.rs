@@ -29,7 +29,7 @@ pub const SUPERSEDED: &str = "superseded";
 pub const RECOVERED_FROM: &str = "recovered-from";
 /// The file with the recoveries of other members that have suspended this node.
 pub const SUPERSEDED_BY: &str = "superseded-by";
-/// The file with the [`FormerMembers`] of an emptied node.
+/// The file with the [`FormerMembers`](raft_lifecycle::FormerMembers) of an emptied node.
 pub const FORMER_MEMBERS: &str = "former-members";
 
 /// Reads and writes the markers of one data directory. Every change is durable on return.
