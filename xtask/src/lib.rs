@@ -6,4 +6,5 @@
 
 pub mod failure;
 pub mod releases;
+pub mod toolchain;
 pub mod workspace;

@@ -100,7 +100,11 @@ pub fn target_directory() -> Result<PathBuf, Failure> {
 
 /// Returns a cargo command that runs at the root of the workspace.
 pub fn cargo(args: &[&str]) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    at_root(Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into())), args)
+}
+
+/// Prepares a `command` whose program is some cargo to run at the root of the workspace.
+pub(crate) fn at_root(mut command: Command, args: &[&str]) -> Command {
     command.args(args).current_dir(root());
 
     // A relative path refers to the user's working directory.
