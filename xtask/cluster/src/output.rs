@@ -45,16 +45,7 @@ pub(crate) fn say(text: &str) {
 /// Formats a command so that it can be pasted into a shell.
 pub(crate) fn command_line(command: &Command) -> String {
     let words = iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| quoted(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
-}
-
-/// Quotes a word for a shell if necessary.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    words.map(|word| flags::shell_word(&word.to_string_lossy())).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -77,13 +68,5 @@ mod tests {
         let rest = next_line(&mut stream).expect("memory does not fail");
         assert_eq!(rest.map(|line| line.len()), Some(70_000 - 65_536));
         assert_eq!(next_line(&mut stream).expect("memory does not fail"), None);
-    }
-
-    #[test]
-    fn words_are_quoted_where_a_shell_needs_it() {
-        assert_eq!(quoted("1=127.0.0.1:8080,2=b"), "1=127.0.0.1:8080,2=b");
-        assert_eq!(quoted("a b"), "'a b'");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-        assert_eq!(quoted(""), "''");
     }
 }

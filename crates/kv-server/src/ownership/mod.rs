@@ -278,7 +278,5 @@ fn list(dir: &Path, is_selected: fn(&str) -> bool) -> Vec<NodeFile> {
 fn chown_argument(dir: &Path) -> String {
     let resolved = fs::canonicalize(dir).or_else(|_| std::path::absolute(dir));
     let text = resolved.as_deref().unwrap_or(dir).display().to_string();
-
-    let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    flags::shell_word(&text)
 }
