@@ -31,7 +31,7 @@ pub use origins::Origins;
 pub(crate) use place::is_anywhere;
 pub(crate) use restore::{MemberStart, RestoreArguments, RestoreOptions, flag_name};
 pub use settings::Settings;
-pub(crate) use settings::{DEFAULT_BIND, MemberSettings, SettingsError, state_file};
+pub(crate) use settings::{MemberSettings, SettingsError, state_file};
 pub(crate) use timing::{Timing, TimingMode};
 pub(crate) use tls::ClientPortTls;
 pub(crate) use tls::{Automatic, NODE_HOST, automatic_files};

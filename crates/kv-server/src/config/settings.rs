@@ -174,7 +174,7 @@ impl From<TimingError> for SettingsError {
 }
 
 /// The address at which a node listens without flags.
-pub(crate) const DEFAULT_BIND: &str = "127.0.0.1:8080";
+const DEFAULT_BIND: &str = "127.0.0.1:8080";
 
 /// Longer than the resolver of the operating system usually takes.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_mins(1);

@@ -20,6 +20,7 @@
 mod inspect;
 pub(crate) mod names;
 pub(crate) mod optional;
+pub(crate) mod restored_alone;
 pub(crate) mod set_aside;
 mod stage;
 

@@ -8,6 +8,8 @@
 
 use std::io::{self, Write};
 
+use addresses::Address;
+use flags::shell_word;
 use kv_node::members::Members;
 use kv_proto::MemberProfiles;
 use raft_storage::Tree;
@@ -15,6 +17,7 @@ use raft_storage::Tree;
 use super::{OfflineError, snapshot};
 use crate::config::{MemberSettings, MemberStart, RestoreOptions};
 use crate::data_dir::names::RESTORED_ALONE;
+use crate::data_dir::restored_alone::RestoredAlone;
 use crate::offline::new_cluster::restore::{Restoration, reject_used};
 use crate::ownership;
 use crate::secure::FirstKeyring;
@@ -72,6 +75,8 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     };
     let first_keyring = first_keyring.transpose().map_err(OfflineError::Refused)?;
 
+    let record = record_for_first_start(summary.timeline, &summary.profiles).to_string();
+    let records_if_alone = [(RESTORED_ALONE, record.as_bytes())];
     let restoration = Restoration {
         snapshot: &file,
         summary: &summary,
@@ -80,7 +85,7 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         token: &token,
         bump_revision: revision.bump_revision,
         keyring: first_keyring.as_ref(),
-        records: if is_alone { &[(RESTORED_ALONE, &[])] } else { &[] },
+        records: if is_alone { &records_if_alone } else { &[] },
     };
     let ownership_advice = ownership::advice_for_new_node(&dir);
     let cluster_id = restoration.run(&Tree::new(&dir))?;
@@ -106,6 +111,17 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
     Ok(print_next_steps(node_id, &members, &start, out)?)
 }
 
+fn record_for_first_start(old_timeline: Option<u64>, old: &MemberProfiles) -> RestoredAlone {
+    let addresses = old.0.values().filter_map(|profile| address_of(profile.peer_urls.first()?));
+    let old_members = addresses.map(|address| address.to_string()).collect();
+    RestoredAlone { old_timeline, old_members, rival: None }
+}
+
+fn address_of(peer_url: &str) -> Option<Address> {
+    let (_scheme, address) = peer_url.split_once("://")?;
+    address.trim_end_matches('/').parse().ok()
+}
+
 /// etcd reads `--initial-cluster` only at the first start, so installers such as kubeadm leave it
 /// without the members that were added later. A copy at another address may have any size.
 fn reject_incomplete_list(
@@ -117,9 +133,7 @@ fn reject_incomplete_list(
     let mut was_member = false;
     for profile in old.0.values().filter(|profile| !profile.name.is_empty()) {
         let Some(url) = profile.peer_urls.first() else { continue };
-        let address =
-            url.split_once("://").and_then(|(_, it)| it.trim_end_matches('/').parse().ok());
-        was_member |= address.as_ref() == members.address(node_id);
+        was_member |= address_of(url).as_ref() == members.address(node_id);
         old_list.push(format!("{}={url}", profile.name));
     }
 
@@ -165,16 +179,6 @@ fn print_next_steps(
     }
 }
 
-/// Quotes a word only if a shell would change it, so that scripts can split an ordinary command at
-/// its spaces.
-fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_=,.:/@+%[]".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use kv_proto::MemberProfile;
@@ -192,11 +196,5 @@ mod tests {
         assert!(check("a:1").unwrap_err().to_string().contains("=a=https://a:1,b=https://b:1 "));
         assert!(check("a:1,replacement:1").is_ok());
         assert!(check("drill:1").is_ok());
-    }
-
-    #[test]
-    fn the_start_command_is_quoted_for_a_shell() {
-        let words = ["1=a:1,2=b:1", "ann's data", ""].map(shell_word);
-        assert_eq!(words, ["1=a:1,2=b:1", r"'ann'\''s data'", "''"]);
     }
 }

@@ -9,8 +9,7 @@
 //! the other.
 //!
 //! A silent node does not prevent the start, because it may be started only after this one is
-//! ready, and then asks in turn. That requires its flags to name this node. kubeadm's flags may
-//! not, so one start with etcd's flags is rejected without asking: see [`check_flags`].
+//! ready, and then asks in turn.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,14 +19,14 @@ use addresses::Address;
 use durable_fs::{AtomicWrite, path_error};
 use kv_node::members::Members;
 use log::warn;
-use raft_lifecycle::Response;
+use raft_lifecycle::{Response, Roster};
 use raft_net_tcp::{RequestsError, inquire_all};
 use raft_node::life_cycle::Markers;
-use raft_storage::FileDisk;
 
 use super::StartError;
-use crate::config::{DEFAULT_BIND, Settings};
+use crate::config::Settings;
 use crate::data_dir::names::RESTORED_ALONE;
+use crate::data_dir::restored_alone::RestoredAlone;
 
 /// How often a starting node is asked, and the pause in between. An empty node responds that it is
 /// starting only until it has inspected its directory.
@@ -37,7 +36,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum timeout of each step of an inquiry, so that a slow node is not taken for absent.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A listed node that will not join, with its address.
+/// A node that will not join, with its address.
 enum Rival {
     Serving(String),
     /// The node is opening its data, or has another CA.
@@ -51,86 +50,71 @@ pub(super) fn check(settings: &Settings) -> Result<(), StartError> {
     if !file.exists() {
         return Ok(());
     }
-    let earlier_rival =
-        fs::read_to_string(&file).map_err(|error| path_error("read", &file, error))?;
+    let text = fs::read_to_string(&file).map_err(|error| path_error("read", &file, error))?;
 
     // Version 0.2.0 leaves the file in place, and may have added members since the restore.
     let has_grown = Markers::new(&settings.data_dir).has_met_others();
     if !has_grown && !settings.etcd.force_new_cluster {
-        check_flags(settings, &earlier_rival)?;
+        check_other_nodes(settings, RestoredAlone::parse(&text))?;
     }
 
     fs::remove_file(&file).map_err(|error| path_error("remove", &file, error))?;
     Ok(durable_fs::sync_directory(&settings.data_dir)?)
 }
 
-fn check_flags(settings: &Settings, earlier_rival: &str) -> Result<(), StartError> {
-    let listed = settings.listed.iter().flat_map(Members::iter);
-    let listed: Vec<_> = listed.map(|(_, address)| address.clone()).collect();
-    if listed.len() > 1 {
-        return check_nodes(settings, "--cluster", &listed, earlier_rival);
+fn check_other_nodes(settings: &Settings, mut record: RestoredAlone) -> Result<(), StartError> {
+    let others = other_nodes(settings, &record);
+    if others.is_empty() {
+        return Ok(());
     }
 
-    if !settings.initial_peers.is_empty() {
-        // Under kubeadm, no member lists those that were added after it. `restore` detects such
-        // lists, unless it was told nothing about the member.
-        if was_restored_without_address(settings)? {
-            return Err(rejection(settings, "--initial-cluster", "lists other members").into());
-        }
-        return check_nodes(settings, "--initial-cluster", &settings.initial_peers, earlier_rival);
-    }
-
-    if !settings.contacts.is_empty() {
-        return check_nodes(settings, "--join", &settings.contacts, earlier_rival);
-    }
-    Ok(())
-}
-
-fn was_restored_without_address(settings: &Settings) -> Result<bool, StartError> {
-    let identity = raft_storage::identity(&FileDisk::existing(&settings.data_dir)?)?;
-    let members = identity.and_then(|identity| identity.description.parse::<Members>().ok());
-    let mut members = members.iter().flat_map(Members::iter);
-    Ok(members.any(|(_, address)| address.to_string() == DEFAULT_BIND))
-}
-
-/// Asks the `nodes` that `flag` lists.
-fn check_nodes(
-    settings: &Settings,
-    flag: &str,
-    nodes: &[Address],
-    earlier_rival: &str,
-) -> Result<(), StartError> {
-    let reject = |address: &str| {
-        rejection(settings, flag, &format!("lists {address}, which has data of its own"))
-    };
-
-    match find_rival(settings, nodes, earlier_rival) {
+    match find_rival(settings, others, &record) {
         Some(Rival::Serving(address)) => {
-            // A supervisor keeps retrying, and must not succeed while the rival restarts.
-            let file = settings.data_dir.join(RESTORED_ALONE);
-            AtomicWrite::new(file, 0o600).write(address.as_bytes())?;
-            Err(format!(
+            let message = format!(
                 "{}. {address} may have accepted writes: to keep them, empty only this node's \
                  directory instead, and let this node join",
-                reject(&address)
-            )
-            .into())
+                rejection(settings, &address)
+            );
+
+            // A supervisor keeps retrying, and must not succeed while the rival restarts.
+            record.rival = Some(address);
+            let file = settings.data_dir.join(RESTORED_ALONE);
+            AtomicWrite::new(file, 0o600).write(record.to_string().as_bytes())?;
+            Err(message.into())
         }
-        Some(Rival::Possible(address)) => Err(reject(&address).into()),
+        Some(Rival::Possible(address)) => Err(rejection(settings, &address).into()),
         None => {
             warn!(
-                "this node was restored as the only member of its cluster: the other nodes of \
-                 {flag} must join it with empty data directories"
+                "this node was restored as the only member of its cluster: the other nodes must \
+                 join it with empty data directories"
             );
             Ok(())
         }
     }
 }
 
-fn find_rival(settings: &Settings, nodes: &[Address], earlier_rival: &str) -> Option<Rival> {
-    let mut others: BTreeSet<_> = nodes.iter().map(Address::to_string).collect();
-    others.remove(&settings.own_address().to_string());
-    let old_cluster = settings.listed.as_ref().map(Members::cluster_id);
+/// Returns the Raft addresses of the nodes that may have been restored in the same way.
+fn other_nodes(settings: &Settings, record: &RestoredAlone) -> BTreeSet<String> {
+    let listed = settings.listed.iter().flat_map(Members::iter).map(|(_, address)| address);
+    let in_flags = listed.chain(&settings.initial_peers).chain(&settings.contacts);
+    let mut nodes: BTreeSet<_> = in_flags.map(Address::to_string).collect();
+
+    // Under kubeadm, no member's flags list the members that were added later. A copy at another
+    // address must not contact the original cluster.
+    let own_address = settings.own_address().to_string();
+    if record.old_members.contains(&own_address) {
+        nodes.extend(record.old_members.iter().cloned());
+    }
+
+    nodes.remove(&own_address);
+    nodes
+}
+
+fn find_rival(
+    settings: &Settings,
+    mut others: BTreeSet<String>,
+    record: &RestoredAlone,
+) -> Option<Rival> {
     let timing = raft_node::network_timing(settings.timing.heartbeat_interval);
     let timeout = timing.connect_timeout.max(MIN_TIMEOUT);
 
@@ -138,12 +122,13 @@ fn find_rival(settings: &Settings, nodes: &[Address], earlier_rival: &str) -> Op
         let mut undecided = BTreeSet::new();
         for (address, response) in inquire_all(others, &settings.tls.security(), timeout) {
             match response {
-                // A node of the cluster in the flags was not restored, and has yet to be emptied.
-                Ok(Response::Running(node)) if Some(node.cluster_id) != old_cluster => {
+                Ok(Response::Running(node)) if !is_of_old_cluster(&node, settings, record) => {
                     return Some(Rival::Serving(address));
                 }
                 Ok(Response::Starting) => _ = undecided.insert(address),
-                Err(_) if address == earlier_rival => return Some(Rival::Serving(address)),
+                Err(_) if record.rival.as_ref() == Some(&address) => {
+                    return Some(Rival::Serving(address));
+                }
                 // Without --keyring, each restore has created a CA of its own.
                 Err(RequestsError::Tls(_)) if settings.is_secure() => _ = undecided.insert(address),
                 _ => {}
@@ -159,12 +144,20 @@ fn find_rival(settings: &Settings, nodes: &[Address], earlier_rival: &str) -> Op
     others.pop_first().map(Rival::Possible)
 }
 
-fn rejection(settings: &Settings, flag: &str, conflict: &str) -> String {
+/// Returns true for a node that was not restored, and has yet to be emptied.
+fn is_of_old_cluster(node: &Roster, settings: &Settings, record: &RestoredAlone) -> bool {
+    let cluster_of_flags = settings.listed.as_ref().map(Members::cluster_id);
+    let has_old_timeline = node.timeline.is_some() && node.timeline == record.old_timeline;
+    has_old_timeline || cluster_of_flags == Some(node.cluster_id)
+}
+
+fn rejection(settings: &Settings, rival: &str) -> String {
     format!(
-        "{} was restored as the only member of its cluster, but {flag} {conflict}, so this node \
-         would serve as a separate cluster. If this is the only restored node, start it once \
-         without {flag}, and then add the others. Otherwise stop all members, move their data \
-         directories away, and run 'kv-server restore' on each with the complete member list",
-        settings.data_dir.display()
+        "{} was restored as the only member of its cluster, but the node at {rival} has data of \
+         its own, so this node would serve as a separate cluster. If that node is unrelated or \
+         gone, delete {} and start again. Otherwise stop all members, move their data directories \
+         away, and run 'kv-server restore' on each with the complete member list",
+        settings.data_dir.display(),
+        settings.data_dir.join(RESTORED_ALONE).display()
     )
 }

@@ -178,6 +178,35 @@ fn without_automatic_rejoins_an_emptied_member_waits_until_it_is_resolved() {
     etcd.wait_until_serving("b");
 }
 
+/// The flags of kubeadm's first member list no other member, so only its policy makes it wait.
+#[test]
+fn after_a_recovery_an_emptied_first_member_that_never_bootstraps_waits_until_it_is_added() {
+    let spawn_first = |etcd: &mut AsEtcd, initial: &str, flags: &[&str]| {
+        let mut command = etcd.command('a', initial);
+        command.args(flags).env("KV_BOOTSTRAP", "never").env("KV_AUTO_REJOIN", "false");
+        etcd.spawn_as('a', command);
+    };
+
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &[]);
+    etcd.start("b", "ab", &EXISTING);
+    wait_for("its vote", || etcd.members('b').iter().all(|it| !it.is_learner).then_some(()));
+    etcd.kv('b').put("k", "v").unwrap();
+
+    etcd.kill("ab");
+    etcd.start("b", "ab", &["--force-new-cluster"]);
+    fs::remove_dir_all(etcd.data_dir('a')).unwrap();
+    spawn_first(&mut etcd, "a", &[]);
+    etcd.wait_for_log('a', "no running cluster lists it");
+    etcd.kill("a");
+
+    let add = MemberAddRequest { peer_urls: vec![etcd.peer_url('a')], is_learner: false };
+    etcd.grpc('b').call::<MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add).unwrap();
+    spawn_first(&mut etcd, "ab", &EXISTING);
+    etcd.wait_until_serving("a");
+    assert_eq!(&*etcd.kv('a').get("k").unwrap().unwrap().value, b"v");
+}
+
 #[test]
 fn a_forced_cluster_has_no_member_that_was_added_and_never_started() {
     let mut etcd = AsEtcd::new();

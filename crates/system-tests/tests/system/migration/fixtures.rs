@@ -101,6 +101,12 @@ impl AsEtcd {
         }
     }
 
+    /// Starts a member with a changed [`Self::command`], without waiting for it.
+    #[track_caller]
+    pub(super) fn spawn_as(&mut self, name: char, command: Command) {
+        self.cluster.spawn_as(node(name), command);
+    }
+
     /// Starts members concurrently, and waits until they serve.
     #[track_caller]
     pub(super) fn start(&mut self, names: &str, initial: &str, flags: &[&str]) {

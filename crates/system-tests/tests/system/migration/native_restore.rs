@@ -31,22 +31,50 @@ fn restore_with_flags(etcd: &AsEtcd, name: char, initial: &str) -> Command {
     command
 }
 
-#[test]
-fn three_members_are_restored_as_one_cluster_or_not_at_all() {
+fn three_with_backup() -> AsEtcd {
     let mut etcd = AsEtcd::new();
     etcd.start("abc", "abc", &[]);
     wait_until("all names", || etcd.members('a').iter().all(|member| member.name.len() == 1));
     client(&etcd, 'a').put(b"before", b"").unwrap();
     let backup = download(&client(&etcd, 'a'), BackupOptions::default());
     fs::write(etcd.directory().join("backup"), backup).unwrap();
-    etcd.kill("abc");
+    etcd
+}
 
-    // Without the member list, no member starts.
-    for name in "abc".chars() {
-        let (code, _, error) = run(restore(&etcd, name).arg("--data-dir").arg(etcd.data_dir(name)));
-        assert_eq!(code, Some(0), "{error}");
-        assert!(etcd.rejected(name, "abc", &[]).contains("would serve as a separate cluster"));
+fn restore_without_flags(etcd: &AsEtcd, name: char) {
+    let (code, _, error) = run(restore(etcd, name).arg("--data-dir").arg(etcd.data_dir(name)));
+    assert_eq!(code, Some(0), "{error}");
+}
+
+#[test]
+fn of_the_members_that_were_restored_without_flags_only_the_first_to_start_serves() {
+    let mut etcd = three_with_backup();
+    etcd.kill("ab");
+
+    // The old member that still runs does not prevent the start.
+    restore_without_flags(&etcd, 'b');
+    etcd.start("b", "abc", &[]);
+    etcd.kill("c");
+
+    // As under kubeadm, the first member's flags do not name the node that serves.
+    for (name, initial) in [('a', "a"), ('c', "abc")] {
+        restore_without_flags(&etcd, name);
+        assert!(etcd.rejected(name, initial, &[]).contains("would serve as a separate cluster"));
     }
+
+    // Both remedies of the message work.
+    fs::remove_dir_all(etcd.data_dir('c')).unwrap();
+    etcd.start("c", "abc", &EXISTING);
+    assert!(client(&etcd, 'c').get(b"before").unwrap().reply.is_some());
+
+    fs::remove_file(etcd.data_dir('a').join("restored-alone")).unwrap();
+    etcd.start("a", "a", &[]);
+}
+
+#[test]
+fn three_members_are_restored_as_one_cluster_or_not_at_all() {
+    let mut etcd = three_with_backup();
+    etcd.kill("abc");
 
     // Each manifest of kubeadm lists only the members that existed when it was written.
     for (name, initial) in [('a', "a"), ('b', "ab")] {
