@@ -1,11 +1,11 @@
-//! The released versions, and their sources in the history of the repository.
+//! The released versions: extracts their sources from the repository's history, and builds them.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::failure::{Context, Failure};
-use crate::workspace::{self, succeed};
+use crate::workspace::{self, Profile, succeed};
 
 /// The commit of the latest release. `crates/system-tests/src/released.rs` describes all of them.
 pub const LATEST: &str = "07a055ed";
@@ -32,6 +32,41 @@ pub fn unpack(commit: &str, name: &str) -> Result<PathBuf, Failure> {
     succeed(git(&["archive", commit, "--output"]).arg(&archive))?;
     succeed(Command::new("tar").arg("-xf").arg(&archive).current_dir(&copy))?;
     Ok(copy)
+}
+
+/// Builds binaries from the `copy` of a release, into its `target/debug`.
+pub fn build(copy: &Path, binaries: &[&str]) -> Result<(), Failure> {
+    // With the profile, features and build directory of the tests, the dependencies that both
+    // versions have are already compiled.
+    write_manifest(copy, &read_manifest(copy)?)?;
+    let mut build = Profile::Test.build_command(binaries);
+    build.args(["--locked", "--features", "raft-core/serde"]).env("CARGO_INCREMENTAL", "0");
+
+    // Optimising the release's own crates would take longer than the tests gain from it.
+    let target = workspace::target_directory()?;
+    workspace::share_dependencies(&mut build, &target, copy, "-Copt-level=0 -Cdebuginfo=0")?;
+    succeed(&mut build)
+}
+
+pub fn read_manifest(directory: &Path) -> Result<String, Failure> {
+    let path = directory.join("Cargo.toml");
+    fs::read_to_string(&path).context(|| format!("cannot read {}", path.display()))
+}
+
+/// Writes the manifest of a copy, with the profiles of this workspace instead of its own.
+pub fn write_manifest(copy: &Path, manifest: &str) -> Result<(), Failure> {
+    let current = read_manifest(workspace::root())?;
+    let (rest, _) = split_at_profiles(manifest);
+    let (_, profiles) = split_at_profiles(&current);
+
+    let path = copy.join("Cargo.toml");
+    fs::write(&path, [rest, profiles].concat())
+        .context(|| format!("cannot write {}", path.display()))
+}
+
+/// The profiles are the last sections of the workspace's manifest.
+fn split_at_profiles(manifest: &str) -> (&str, &str) {
+    manifest.split_at(manifest.find("\n[profile.").unwrap_or(manifest.len()))
 }
 
 fn git(args: &[&str]) -> Command {

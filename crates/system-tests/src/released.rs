@@ -2,12 +2,11 @@
 //! compiles code that was written for their libraries with the current ones.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use xtask::failure::{Context, Failure};
-use xtask::releases;
-use xtask::workspace::{self, Profile, Programs, source_path, succeed};
+use xtask::releases::{self, read_manifest, write_manifest};
+use xtask::workspace::{self, Programs, source_path, succeed};
 
 /// A released version. Its nodes must work in one cluster with current ones, and programs that were
 /// written for its libraries must still compile.
@@ -155,16 +154,7 @@ pub(crate) fn programs(release: &Release) -> Result<Programs, Failure> {
             .context(|| format!("cannot write {}", typed_node.display()))?;
     }
 
-    // With the profile, features and build directory of the tests, the dependencies that both
-    // versions have are already compiled.
-    write_manifest(&copy, &read_manifest(&copy)?)?;
-    let mut build = Profile::Test.build_command(&binaries);
-    build.args(["--locked", "--features", "raft-core/serde"]).env("CARGO_INCREMENTAL", "0");
-
-    // Optimising the release's own crates would take longer than the tests gain from it.
-    let target = workspace::target_directory()?;
-    workspace::share_dependencies(&mut build, &target, &copy, "-Copt-level=0 -Cdebuginfo=0")?;
-    succeed(&mut build)?;
+    releases::build(&copy, &binaries)?;
     Ok(programs)
 }
 
@@ -215,25 +205,4 @@ fn with_current_libraries(release: &Release, manifest: &str) -> String {
         });
     }
     lines.join("\n")
-}
-
-fn read_manifest(directory: &Path) -> Result<String, Failure> {
-    let path = directory.join("Cargo.toml");
-    fs::read_to_string(&path).context(|| format!("cannot read {}", path.display()))
-}
-
-/// Writes the manifest of a copy, with the profiles of this workspace instead of its own.
-fn write_manifest(copy: &Path, manifest: &str) -> Result<(), Failure> {
-    let current = read_manifest(workspace::root())?;
-    let (rest, _) = split_at_profiles(manifest);
-    let (_, profiles) = split_at_profiles(&current);
-
-    let path = copy.join("Cargo.toml");
-    fs::write(&path, [rest, profiles].concat())
-        .context(|| format!("cannot write {}", path.display()))
-}
-
-/// The profiles are the last sections of the workspace's manifest.
-fn split_at_profiles(manifest: &str) -> (&str, &str) {
-    manifest.split_at(manifest.find("\n[profile.").unwrap_or(manifest.len()))
 }
