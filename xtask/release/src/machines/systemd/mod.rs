@@ -1,0 +1,84 @@
+//! `cargo xtask systemd`: installs the packages under a real systemd, and follows the manual.
+//!
+//! Each scenario gets a [`Site`] of its own, and boots as many machines there as it needs.
+
+mod container;
+mod packages;
+mod production;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use xtask::failure::{Context, Failure};
+use xtask::releases;
+
+use self::container::Site;
+use super::guest::Guest;
+use super::{PackageSource, copy_file, require, run_scenarios, temporary_directory};
+use crate::dist::output_of;
+
+type Scenario = fn(&Site) -> Result<(), Failure>;
+
+const SCENARIOS: &[(&str, Scenario)] = &[
+    ("debian", packages::debian),
+    ("tarball", packages::tarball),
+    ("production", production::life_cycle),
+    ("upgrade", production::upgrade),
+];
+
+/// The options of `cargo xtask systemd`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Options {
+    /// Run only these scenarios
+    #[arg(value_name = "SCENARIO")]
+    #[arg(value_parser = PossibleValuesParser::new(SCENARIOS.iter().map(|(name, _)| name)))]
+    scenarios: Vec<String>,
+    #[command(flatten)]
+    source: PackageSource,
+}
+
+/// Runs the selected scenarios, or all of them.
+pub(crate) fn run(Options { scenarios, source }: &Options) -> Result<(), Failure> {
+    require("cargo xtask systemd", &["systemd-nspawn", "ip"])?;
+    let work = temporary_directory()?;
+    let packages = source.stage(work.path())?;
+    copy_file(&previous_package(work.path())?, &packages.join("previous.deb"))?;
+    let guest = Guest::prepare()?;
+
+    let named = SCENARIOS.iter().map(|&(name, scenario)| (name.to_owned(), scenario));
+    let selected = named.filter(|(name, _)| scenarios.is_empty() || scenarios.contains(name));
+    run_scenarios(selected, |scenario| scenario(&Site::new(&guest, &packages)?))
+}
+
+/// Returns the Debian package of the latest release. That release's own `xtask dist` builds it
+/// once, so the package has the released units and maintainer scripts.
+fn previous_package(work: &Path) -> Result<PathBuf, Failure> {
+    let cached = releases::directory(releases::LATEST, "quorate.deb")?;
+    if cached.exists() {
+        return Ok(cached);
+    }
+
+    // The upgrade tests may have compiled most of this copy.
+    let copy = releases::directory(releases::LATEST, "sources")?;
+    let binaries = copy.join("target/debug");
+    if !binaries.exists() {
+        releases::unpack(releases::LATEST, "sources")?;
+    }
+    releases::build(&copy, &["kv-server", "kv-cli", "kv-backup", "xtask"])?;
+
+    let mut dist = Command::new(binaries.join("xtask"));
+    dist.args(["dist", "--no-etcd-tools", "--binaries"]).arg(&binaries);
+    let printed = output_of(dist.arg("--output").arg(work.join("previous")))?;
+    let package = printed
+        .lines()
+        .map(Path::new)
+        .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
+        .ok_or_else(|| Failure::new(format!("the release built no Debian package: {printed}")))?;
+
+    let partial = cached.with_extension("partial");
+    copy_file(package, &partial)?;
+    std::fs::rename(partial, &cached).context(|| format!("cannot create {}", cached.display()))?;
+    Ok(cached)
+}
