@@ -12,6 +12,10 @@ replicas: 3
 # The number of pods that found the cluster. It cannot be changed after the installation.
 founders: 3
 
+# Before Kubernetes 1.37, RollingUpdate may stop a pod while another is down. With OnDelete, a pod is
+# updated only when you evict or delete it, and the disruption budget rejects an unsafe eviction.
+updateStrategy: RollingUpdate
+
 storage:
   size: 8Gi
   # The default is the cluster's default storage class.

@@ -10,6 +10,10 @@
 {{- if and (gt (int .Values.replicas) 1) (eq (int .Values.founders) 1) }}
 {{- fail "a cluster with one founder cannot grow, because that pod could found a second cluster after losing its volume: install a new one with founders=3" }}
 {{- end }}
+{{- $strategy := .Values.updateStrategy | default "RollingUpdate" }}
+{{- if not (has $strategy (list "RollingUpdate" "OnDelete")) }}
+{{- fail (printf "updateStrategy is %v: it must be RollingUpdate or OnDelete" $strategy) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -19,8 +23,15 @@ metadata:
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ int .Values.replicas }}
-  # No pod is ready before a majority runs, so none may wait for another.
+  # No pod is ready before a majority runs, so none may wait for another. With this policy,
+  # a rolling update waits for lower-numbered pods only under the gate MaxUnavailableStatefulSet.
   podManagementPolicy: Parallel
+  {{- if eq $strategy "OnDelete" }}
+  updateStrategy:
+    type: OnDelete
+    # Kubernetes has filled this in for an existing release, and rejects it beside OnDelete.
+    rollingUpdate: null
+  {{- end }}
   selector:
     matchLabels:
       {{- include "quorate.selector" . | nindent 6 }}
