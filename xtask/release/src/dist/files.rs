@@ -69,10 +69,22 @@ fn tar_without_mode(dir: &Path, file: &Path) -> Command {
     tar
 }
 
+/// Extracts a tar file into `dir`, which is created.
+pub(crate) fn extract(file: &Path, dir: &Path) -> Result<(), Failure> {
+    make_directory(dir)?;
+    succeed(Command::new("tar").args(["--force-local", "-xf"]).arg(file).arg("-C").arg(dir))
+}
+
 /// Copies a file or a directory into `dir`, which is created.
 pub(super) fn copy(source: &Path, dir: &Path) -> Result<(), Failure> {
     make_directory(dir)?;
     succeed(Command::new("cp").arg("-RL").args([source, dir]))
+}
+
+/// Copies an ELF file without its debug information. The symbols stay, for backtraces and profiles.
+pub(super) fn strip(mut strip: Command, from: &Path, to: &Path) -> Result<(), Failure> {
+    to.parent().map_or(Ok(()), make_directory)?;
+    succeed(strip.arg("--strip-debug").arg(from).arg("-o").arg(to))
 }
 
 /// Moves a file or a directory, and creates the parents of its new path.

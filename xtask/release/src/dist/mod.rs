@@ -3,27 +3,36 @@
 //! All three are tar files with a little metadata, so they need only GNU tar, gzip and binutils,
 //! and neither root nor a container engine. The same binaries give the same bytes.
 //!
-//! What this does not do: it builds only for this machine's architecture and C library, and it
-//! signs and publishes nothing.
+//! The packages are for this machine's architecture and C library, unless `--target` selects the
+//! toolchain of `cross`.
+//!
+//! What this does not do: it signs and publishes nothing.
 
+mod architecture;
+mod cross;
 mod debian;
 mod files;
-mod image;
+pub(crate) mod glibc;
+pub(crate) mod image;
 mod notices;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
 use xtask::failure::{Context, Failure};
-use xtask::workspace::{self, Profile, Programs, source_path, succeed};
+use xtask::workspace::{self, Profile, source_path, succeed};
 
-use self::files::{Packer, copy};
-pub(crate) use self::files::{make_directory, output_of, write};
+pub(crate) use self::architecture::Architecture;
+use self::cross::CrossToolchain;
+use self::files::{Packer, copy, strip};
+pub(crate) use self::files::{extract, make_directory, output_of, write};
+use self::image::Image;
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const BINARIES: [&str; 3] = ["kv-server", "kv-cli", "kv-backup"];
+pub(crate) const BINARIES: [&str; 3] = ["kv-server", "kv-cli", "kv-backup"];
 
 /// What etcd's image has besides the server.
 const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
@@ -31,6 +40,12 @@ const ETCD_TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
 /// The options of `cargo xtask dist`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Options {
+    /// Build for these architectures and glibc 2.28, instead of for this machine
+    ///
+    /// Needs the toolchain that docs/start/install.md describes. With both architectures, also
+    /// writes an image that contains both.
+    #[arg(long, value_name = "ARCHITECTURES", value_delimiter = ',')]
+    target: Vec<Architecture>,
     /// Package kv-server, kv-cli and kv-backup from this directory instead of building them
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
@@ -53,90 +68,190 @@ pub(crate) struct Packages {
 }
 
 impl Packages {
+    /// Returns the paths of the packages for this machine's architecture.
     pub(crate) fn in_directory(dir: &Path) -> Result<Self, Failure> {
+        Self::for_architecture(dir, Architecture::of_host()?)
+    }
+
+    pub(crate) fn for_architecture(
+        dir: &Path,
+        architecture: Architecture,
+    ) -> Result<Self, Failure> {
         let dir = std::path::absolute(dir).context(|| format!("cannot use {}", dir.display()))?;
-        let architecture = architecture()?;
+        let architecture = architecture.name();
         Ok(Self {
             archive: dir.join(format!("quorate-{VERSION}-linux-{architecture}.tar.gz")),
             debian: dir.join(format!("quorate_{VERSION}_{architecture}.deb")),
             image: dir.join(format!("quorate-{VERSION}-image-{architecture}.tar")),
         })
     }
+
+    /// Returns the path of the image that contains both architectures.
+    pub(crate) fn combined_image(&self) -> PathBuf {
+        self.image.with_file_name(format!("quorate-{VERSION}-image.tar"))
+    }
+}
+
+/// What the packages for one architecture are made with.
+#[derive(Debug)]
+struct Target {
+    architecture: Architecture,
+    /// Absent for this machine's own compiler and C library.
+    cross: Option<CrossToolchain>,
+    etcd_tools: Option<PathBuf>,
 }
 
 /// Builds the packages, and prints their paths.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let target = workspace::target_directory()?;
-    // First, because a missing Go should not be found after minutes of compiling.
-    let etcd_tools = match &options.etcd_tools {
-        _ if options.no_etcd_tools => None,
-        Some(dir) => Some(dir.clone()),
-        None => Some(build_etcd_tools(&target.join("etcd-tools"))?),
-    };
-    let binaries = match &options.binaries {
-        Some(dir) => BINARIES.map(|name| dir.join(name)),
-        None => build_binaries(Profile::Release)?,
-    };
-    let output = options.output.clone().unwrap_or_else(|| target.join("dist"));
-    let Packages { archive, debian, image } =
-        package(&binaries, etcd_tools.as_deref(), &output, Packer::small())?;
-    for file in [archive, debian, image] {
+    for file in build(options, Profile::Release, Packer::small())? {
         println!("{}", file.display());
     }
     Ok(())
 }
 
 /// Builds packages for a test: quickly, and without etcd's tools.
-pub(crate) fn package_for_test(output: &Path) -> Result<(), Failure> {
-    package(&build_binaries(Profile::Test)?, None, output, Packer::quick()).map(drop)
+pub(crate) fn package_for_test(binaries: Option<&Path>, output: &Path) -> Result<(), Failure> {
+    let options = Options {
+        binaries: binaries.map(Path::to_owned),
+        no_etcd_tools: true,
+        output: Some(output.to_owned()),
+        ..Options::default()
+    };
+    build(&options, Profile::Test, Packer::quick()).map(drop)
 }
 
-/// Returns the paths in the order of [`BINARIES`].
-fn build_binaries(profile: Profile) -> Result<[PathBuf; 3], Failure> {
-    let Programs { server, cli } = workspace::build_programs(profile)?;
-    Ok([server, cli, workspace::build_backup(profile)?])
+/// Builds the packages of `--target` for both architectures, without etcd's tools.
+pub(crate) fn package_all_targets(output: &Path) -> Result<(), Failure> {
+    let options = Options {
+        target: Architecture::ALL.into(),
+        no_etcd_tools: true,
+        output: Some(output.to_owned()),
+        ..Options::default()
+    };
+    build(&options, Profile::Release, Packer::quick()).map(drop)
 }
 
-fn package(
-    binaries: &[PathBuf; 3],
-    etcd_tools: Option<&Path>,
-    output: &Path,
+/// Returns the paths of the packages. `host_profile` applies only without `--target`.
+fn build(
+    options: &Options,
+    host_profile: Profile,
     packer: Packer,
-) -> Result<Packages, Failure> {
-    let packages = Packages::in_directory(output)?;
-    make_directory(output)?;
+) -> Result<Vec<PathBuf>, Failure> {
+    // First, because a missing tool should not be found after minutes of compiling.
+    let targets = prepare_targets(options)?;
+    let output = options.output.clone().unwrap_or(workspace::target_directory()?.join("dist"));
+    make_directory(&output)?;
     let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
-    let name = format!("quorate-{VERSION}");
-    let prefix = work.path().join(&name);
-    fill_prefix(binaries, &prefix)?;
-    packer.compressed(work.path(), &[&name], &packages.archive)?;
-    debian::build(&prefix, &work.path().join("debian"), packer, &packages.debian)?;
-    image::build(&prefix, etcd_tools, &work.path().join("image"), packer, &packages.image)?;
-    let files = [&packages.archive, &packages.debian, &packages.image];
+
+    let mut files = Vec::new();
+    let mut images = Vec::new();
+    for target in &targets {
+        let binaries = match (&options.binaries, &target.cross) {
+            (Some(dir), _) => dir.clone(),
+            (None, Some(cross)) => cross.build()?,
+            (None, None) => build_for_host(host_profile)?,
+        };
+
+        let packages = Packages::for_architecture(&output, target.architecture)?;
+        let work = work.path().join(target.architecture.name());
+        images.push(package(target, &binaries, &work, packer, &packages)?);
+        files.extend([packages.archive, packages.debian, packages.image]);
+    }
+
+    if images.len() > 1 {
+        let file = Packages::in_directory(&output)?.combined_image();
+        image::combine(&images, &work.path().join("combined"), &file)?;
+        files.push(file);
+    }
+
     let names = files.iter().filter_map(|file| file.file_name());
-    let sums = output_of(Command::new("sha256sum").current_dir(output).args(names))?;
+    let sums = output_of(Command::new("sha256sum").current_dir(&output).args(names))?;
     write(&output.join("SHA256SUMS"), &sums)?;
-    Ok(packages)
+    Ok(files)
+}
+
+/// Finds the toolchains, and builds or checks etcd's tools.
+fn prepare_targets(options: &Options) -> Result<Vec<Target>, Failure> {
+    let mut architectures: BTreeSet<_> = options.target.iter().copied().collect();
+    if architectures.len() > 1 && (options.binaries.is_some() || options.etcd_tools.is_some()) {
+        return Err(Failure::new("--binaries and --etcd-tools allow only one --target"));
+    }
+
+    let is_cross = !architectures.is_empty();
+    if !is_cross {
+        architectures.insert(Architecture::of_host()?);
+    }
+
+    let mut targets = Vec::new();
+    for architecture in architectures {
+        let cross = is_cross.then(|| CrossToolchain::find(architecture)).transpose()?;
+        let etcd_tools = match &options.etcd_tools {
+            _ if options.no_etcd_tools => None,
+            Some(dir) => {
+                ETCD_TOOLS.iter().try_for_each(|name| architecture.check(&dir.join(name)))?;
+                Some(dir.clone())
+            }
+            None => Some(build_etcd_tools(architecture)?),
+        };
+        targets.push(Target { architecture, cross, etcd_tools });
+    }
+    Ok(targets)
+}
+
+/// Returns the directory of the binaries.
+fn build_for_host(profile: Profile) -> Result<PathBuf, Failure> {
+    workspace::build_programs(profile)?;
+    workspace::build_backup(profile)?;
+    profile.directory()
+}
+
+/// Writes the `packages` for one architecture. `work` is a directory that does not exist yet.
+fn package(
+    target: &Target,
+    binaries: &Path,
+    work: &Path,
+    packer: Packer,
+    packages: &Packages,
+) -> Result<Image, Failure> {
+    let name = format!("quorate-{VERSION}");
+    let prefix = work.join(&name);
+    fill_prefix(target, binaries, &prefix)?;
+    packer.compressed(work, &[&name], &packages.archive)?;
+    debian::build(target.architecture, &prefix, &work.join("debian"), packer, &packages.debian)?;
+
+    let root = work.join("root");
+    let runtime = target.cross.as_ref().map(CrossToolchain::runtime);
+    image::fill_root(&prefix, runtime, target.etcd_tools.as_deref(), &root)?;
+    image::build(target.architecture, &root, &work.join("layout"), packer, &packages.image)
 }
 
 /// Lays out the files as they belong under `/usr` or `/usr/local`.
-fn fill_prefix(binaries: &[PathBuf; 3], prefix: &Path) -> Result<(), Failure> {
-    make_directory(&prefix.join("bin"))?;
-    for (name, built) in BINARIES.into_iter().zip(binaries) {
+fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Failure> {
+    for name in BINARIES {
+        let built = binaries.join(name);
         let binary = prefix.join("bin").join(name);
-        // The symbols stay, for backtraces and profiles.
-        succeed(Command::new("strip").arg("--strip-debug").arg(built).arg("-o").arg(&binary))?;
+        match &target.cross {
+            Some(cross) => cross.install(&built, &binary)?,
+            None => strip(Command::new("strip"), &built, &binary)?,
+        }
+
         for (kind, path) in [
             ("man", format!("share/man/man1/{name}.1")),
             ("complete-bash", format!("share/bash-completion/completions/{name}")),
             ("complete-fish", format!("share/fish/vendor_completions.d/{name}.fish")),
             ("complete-zsh", format!("share/zsh/site-functions/_{name}")),
         ] {
-            let text = output_of(Command::new(&binary).env_clear().args(["--generate", kind]))?;
+            let mut command = match &target.cross {
+                Some(cross) => cross.command(&binary),
+                None => Command::new(&binary),
+            };
+            let text = output_of(command.env_clear().args(["--generate", kind]))?;
             write(&prefix.join(path), &text)?;
         }
     }
+
     for (source, dir) in [
+        ("packaging/quorate-prepare", "bin"),
         ("packaging/kv-server.service", "lib/systemd/system"),
         ("packaging/kv-server.toml", "share/quorate"),
         ("packaging/kv-backup.service", "lib/systemd/system"),
@@ -151,29 +266,24 @@ fn fill_prefix(binaries: &[PathBuf; 3], prefix: &Path) -> Result<(), Failure> {
     ] {
         copy(&source_path(source), &prefix.join(dir))?;
     }
-    write(&prefix.join("share/doc/quorate/THIRD-PARTY"), notices::collect()?)
+
+    let notices = notices::collect(&target.architecture.triple())?;
+    write(&prefix.join("share/doc/quorate/THIRD-PARTY"), notices)
 }
 
-/// Builds the versions that `cargo xtask etcd` tests with, and returns `dir`.
-fn build_etcd_tools(dir: &Path) -> Result<PathBuf, Failure> {
+/// Builds the versions that `cargo xtask etcd` tests with, and returns their directory.
+fn build_etcd_tools(architecture: Architecture) -> Result<PathBuf, Failure> {
+    let dir = workspace::target_directory()?.join("etcd-tools").join(architecture.name());
     for name in ETCD_TOOLS {
         let mut go = Command::new("go");
         go.current_dir(source_path("xtask/etcd")).env("CGO_ENABLED", "0");
+        go.env("GOARCH", architecture.name());
         go.args(["build", "-ldflags=-s -w", "-o"]).arg(dir.join(name));
         succeed(go.arg(format!("go.etcd.io/etcd/{name}/v3"))).context(|| {
             format!("cannot build {name}: install Go, or use --etcd-tools or --no-etcd-tools")
         })?;
     }
-    Ok(dir.to_owned())
-}
-
-/// Returns the name that both Debian and container engines have for this machine's architecture.
-fn architecture() -> Result<&'static str, Failure> {
-    match std::env::consts::ARCH {
-        "x86_64" => Ok("amd64"),
-        "aarch64" => Ok("arm64"),
-        other => Err(Failure::new(format!("packages exist for x86_64 and aarch64, not {other}"))),
-    }
+    Ok(dir)
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use xtask::failure::{Context, Failure};
 use super::{BINARIES, source_path};
 
 /// Returns each different text once, behind the crates that it applies to.
-pub(super) fn collect() -> Result<String, Failure> {
+pub(super) fn collect(triple: &str) -> Result<String, Failure> {
     let metadata = MetadataCommand::new()
         .manifest_path(source_path("Cargo.toml"))
-        .other_options(["--locked", "--filter-platform", "host-tuple"].map(String::from))
+        .other_options(["--locked", "--filter-platform", triple].map(String::from))
         .exec()
         .context(|| "cargo cannot list the dependencies".into())?;
     let nodes = metadata.resolve.iter().flat_map(|resolve| &resolve.nodes);
