@@ -1,13 +1,14 @@
-//! `cargo xtask deploy`: uses everything in `packaging` as an operator would.
+//! `cargo xtask deploy`: uses the image and the files that deploy it as an operator would.
 //!
-//! `monitoring` gives the rules and the dashboard to `promtool`. `packages.sh` installs the Debian
-//! package and the archive. `render` turns the Compose file and the chart into `Pod`s, `site` runs
-//! them from the image's files with the names of `dns`, and `scenario` disrupts them.
+//! `monitoring` gives the rules and the dashboard to `promtool`. `render` turns the Compose file
+//! and the chart into `Pod`s, `site` runs them from the image's files with the names of `dns`, and
+//! `scenario` disrupts them.
 //!
 //! All parts but the first run in new namespaces for processes, mounts and the network. So they
 //! need root, change nothing on this machine, and leave no process behind. The pods run under
 //! `runc`, but no container engine, kubelet or systemd is involved.
 
+mod architectures;
 mod dns;
 mod monitoring;
 mod render;
@@ -20,7 +21,7 @@ use std::process::Command;
 
 use clap::{Args, ValueEnum};
 use xtask::failure::{Context, Failure};
-use xtask::workspace::{source_path, succeed};
+use xtask::workspace::succeed;
 
 use crate::dist::{self, Packages, output_of};
 
@@ -44,8 +45,6 @@ pub(crate) struct Options {
 enum Part {
     /// The alerting rules and the dashboard (needs promtool)
     Monitoring,
-    /// The Debian package and the archive (needs dpkg)
-    Packages,
     /// The image, started as etcd's is (needs runc, as the following do)
     Image,
     /// The Compose file (needs Docker Compose, but no engine)
@@ -54,21 +53,31 @@ enum Part {
     Chart,
     /// The chart with TLS (needs helm)
     ChartTls,
+    /// An arm64 and two x86-64 nodes on glibc 2.28 (only if named; needs what `dist --target` does)
+    Architectures,
 }
 
-/// Runs the wanted parts, or all of them.
+/// Runs the wanted parts, or the default ones.
 pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
-    // The variable alone must not be enough to install packages on this machine.
+    // The variable alone must not be enough to change this machine's mounts and network.
     if let (Some(_), 1, [part], Some(dist)) =
         (std::env::var_os(ISOLATED), std::process::id(), &parts[..], dist)
     {
-        return run_isolated(*part, &Packages::in_directory(dist)?);
+        return run_isolated(*part, dist);
     }
-    let parts = if parts.is_empty() { Part::value_variants() } else { parts };
+
+    // The builds for both architectures take much longer than all other parts.
+    let mut default_parts = Part::value_variants().to_vec();
+    default_parts.retain(|part| *part != Part::Architectures);
+    let parts = if parts.is_empty() { &default_parts } else { parts };
+
     let built = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
-    if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
-        dist::package_for_test(built.path())?;
+    if dist.is_none() && parts.contains(&Part::Architectures) {
+        dist::package_all_targets(built.path())?;
+    } else if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
+        dist::package_for_test(None, built.path())?;
     }
+
     for part in parts {
         let name = part.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
         println!("\n--- {name}");
@@ -93,8 +102,6 @@ pub(crate) fn run_briefly() -> Result<(), Failure> {
     let allows = |script: &str| {
         output_of(Command::new("unshare").args(NAMESPACES).args(["sh", "-ec", script])).is_ok()
     };
-    let overlay = "ip link set lo up; mount -t tmpfs run /run; mkdir /run/upper /run/work; mount \
-                   -t overlay -o lowerdir=/usr,upperdir=/run/upper,workdir=/run/work usr /usr";
     let bridge = "mount -t tmpfs run /run; ip netns add pod; ip link add name site type bridge; ip \
                   link add name one type veth peer name two; ip netns exec pod true";
 
@@ -102,7 +109,6 @@ pub(crate) fn run_briefly() -> Result<(), Failure> {
     let mut missing = Vec::new();
     for (part, is_possible, needs) in [
         (Part::Monitoring, exists("promtool"), "promtool"),
-        (Part::Packages, exists("dpkg") && allows(overlay), "dpkg, ip and root's mount namespaces"),
         (Part::Image, exists("runc") && allows(bridge), "runc, ip and root's network namespaces"),
     ] {
         if is_possible {
@@ -121,23 +127,21 @@ pub(crate) fn run_briefly() -> Result<(), Failure> {
     Ok(())
 }
 
-fn run_isolated(part: Part, packages: &Packages) -> Result<(), Failure> {
+fn run_isolated(part: Part, dist: &Path) -> Result<(), Failure> {
     // Hides the sockets of this machine's services, and holds the names of network namespaces.
     succeed(Command::new("mount").args(["-t", "tmpfs", "run", "/run"]))?;
     succeed(Command::new("ip").args(["link", "set", "lo", "up"]))?;
     let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let packages = Packages::in_directory(dist)?;
     let site = |work: &Path| site::Site::new(&packages.image, work);
     match part {
         Part::Monitoring => monitoring::check(),
-        Part::Packages => {
-            let mut script = Command::new("sh");
-            script.arg(source_path("xtask/release/src/deploy/packages.sh"));
-            succeed(script.args([&packages.debian, &packages.archive]))
-        }
         Part::Image => scenario::as_etcd(&mut site(work.path())?),
+        Part::Architectures => architectures::run(dist, work.path()),
         Part::Compose => scenario::compose(&mut site(work.path())?, &render::compose()?),
         Part::Chart | Part::ChartTls => {
             render::check_backup_values()?;
+            render::check_update_strategy()?;
             let (pods, archiver) = render::chart(part == Part::ChartTls, 5)?;
             scenario::chart(&mut site(work.path())?, &pods, &archiver, render::restore()?)
         }

@@ -80,6 +80,7 @@ pub(super) fn chart(has_tls: bool, replicas: usize) -> Result<(Vec<Pod>, Pod), F
             liveness: probe("livenessProbe"),
             readiness: probe("readinessProbe"),
             name,
+            ..Pod::default()
         }
     };
     Ok(((0..replicas).map(pod).collect(), archiver(&objects)?))
@@ -150,6 +151,24 @@ pub(super) fn check_backup_values() -> Result<(), Failure> {
         if is_rendered != is_valid || !output.contains(expected) {
             return Err(Failure::new(format!("expected '{expected}' with {values}: {output}")));
         }
+    }
+    Ok(())
+}
+
+/// Checks that pods are updated automatically unless the operator asks otherwise.
+pub(super) fn check_update_strategy() -> Result<(), Failure> {
+    // `null` is what `helm upgrade --reuse-values` makes of a release without this value.
+    for (value, expected) in [("null", ""), ("RollingUpdate", ""), ("OnDelete", "OnDelete")] {
+        let objects = template(&format!("updateStrategy={value}"))?;
+        let rendered =
+            text(&find(&objects, "StatefulSet", None)?["spec"]["updateStrategy"]["type"]);
+        if rendered != expected {
+            return Err(Failure::new(format!("updateStrategy={value} renders '{rendered}'")));
+        }
+    }
+
+    if template("updateStrategy=ondelete").is_ok() {
+        return Err(Failure::new("the chart accepts a misspelt updateStrategy"));
     }
     Ok(())
 }

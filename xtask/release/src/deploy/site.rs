@@ -17,10 +17,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use xtask::failure::{Context, Failure};
-use xtask::workspace::succeed;
 
 use super::dns::NameServer;
-use crate::dist::{make_directory, output_of, write};
+use crate::dist::{Architecture, image, make_directory, output_of, write};
 
 /// The address of this process on the bridge.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
@@ -30,6 +29,10 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The memory limit of each pod, which is what the chart requests.
 pub(super) const MEMORY_MIB: u64 = 256;
+
+/// The name of the emulator in a container. Registering it with `binfmt_misc` instead would change
+/// this machine.
+const EMULATOR: &str = "qemu";
 
 /// What an orchestrator knows of a container.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +48,35 @@ pub(super) struct Pod {
     pub(super) files: Vec<(String, Vec<u8>)>,
     pub(super) liveness: Probe,
     pub(super) readiness: Probe,
+    pub(super) cpu: Cpu,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Cpu {
+    #[default]
+    Native,
+    /// The architecture that was given to [`Site::emulate`].
+    Emulated,
+}
+
+impl Cpu {
+    /// Returns the directory with the files of the image for this processor.
+    fn root(self, work: &Path) -> PathBuf {
+        work.join(match self {
+            Self::Native => "root",
+            Self::Emulated => "emulated-root",
+        })
+    }
+
+    /// Returns the command line that runs `command` on this processor.
+    fn command_line(self, mut command: Vec<String>) -> Vec<String> {
+        if let Self::Emulated = self {
+            // The emulator does not search `PATH`.
+            command[0] = Path::new("/usr/local/bin").join(&command[0]).display().to_string();
+            command.insert(0, format!("/{EMULATOR}"));
+        }
+        command
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -61,7 +93,6 @@ pub(super) enum Probe {
 #[derive(Debug)]
 pub(super) struct Site {
     work: PathBuf,
-    root: PathBuf,
     /// What the image says about how to run it.
     config: Value,
     names: NameServer,
@@ -72,36 +103,27 @@ pub(super) struct Site {
 impl Site {
     /// Unpacks the image into `work`, and creates the network.
     pub(super) fn new(image: &Path, work: &Path) -> Result<Self, Failure> {
-        let (layout, root) = (work.join("image"), work.join("root"));
-        let unpack = |file: &Path, dir: &Path| {
-            make_directory(dir)?;
-            succeed(Command::new("tar").arg("-xf").arg(file).arg("-C").arg(dir))
-        };
-        let read = |file: PathBuf| {
-            let cannot_read = || format!("cannot read {}", file.display());
-            serde_json::from_slice::<Value>(&fs::read(&file).context(cannot_read)?)
-                .context(cannot_read)
-        };
-        let blob = |descriptor: &Value| {
-            let digest = descriptor["digest"].as_str().unwrap_or_default();
-            layout.join("blobs").join(digest.replace(':', "/"))
-        };
-        unpack(image, &layout)?;
-        let manifest = read(blob(&read(layout.join("index.json"))?["manifests"][0]))?;
-        unpack(&blob(&manifest["layers"][0]), &root)?;
-        let config = read(blob(&manifest["config"]))?["config"].take();
-        write(&root.join("etc/hosts"), "127.0.0.1 localhost\n")?;
-        write(&root.join("etc/resolv.conf"), format!("nameserver {GATEWAY}\n"))?;
+        let config = unpack(image, Architecture::of_host()?, &Cpu::Native.root(work))?;
+
         // Otherwise the bridge takes the hardware address of one of the pods, which come and go.
         ip("link add name site address 02:00:00:00:00:01 up type bridge")?;
         ip(&format!("address add {GATEWAY}/24 dev site"))?;
         let names = NameServer::start(GATEWAY).context(|| "cannot start a name server".into())?;
-        Ok(Self { work: work.to_owned(), root, config, names, running: BTreeMap::new(), starts: 0 })
+        Ok(Self { work: work.to_owned(), config, names, running: BTreeMap::new(), starts: 0 })
+    }
+
+    /// Unpacks the image for another architecture, for the pods with [`Cpu::Emulated`].
+    pub(super) fn emulate(&self, image: &Path, architecture: Architecture) -> Result<(), Failure> {
+        let root = Cpu::Emulated.root(&self.work);
+        unpack(image, architecture, &root)?;
+
+        let copied = fs::copy(architecture.emulator()?, root.join(EMULATOR));
+        copied.map(drop).context(|| "cannot copy the emulator".into())
     }
 
     /// Returns whether the image has this binary.
     pub(super) fn has(&self, binary: &str) -> bool {
-        self.root.join("usr/local/bin").join(binary).exists()
+        Cpu::Native.root(&self.work).join("usr/local/bin").join(binary).exists()
     }
 
     /// Starts a pod in a new network namespace, at the address that ends in `number`.
@@ -117,7 +139,7 @@ impl Site {
         ip(&format!("-n {name} link set lo up"))?;
         self.names.publish(&pod.host, address);
 
-        let inside = |path: &str| self.root.join(path.trim_start_matches('/'));
+        let inside = |path: &str| pod.cpu.root(&self.work).join(path.trim_start_matches('/'));
         let volume = self.volume(pod);
         // As on a new ext4 volume.
         make_directory(&volume.join("lost+found"))?;
@@ -179,8 +201,9 @@ impl Site {
 
     /// Runs a command in a running pod, as `kubectl exec` does, and returns its output.
     pub(super) fn exec(&self, pod: &Pod, line: &str) -> Result<String, Failure> {
+        let words = pod.cpu.command_line(line.split(' ').map(str::to_owned).collect());
         let mut runc = Command::new("runc");
-        runc.arg("exec").arg(self.container(&pod.name)).args(line.split(' '));
+        runc.arg("exec").arg(self.container(&pod.name)).args(words);
         output_of(&mut runc).context(|| format!("'{line}' in {}", pod.name))
     }
 
@@ -250,9 +273,9 @@ impl Site {
             if pod.command.is_empty() { &strings(&self.config["Cmd"]) } else { &pod.command };
         json!({
             "ociVersion": "1.0.2",
-            "root": { "path": self.root, "readonly": true },
+            "root": { "path": pod.cpu.root(&self.work), "readonly": true },
             "process": {
-                "args": command,
+                "args": pod.cpu.command_line(command.clone()),
                 "env": variables,
                 "cwd": self.config["WorkingDir"],
                 "user": { "uid": pod.user, "gid": pod.user },
@@ -300,6 +323,14 @@ impl Drop for Site {
             let _ = Command::new("runc").args(["delete", "--force", container]).output();
         }
     }
+}
+
+/// Unpacks an image, adds the files of a container engine, and returns how to run the image.
+fn unpack(file: &Path, architecture: Architecture, root: &Path) -> Result<Value, Failure> {
+    let config = image::unpack(file, architecture, root)?;
+    write(&root.join("etc/hosts"), "127.0.0.1 localhost\n")?;
+    write(&root.join("etc/resolv.conf"), format!("nameserver {GATEWAY}\n"))?;
+    Ok(config)
 }
 
 fn ip(line: &str) -> Result<String, Failure> {
