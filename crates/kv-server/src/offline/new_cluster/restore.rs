@@ -38,6 +38,17 @@ impl Restoration<'_> {
     /// Creates the node in a directory that has passed [`reject_used`]. Returns the id of the new
     /// cluster.
     pub(crate) fn run(&self, dir: &Tree) -> Result<u64, OfflineError> {
+        // The stage stays after a failure, so that no node bootstraps an empty cluster here.
+        self.stage_and_publish(dir).map_err(|error| match unfinished(dir.path()) {
+            Some(Unfinished::Restore) => OfflineError::Refused(format!(
+                "{error}. Before the next restore, empty {}",
+                dir.path().display()
+            )),
+            _ => error,
+        })
+    }
+
+    fn stage_and_publish(&self, dir: &Tree) -> Result<u64, OfflineError> {
         // The snapshot is opened first, because only the caller may be able to read it.
         let opened = snapshot::open(self.snapshot)?;
         let _as_owner = ownership::act_as_owner(dir.path()).map_err(OfflineError::Disk)?;

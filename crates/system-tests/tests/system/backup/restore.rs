@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kv_client::{BackupOptions, Client};
 use kv_proto::{Consistency, Range, RangeReply};
+use kv_testkit::faults::SmallDisk;
 use kv_testkit::programs::{server, single_node};
 use kv_testkit::{Cluster, free_address, rejected, run, wait_for, wait_until};
 use raft_net_tcp::peers_file;
@@ -396,6 +397,25 @@ fn no_server_starts_after_an_interrupted_restore() {
     assert!(err.contains("remove it, and try again"), "{err}");
     fs::remove_dir_all(&dir).unwrap();
     assert_eq!(restore(&new, 1, &file).0, Some(0));
+}
+
+#[test]
+fn the_advice_of_a_restore_on_a_full_disk_works() {
+    let (_old, file) = one_with_backup();
+    let mount_point = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(mount_point.path(), 100);
+    let dir = disk.path().join("data");
+    let mut restore = server();
+    restore.args(["restore", "--snapshot"]).arg(file).arg("--data-dir").arg(&dir);
+
+    disk.fill();
+    let (code, _, error) = run(&mut restore);
+    assert_eq!(code, Some(1));
+    assert!(error.contains(&format!("empty {}", dir.display())), "{error}");
+
+    disk.free();
+    fs::remove_dir_all(&dir).unwrap();
+    assert_eq!(run(&mut restore).0, Some(0));
 }
 
 #[test]
