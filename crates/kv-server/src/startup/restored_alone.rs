@@ -71,9 +71,10 @@ fn check_other_nodes(settings: &Settings, mut record: RestoredAlone) -> Result<(
     match find_rival(settings, others, &record) {
         Some(Rival::Serving(address)) => {
             let message = format!(
-                "{}. {address} may have accepted writes: to keep them, empty only this node's \
-                 directory instead, and let this node join",
-                rejection(settings, &address)
+                "{}. {address} may have accepted writes: to keep them, stop only this node \
+                 instead, empty its directory, and {}",
+                rejection(settings, &address),
+                how_to_join(settings)
             );
 
             // A supervisor keeps retrying, and must not succeed while the rival restarts.
@@ -149,6 +150,17 @@ fn is_of_old_cluster(node: &Roster, settings: &Settings, record: &RestoredAlone)
     let cluster_of_flags = settings.listed.as_ref().map(Members::cluster_id);
     let has_old_timeline = node.timeline.is_some() && node.timeline == record.old_timeline;
     has_old_timeline || cluster_of_flags == Some(node.cluster_id)
+}
+
+/// With etcd's flags unchanged, an emptied initial member does not join. If the flags list only
+/// that member, as kubeadm's first manifest does, the member bootstraps an empty cluster.
+fn how_to_join(settings: &Settings) -> &'static str {
+    if settings.has_etcd_layout() {
+        "run 'etcdctl member add'. Then start this node with the printed --initial-cluster and \
+         --initial-cluster-state=existing"
+    } else {
+        "let this node join"
+    }
 }
 
 fn rejection(settings: &Settings, rival: &str) -> String {

@@ -59,7 +59,9 @@ fn of_the_members_that_were_restored_without_flags_only_the_first_to_start_serve
     // As under kubeadm, the first member's flags do not name the node that serves.
     for (name, initial) in [('a', "a"), ('c', "abc")] {
         restore_without_flags(&etcd, name);
-        assert!(etcd.rejected(name, initial, &[]).contains("would serve as a separate cluster"));
+        let error = etcd.rejected(name, initial, &[]);
+        assert!(error.contains("would serve as a separate cluster"), "{error}");
+        assert!(error.contains("--initial-cluster-state=existing"), "{error}");
     }
 
     // Both remedies of the message work.
