@@ -2,15 +2,16 @@
 //! stopped node.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use flags::{Configuration, ConfigurationError, ConfigurationFlags, whole};
+use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin, whole};
 use kv_proto::FEATURE_LEVEL;
 
 use super::options::NodeOptions;
 use super::restore::{RestoreArguments, RestoreOptions};
+use super::service::{STATE_DIR, Service};
 use super::timing::TimingMode;
 
 /// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
@@ -59,10 +60,10 @@ impl Options {
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<(Self, Configuration), ConfigurationError> {
         let arguments: Vec<_> = arguments.into_iter().collect();
-        let variables = variables.into_iter().collect();
+        let variables: Vec<_> = variables.into_iter().collect();
         match RestoreArguments::split(&arguments) {
-            Some(restore) => restore.load(variables),
-            None => Self::load_layers(Self::command(), arguments, variables),
+            Some(restore) => restore.load(&variables),
+            None => Self::load_layers(Self::command(), &arguments, &variables),
         }
     }
 
@@ -73,17 +74,46 @@ impl Options {
 
     pub(super) fn load_layers(
         parser: clap::Command,
-        arguments: Vec<OsString>,
-        variables: Vec<(OsString, OsString)>,
+        arguments: &[OsString],
+        variables: &[(OsString, OsString)],
     ) -> Result<(Self, Configuration), ConfigurationError> {
-        let default_dir = variables.iter().find(|(name, _)| name == DEFAULT_DIR_VARIABLE).cloned();
-        let found = Configuration::load(parser, CONFIG_VARIABLE, arguments, variables)?;
-        let mut options: Self = found.options()?;
-        if let (Some((_, dir)), None) = (default_dir, found.origin("data-dir")) {
-            options.node.member.data_dir = dir.into();
+        let load = |parser| -> Result<(Self, Configuration), ConfigurationError> {
+            let found = Configuration::load(
+                parser,
+                CONFIG_VARIABLE,
+                arguments.to_vec(),
+                variables.to_vec(),
+            )?;
+            Ok((found.options()?, found))
+        };
+        let (mut options, found) = load(parser.clone())?;
+
+        let file = options.configuration.config.clone();
+        let file = file.or_else(|| path_in(variables, CONFIG_VARIABLE));
+        let dir = &mut options.node.member.data_dir;
+        // A node that is started by hand may already have its data in the working directory.
+        let follows_service =
+            file.is_some_and(|file| Service::of_this_machine().reads(&file)) && !dir.exists();
+
+        match (found.origin("data-dir"), path_in(variables, DEFAULT_DIR_VARIABLE)) {
+            (None, Some(default)) => *dir = default,
+            // As the parser's default, the directory also appears in `--print-config`.
+            (None, None) if follows_service => {
+                return load(parser.mut_arg("data_dir", |flag| flag.default_value(STATE_DIR)));
+            }
+            (Some(Origin::File { .. }), None) if follows_service => {
+                *dir = Path::new(STATE_DIR).join(&dir);
+            }
+            _ => {}
         }
         Ok((options, found))
     }
+}
+
+/// Returns the path in an environment variable, unless the variable is unset or empty.
+pub(super) fn path_in(variables: &[(OsString, OsString)], name: &str) -> Option<PathBuf> {
+    let found = variables.iter().find(|(other, value)| other == name && !value.is_empty());
+    found.map(|(_, value)| value.into())
 }
 
 /// A subcommand.

@@ -15,6 +15,7 @@ mod options;
 mod origins;
 mod place;
 mod restore;
+mod service;
 mod settings;
 mod timing;
 mod tls;

@@ -12,7 +12,7 @@ use clap::{Args, CommandFactory, Parser};
 use flags::{Configuration, ConfigurationError, Origin};
 
 use super::command_line::{
-    CONFIG_VARIABLE, Command, DEFAULT_DIR_VARIABLE, Options, RevisionOptions,
+    CONFIG_VARIABLE, Command, DEFAULT_DIR_VARIABLE, Options, RevisionOptions, path_in,
 };
 use super::options::MemberOptions;
 use super::settings::MemberSettings;
@@ -129,18 +129,14 @@ impl RestoreArguments {
     /// Returns the member's options, with `restore` as their command.
     pub(super) fn load(
         self,
-        variables: Vec<(OsString, OsString)>,
+        variables: &[(OsString, OsString)],
     ) -> Result<(Options, Configuration), ConfigurationError> {
         let own = Options::try_parse_from(&self.own).map_err(ConfigurationError::Flags)?;
-        let variable = |name: &str| {
-            let found = variables.iter().find(|(other, value)| other == name && !value.is_empty());
-            found.map(|(_, value)| PathBuf::from(value))
-        };
-        let file_of_variable = variable(CONFIG_VARIABLE);
-        let default_dir = variable(DEFAULT_DIR_VARIABLE);
+        let file_of_variable = path_in(variables, CONFIG_VARIABLE);
+        let default_dir = path_in(variables, DEFAULT_DIR_VARIABLE);
 
         let arguments = [&self.own[..1], &self.member].concat();
-        let loaded = Options::load_layers(member_parser(), arguments, variables);
+        let loaded = Options::load_layers(member_parser(), &arguments, variables);
         let (mut options, mut found) = loaded.map_err(|error| self.suggest_own_flag(error))?;
         let (Some(Command::Restore(mut restore)), None) = (own.command, &options.command) else {
             return Err(rejected("restore cannot be combined with another command"));
@@ -159,7 +155,7 @@ impl RestoreArguments {
         }
 
         let has_dir = found.origin("data-dir").is_some() || default_dir.is_some();
-        if !has_dir && restore.config.is_some() {
+        if !has_dir && restore.config.is_some() && restore.member.data_dir.is_relative() {
             found.warnings.push(NO_DATA_DIR.to_owned());
         }
 
