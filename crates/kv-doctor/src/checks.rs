@@ -181,7 +181,28 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
 
 /// Finds risks that may be intended, and are therefore no failure.
 pub fn warnings(details: &[Details]) -> Vec<Finding> {
-    details.iter().filter_map(recent_rejoin).chain(unprotected_ports(details)).collect()
+    let hidden_ports = details.iter().filter_map(loopback_name);
+    let rejoins = details.iter().filter_map(recent_rejoin);
+    hidden_ports.chain(rejoins).chain(unprotected_ports(details)).collect()
+}
+
+fn loopback_name(node: &Details) -> Option<Finding> {
+    let metrics = node.metrics.as_ref()?;
+    let (port, flag_prefix) = [("raft", "--"), ("client", "--client-")]
+        .into_iter()
+        .find(|(port, _)| of_port(metrics, "kv_port_loopback_name", port) > Some(0.0))?;
+
+    Some(Finding::new(
+        Some(node.id),
+        format!(
+            "warning: other machines cannot reach the {port} port, because the node's host name \
+             resolves to loopback on its machine"
+        ),
+        format!(
+            "map the name to the machine's network address in /etc/hosts, or set \
+             {flag_prefix}bind 0.0.0.0:PORT {flag_prefix}advertise NAME:PORT; then restart the node"
+        ),
+    ))
 }
 
 fn recent_rejoin(node: &Details) -> Option<Finding> {

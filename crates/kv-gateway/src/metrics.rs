@@ -386,6 +386,8 @@ impl Page<'_> {
         };
         let help = "Whether the port is open beyond loopback: without verified TLS, or to anyone";
         gauge("kv_port_unprotected", help, |it| Some(it.is_unprotected.into()))?;
+        let help = "Whether a host name that resolves to loopback hides the port from the network";
+        gauge("kv_port_loopback_name", help, |it| Some(it.has_loopback_name.into()))?;
         let help = "When the certificate of the port expires, since the Unix epoch";
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
         let help = "Whether a changed TLS file is invalid, so that its old contents are in use";

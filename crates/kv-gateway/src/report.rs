@@ -61,6 +61,8 @@ pub struct PortReport {
     pub is_unprotected: bool,
     /// It listens beyond loopback, and admits anyone unless authentication is enabled.
     pub relies_on_login: bool,
+    /// The port listens on loopback only because a host name resolves to loopback.
+    pub has_loopback_name: bool,
     /// With TLS: when its certificate expires.
     pub expires_at_unix_seconds: Option<u64>,
     /// With TLS: whether a file has changed, and cannot be used.

@@ -8,6 +8,8 @@
 //! It does not cover risks for the future, which are in `checks`, or the limits that reject a
 //! single request, such as its size or `max-leases`.
 
+use std::net::SocketAddr;
+
 use kv_client::NodeRow;
 use kv_client::kv_proto::admin::Alarm;
 use kv_client::kv_proto::{DiskState, NodeStatus, Setting};
@@ -165,7 +167,12 @@ fn silence(row: &NodeRow, reason: &str) -> Finding {
         return Finding::new(id, format!("waiting: {reason}"), WAITING_REMEDY);
     }
     let address = row.member.client_address.as_deref().unwrap_or(&row.member.raft_address);
-    let remedy = format!("check that kv-server is running at {address}, and read its log");
+    let mut remedy = format!("check that kv-server is running at {address}, and read its log");
+
+    // A node that listens on loopback cannot report that to another machine.
+    if address.parse::<SocketAddr>().is_err() && !address.contains("localhost") {
+        remedy.push_str("; /etc/hosts on its machine must not map that name to loopback");
+    }
     Finding::new(id, format!("unreachable: {reason}"), remedy)
 }
 

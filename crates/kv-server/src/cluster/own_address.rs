@@ -9,7 +9,7 @@ use addresses::Address;
 use kv_proto::{Member, MemberCommand, MemberRecords};
 
 use super::given_urls::GivenUrls;
-use crate::config::is_anywhere;
+use crate::config::{is_anywhere, is_loopback_name};
 
 /// The addresses of this node, as its flags give them.
 #[derive(Clone, Debug)]
@@ -65,6 +65,18 @@ pub(crate) fn local_ip(others: impl IntoIterator<Item = String>) -> Option<IpAdd
         socket.connect(other).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
-    let resolved = others.into_iter().filter_map(|other| other.to_socket_addrs().ok()).flatten();
-    resolved.filter(|other| !other.ip().is_unspecified()).find_map(route)
+
+    let mut last_resort = None;
+    for other in others {
+        let resolved = other.to_socket_addrs().into_iter().flatten();
+        for target in resolved.filter(|target| !target.ip().is_unspecified()) {
+            let Some(ip) = route(target) else { continue };
+            // A list that all machines share has this machine's own name too.
+            if !other.parse().is_ok_and(|other| is_loopback_name(&other, target)) {
+                return Some(ip);
+            }
+            last_resort.get_or_insert(ip);
+        }
+    }
+    last_resort
 }

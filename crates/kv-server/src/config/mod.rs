@@ -4,11 +4,13 @@
 //! turns the flags into [`Settings`], whose values do not contradict each other. `origins` parses
 //! `--allow-origin`, and `client_bind` its flag. `timing` has the presets, `memory` the defaults
 //! that follow the machine, and `tls` the certificates. `restore` loads the flags of a member that
-//! is being restored.
+//! is being restored. `service` recognises the packaged service's file, and `loopback_name` a host
+//! name that hides the node from other machines.
 
 mod announcement;
 mod client_bind;
 mod command_line;
+mod loopback_name;
 mod memory;
 mod node_id;
 mod options;
@@ -24,6 +26,7 @@ pub(crate) use announcement::Announcement;
 pub use client_bind::{ClientBind, Place};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
+pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
 pub(crate) use memory::memory_defaults;
 pub(crate) use node_id::host_name;
 pub(crate) use options::EtcdOptions;

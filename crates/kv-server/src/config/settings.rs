@@ -18,6 +18,7 @@ use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
 use super::client_bind::{ClientBind, Place};
+use super::loopback_name::{LoopbackName, Port};
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
 use super::tls::TlsSettings;
@@ -54,6 +55,8 @@ pub struct Settings {
     pub raft_bind: SocketAddr,
     /// Where to listen for clients: at least one place.
     pub client_binds: Vec<ClientBind>,
+    /// Set if a host name hides the Raft port, or else the first client port, from other machines.
+    pub(crate) loopback_name: Option<LoopbackName>,
     /// The address that clients are given for this node.
     pub client_address: Address,
     /// The addresses at which to serve only metrics and health checks.
@@ -237,10 +240,19 @@ impl Settings {
         if options.log.log_reserve.0 > 0 {
             check_file_size("--log-reserve", options.log.log_reserve)?;
         }
+
+        let raft_bind = resolve("--bind", &bind)?;
+        let client_binds = resolve_all(&client_binds, &bind)?;
+        let loopback_name = LoopbackName::find(Port::Raft, &bind, raft_bind).or_else(|| {
+            let resolved = client_binds.iter().find_map(ClientBind::tcp)?;
+            LoopbackName::find(Port::Client, &client_bind, *resolved)
+        });
+
         Ok(Self {
             node_id,
-            raft_bind: resolve("--bind", &bind)?,
-            client_binds: resolve_all(&client_binds, &bind)?,
+            raft_bind,
+            client_binds,
+            loopback_name,
             client_address,
             metrics_bind: (options.metrics_bind.iter().map(|it| resolve("--metrics-bind", it)))
                 .collect::<Result<_, _>>()?,

@@ -130,6 +130,16 @@ impl Agent {
             enrolment_tls: enrolment_tls.clone(),
             node: Arc::default(),
         };
+
+        if agent.listens_everywhere
+            && let Err(error) = if_addrs::get_if_addrs()
+        {
+            warn!(
+                "cannot list this machine's addresses ({error}), so the certificate omits them: \
+                 name them in --cert-host, or allow AF_NETLINK in the node's sandbox"
+            );
+        }
+
         agent.facts.hosts = agent.own_hosts().collect();
         // A node must start on a full disk too, with the files of its last run.
         if let Err(why) = agent.update_files() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use addresses::Address;
 use kv_node::members::Members;
+use log::warn;
 use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
@@ -40,7 +41,13 @@ pub(super) fn settings(
         let id = options.member.node_id.id;
         Some((id, Members::single(id, await_own_address(options, &contacts, waiting))))
     };
-    Settings::new(options.clone(), place).map_err(StartError::Flags)
+
+    let settings = Settings::new(options.clone(), place).map_err(StartError::Flags)?;
+    // Before the node waits for the others, which may never reach it.
+    if let Some(problem) = &settings.loopback_name {
+        warn!("{problem}");
+    }
+    Ok(settings)
 }
 
 /// Returns the id and the members of a node that has a log. Returns `None` if the flags count as

@@ -6,12 +6,14 @@ use addresses::Address;
 use kv_gateway::PortReport;
 use wire_tls::{ServerTls, Step};
 
-use crate::config::{ClientBind, ClientPortTls, Settings, is_anywhere};
+use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhere};
 
 /// The protection of the client port and the Raft port.
 #[derive(Debug)]
 pub(crate) struct Ports {
     all: [Port; 2],
+    /// The port that listens on loopback because of a host name.
+    with_loopback_name: Option<&'static str>,
     /// What the operator should know, a sentence each.
     pub(crate) warnings: Vec<String>,
 }
@@ -69,7 +71,9 @@ impl Ports {
                     .into(),
             );
         }
-        Self { all, warnings }
+
+        let with_loopback_name = settings.loopback_name.as_ref().map(LoopbackName::port_name);
+        Self { all, with_loopback_name, warnings }
     }
 
     /// Returns the warning for a node whose cluster has authentication disabled, if it needs one.
@@ -85,6 +89,7 @@ impl Ports {
             name: port.name,
             is_unprotected: port.is_unprotected,
             relies_on_login: port.relies_on_login,
+            has_loopback_name: self.with_loopback_name == Some(port.name),
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
             has_invalid_files: port.tls.as_ref().map(ServerTls::has_invalid_files),
         };

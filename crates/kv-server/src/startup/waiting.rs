@@ -46,6 +46,12 @@ impl<'a> Waiting<'a> {
 
     /// Notes the current reason. With `settings`, clients are told as well.
     pub(crate) fn because(&mut self, why: &str, settings: Option<&Settings>) {
+        // A waiting node has no metrics from which `doctor` could learn of this.
+        let why = &match settings.and_then(|settings| settings.loopback_name.as_ref()) {
+            Some(problem) => format!("{why}. Also, {problem}"),
+            None => why.to_owned(),
+        };
+
         self.since.get_or_insert_with(Instant::now);
         self.lobby.wait_for(why, settings.filter(|_| self.is_long()));
         let is_due = self.logged.as_ref().is_none_or(|(line, at)| {

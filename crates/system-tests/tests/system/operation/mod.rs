@@ -7,6 +7,7 @@ mod demo;
 mod health;
 mod hosts;
 mod logging;
+mod own_name;
 mod refusals;
 mod resources;
 mod service;

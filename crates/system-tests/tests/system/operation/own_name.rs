@@ -1,0 +1,63 @@
+//! A machine whose own name resolves to loopback, as on Debian and Ubuntu.
+
+use std::process::Command;
+
+use kv_testkit::programs::{self, server};
+use kv_testkit::{Need, require, run};
+
+const MACHINE: &str = r#"set -e
+    ip link set lo up
+    ip address add 192.0.2.7/32 dev lo
+    printf '127.0.0.1 localhost\n127.0.1.1 kv1\n' >hosts
+    mount --bind hosts /etc/hosts
+
+    server=$1
+    start() { "$server" "$@" >&2 & nodes="$nodes $!"; }
+    cli() { "$0" --timeout 30s "$@"; }
+    trap 'kill -9 $nodes' EXIT
+"#;
+
+/// Runs a script on such a machine. Returns the script's output, and the log of its nodes.
+fn run_on_machine(script: &str) -> (String, String) {
+    require(Need::NetworkNamespaces);
+    require(Need::Mounts);
+    let directory = tempfile::tempdir().unwrap();
+
+    let mut isolated = Command::new("unshare");
+    isolated.args(["--net", "--mount", "sh", "-c", &format!("{MACHINE}{script}")]);
+    isolated.arg(programs::path("kv-cli"));
+    let (code, out, log) = run(programs::wrap(isolated, &server()).current_dir(&directory));
+
+    assert_eq!(code, Some(0), "{out}{log}");
+    (out, log)
+}
+
+#[test]
+fn the_log_and_doctor_name_a_remedy_that_works() {
+    let remedy = "--bind 0.0.0.0:8080 --advertise kv1:8080";
+    let (out, log) = run_on_machine(&format!(
+        "start --bind kv1:8080
+        cli --endpoints kv1:9080 put colour green
+        cli --endpoints kv1:9080 doctor || true
+        kill $nodes; wait; nodes=
+
+        start {remedy}
+        cli --endpoints 192.0.2.7:9080 get colour
+        cli --endpoints 192.0.2.7:9080 doctor || true"
+    ));
+
+    let (before, after) = out.split_once("green").unwrap();
+    assert!(before.contains("/etc/hosts") && !after.contains("/etc/hosts"), "{out}");
+    assert_eq!(log.matches(remedy).count(), 1, "{log}");
+}
+
+#[test]
+fn a_node_whose_own_name_is_among_its_contacts_joins_with_its_network_address() {
+    let (members, _) = run_on_machine(
+        "start --bind 192.0.2.7:8081 --data-dir first
+        start --join kv1:8080,192.0.2.7:8081 --data-dir second
+        cli --endpoints 192.0.2.7:9080,127.0.0.1:9080 put colour green
+        cli --endpoints 192.0.2.7:9081 member list",
+    );
+    assert!(members.contains("192.0.2.7:8080"), "{members}");
+}
