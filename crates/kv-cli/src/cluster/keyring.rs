@@ -72,11 +72,15 @@ pub(super) fn client(
     let issued = client.issue_certificate(user)?;
     // Its own addresses come first: they work from here, and the advertised ones may not.
     let mut addresses = client.endpoints().all().to_vec();
-    let advertised = members(client)?.into_iter().filter_map(|it| it.client_address);
+    for advertised in members(client)?.into_iter().filter_map(|it| it.client_address) {
+        if !addresses.contains(&advertised) {
+            addresses.push(advertised);
+        }
+    }
+
+    // The client's own list can have a wildcard too, because the client adds what nodes advertise.
     let is_anywhere = |it: &String| it.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
-    let (unknown, advertised): (Vec<_>, Vec<_>) =
-        advertised.filter(|it| !addresses.contains(it)).partition(is_anywhere);
-    addresses.extend(advertised);
+    let (unknown, addresses): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_anywhere);
     if !unknown.is_empty() {
         let file = dir.join(ENDPOINTS_FILE);
         output::warn(&format!("a node does not know its address: add it to {}", file.display()));

@@ -296,6 +296,7 @@ fn a_lone_node_that_listens_everywhere_is_reached_at_the_address_of_its_machine(
     let script = r#"ip link set lo up && ip address add 192.0.2.7/32 dev lo || exit
         "$1" --secure --bind 0.0.0.0:8080 --data-dir data >&2 &
         while kill -0 $! && [ ! -e data/credentials/client.pem ]; do sleep 0.1; done
+        "$0" --credentials data/credentials --timeout 30s cert client root
         "$0" --credentials data/credentials --endpoints 192.0.2.7:9080 --timeout 30s \
             status --require endpoints; echo "exit $?"; kill $!; wait"#;
 
@@ -303,4 +304,7 @@ fn a_lone_node_that_listens_everywhere_is_reached_at_the_address_of_its_machine(
     isolated.args(["--net", "sh", "-c", script]).arg(programs::path("kv-cli"));
     let (code, out, log) = run(programs::wrap(isolated, &server()).current_dir(&directory));
     assert!(code == Some(0) && out.ends_with("exit 0\n"), "{out}{log}");
+
+    let endpoints = fs::read_to_string(directory.path().join("root/endpoints")).unwrap();
+    assert_eq!(endpoints, "https://localhost:9080\n");
 }
