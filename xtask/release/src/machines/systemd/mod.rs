@@ -5,6 +5,7 @@
 mod container;
 mod packages;
 mod production;
+mod units;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,6 +27,14 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("tarball", packages::tarball),
     ("production", production::life_cycle),
     ("upgrade", production::upgrade),
+    ("late-address", units::late_address),
+    ("late-default-disk", units::late_default_disk),
+    ("late-other-disk", units::late_other_disk),
+    ("no-quorum", units::no_quorum),
+    ("sandbox", units::sandbox),
+    ("reload", units::reload),
+    ("private-config", units::private_config),
+    ("one-directory", units::one_directory),
 ];
 
 /// The options of `cargo xtask systemd`.
