@@ -16,6 +16,7 @@
 
 pub mod codec;
 pub mod frame;
+mod platform;
 pub mod transport;
 
 /// Returns the CRC-32C (Castagnoli) of `bytes`. Uses hardware acceleration if available.

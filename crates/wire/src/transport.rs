@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
+use crate::platform;
+
 /// A connection to another process, which may transform the bytes, for example by encrypting them.
 ///
 /// Protocol code sees only this trait, and uses the socket only for timeouts and shutdown. So
@@ -79,21 +81,8 @@ impl Transport for TcpStream {
         (&*self).write(bytes)
     }
 
-    #[cfg(unix)]
     fn send_now(&self, bytes: &[u8]) -> io::Result<usize> {
-        use rustix::net::{SendFlags, send};
-        // Apple's systems lack the flag that prevents a signal. There, `SO_NOSIGPIPE` does, which
-        // the standard library and `socket2` set on their sockets.
-        #[cfg(target_vendor = "apple")]
-        let flags = SendFlags::DONTWAIT;
-        #[cfg(not(target_vendor = "apple"))]
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        Ok(send(self, bytes, flags)?)
-    }
-
-    #[cfg(not(unix))]
-    fn send_now(&self, _bytes: &[u8]) -> io::Result<usize> {
-        Err(io::ErrorKind::Unsupported.into())
+        platform::send_now(self, bytes)
     }
 }
 
