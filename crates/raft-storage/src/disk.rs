@@ -85,6 +85,10 @@ pub trait Disk: Clone + Debug + Send + 'static {
     /// cannot be created.
     fn lock(&self, name: &str) -> io::Result<Self::Lock>;
 
+    /// Releases a lock that the log is about to drop. The default implementation does nothing,
+    /// which is right if dropping the lock always releases it immediately.
+    fn release_lock(_lock: &Self::Lock) {}
+
     /// Returns a random number. It distinguishes a log from an earlier one whose stale sectors may
     /// still be on the same medium.
     fn unique_number(&self) -> u64;

@@ -15,6 +15,9 @@ use rustix::io::Errno;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::OpenError;
+use crate::free_space::FreeSpace;
+#[cfg(target_os = "linux")]
+use crate::linux;
 
 pub(crate) const FILE_MODE: u32 = 0o600;
 
@@ -29,8 +32,7 @@ const ATTEMPTS_PER_WARNING: u64 = 3000;
 pub struct FileDisk {
     pub(crate) directory: Arc<PathBuf>,
     waits_for_descriptors: Arc<AtomicBool>,
-    #[cfg(target_os = "linux")]
-    free_space: Arc<crate::free_space::FreeSpace>,
+    free_space: Arc<FreeSpace>,
 }
 
 impl FileDisk {
@@ -51,7 +53,7 @@ impl FileDisk {
         let failed = |error| OpenError::io("create the directory", &path.display(), error);
         create_durably(file_system, &path).map_err(failed)?;
         #[cfg(target_os = "linux")]
-        write_in_place(&path);
+        linux::write_in_place(&path);
         Ok(Self::new(path))
     }
 
@@ -72,7 +74,6 @@ impl FileDisk {
         Self {
             directory: Arc::new(path),
             waits_for_descriptors: Arc::default(),
-            #[cfg(target_os = "linux")]
             free_space: Arc::default(),
         }
     }
@@ -128,49 +129,6 @@ fn create_durably(file_system: &dyn FileSystem, path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
         _ => file_system.sync_name(path),
     }
-}
-
-/// Turns copy-on-write off for new files in a directory. On btrfs, each overwrite of a segment
-/// would need new space otherwise, and a full disk would refuse all of them.
-///
-/// This also turns off the checksums of btrfs for these files; all files of the log have their own.
-/// Errors are ignored: other file systems do not know the flag, and btrfs refuses it for a
-/// directory whose files are to be compressed. After a snapshot, btrfs copies each block once all
-/// the same. In those cases the log waits until a refused write succeeds.
-#[cfg(target_os = "linux")]
-fn write_in_place(directory: &Path) {
-    use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
-    let Ok(directory) = File::open(directory) else { return };
-    if let Ok(flags) = ioctl_getflags(&directory) {
-        let _ = ioctl_setflags(&directory, flags | IFlags::NOCOW);
-    }
-}
-
-/// Whether btrfs copies this file on write.
-#[cfg(target_os = "linux")]
-fn is_copied_on_write(file: &File) -> bool {
-    use rustix::fs::{IFlags, fstatfs, ioctl_getflags};
-    const BTRFS: i128 = 0x9123_683e;
-    // The field has 32 bits. Some processors extend it with its sign.
-    fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) & 0xffff_ffff == BTRFS)
-        && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
-}
-
-/// Reads from a file with `O_DIRECT`, which needs aligned offsets, lengths and memory.
-#[cfg(target_os = "linux")]
-fn read_aligned(file: &File, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
-    const BLOCK_BYTES: usize = 4096;
-    let skipped = usize::try_from(offset_bytes % BLOCK_BYTES as u64).unwrap_or_default();
-    let needed = skipped + bytes.len();
-    let mut buffer = vec![0; needed.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES];
-    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-    let blocks = &mut buffer[start..][..needed.next_multiple_of(BLOCK_BYTES)];
-    // Only the end of the file or an error cuts it short. The usual read then tells which.
-    if FileExt::read_at(file, blocks, offset_bytes - skipped as u64)? < needed {
-        return Err(io::ErrorKind::InvalidInput.into());
-    }
-    bytes.copy_from_slice(&blocks[skipped..needed]);
-    Ok(())
 }
 
 impl Disk for FileDisk {
@@ -240,7 +198,11 @@ impl Disk for FileDisk {
         }
     }
 
-    #[cfg(target_os = "linux")]
+    fn release_lock(lock: &File) {
+        // If this fails, closing the last descriptor still releases the lock.
+        let _ = lock.unlock();
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.free_space.bytes(&self.directory)
     }
@@ -262,19 +224,7 @@ impl DiskFile for File {
 
     #[cfg(target_os = "linux")]
     fn read_uncached_at(&self, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
-        use rustix::fs::{Mode, OFlags};
-        use std::os::fd::AsRawFd;
-        // The flag belongs to an open file, which other threads read through the cache.
-        let path = format!("/proc/self/fd/{}", self.as_raw_fd());
-        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-        let direct = rustix::fs::open(path, flags, Mode::empty()).map(File::from);
-        match direct.map(|file| read_aligned(&file, bytes, offset_bytes)) {
-            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
-            Ok(read) => return read,
-            // Not every file system supports it, and descriptors may be short.
-            Err(_) => {}
-        }
-        self.read_exact_at(bytes, offset_bytes)
+        linux::read_uncached_at(self, bytes, offset_bytes)
     }
 
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
@@ -291,30 +241,17 @@ impl DiskFile for File {
 
     #[cfg(target_os = "linux")]
     fn allocate(&self, size_bytes: u64) -> io::Result<()> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
-        match fallocate(self, FallocateFlags::empty(), 0, size_bytes) {
-            // Not every file system can reserve space.
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        linux::allocate(self, size_bytes)
     }
 
     #[cfg(target_os = "linux")]
     fn unshare(&self) -> io::Result<bool> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
-        match fallocate(self, FallocateFlags::UNSHARE_RANGE, 0, self.metadata()?.len()) {
-            Ok(()) => Ok(true),
-            // Most file systems share no blocks. btrfs does, but does not support this call.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(!is_copied_on_write(self)),
-            Err(error) => Err(error.into()),
-        }
+        linux::unshare(self)
     }
 
     #[cfg(target_os = "linux")]
     fn evict(&self) {
-        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
+        linux::evict(self);
     }
 
     fn sync(&self) -> io::Result<()> {

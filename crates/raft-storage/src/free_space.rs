@@ -8,8 +8,8 @@
 //!    the initial user namespace. The rule is the kernel's `ext4_has_free_clusters`.
 //! 2. The *internal reserve*, which ext4 keeps for its metadata. No process can allocate it.
 //!
-//! On other file systems, and wherever the privilege cannot be established, only the available
-//! blocks count.
+//! On other file systems, and wherever the privilege cannot be established, as on a system without
+//! `/proc`, only the available blocks count.
 //!
 //! The result is too high under a user quota, and with `bigalloc`, whose larger clusters are taken
 //! for blocks. So callers must still expect a write to fail for lack of space.
@@ -70,7 +70,7 @@ impl FreeSpace {
 }
 
 fn find_allowance(directory: &Path) -> io::Result<Allowance> {
-    let device = fs::metadata(directory)?.dev();
+    let device = rustix::fs::stat(directory)?.st_dev;
     let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     let Some(owners) = ReserveOwners::parse(&read_text("/proc/self/mountinfo")?, &device) else {
         return Ok(Allowance::Ordinary);

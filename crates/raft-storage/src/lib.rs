@@ -64,11 +64,13 @@ mod disk;
 mod error;
 mod fields;
 mod file_disk;
-#[cfg(target_os = "linux")]
 mod free_space;
 mod hard_state_copy;
 mod index;
 pub mod inspect;
+#[cfg(target_os = "linux")]
+mod linux;
+mod lock;
 mod log;
 mod log_tail;
 mod memory;

@@ -7,6 +7,7 @@ use crate::disk::{Access, Disk};
 use crate::error::{IoError, OpenError, ReadError, WriteError};
 use crate::hard_state_copy;
 use crate::index::LogIndex;
+use crate::lock::LockGuard;
 use crate::meta::{self, Meta};
 use crate::open;
 use crate::options::Options;
@@ -34,7 +35,7 @@ pub struct Log<D: Disk> {
     pub(crate) meta: Meta,
     pub(crate) index: LogIndex,
     pub(crate) reader: Option<SegmentReader<D::File>>,
-    pub(crate) _lock: D::Lock,
+    pub(crate) _lock: LockGuard<D>,
 }
 
 impl<D: Disk> Log<D> {

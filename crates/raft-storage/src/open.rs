@@ -13,6 +13,7 @@
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{IoError, OpenError, WriteError};
 use crate::hard_state_copy::{self, HardStateCopy, HardStateCopyWriter};
+use crate::lock::LockGuard;
 use crate::log::Log;
 use crate::meta::{self, Identity, Meta};
 use crate::options::Options;
@@ -152,8 +153,8 @@ fn open_segment<D: Disk>(disk: &D, number: u32) -> std::io::Result<SegmentFile<D
     Ok(SegmentFile { number, sectors, file })
 }
 
-pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
-    disk.lock(LOCK_FILE).map_err(|error| match error.kind() {
+pub(crate) fn lock<D: Disk>(disk: &D) -> Result<LockGuard<D>, OpenError> {
+    LockGuard::acquire(disk, LOCK_FILE).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => OpenError::Locked { directory: disk.directory() },
         _ => OpenError::io("lock", &disk.path(LOCK_FILE), error),
     })

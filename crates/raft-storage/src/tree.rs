@@ -11,6 +11,7 @@ use durable_fs::{AtomicWrite, FileSystem, Os, path_error};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::OpenError;
 use crate::file_disk::{FILE_MODE, FileDisk};
+use crate::lock::LockGuard;
 
 /// A directory and its subdirectories, for procedures that move whole logs and states.
 ///
@@ -192,7 +193,7 @@ impl Tree {
     }
 
     /// Takes the lock that an open log holds.
-    pub fn lock_log(&self) -> Result<File, OpenError> {
+    pub fn lock_log(&self) -> Result<LockGuard<Self>, OpenError> {
         crate::open::lock(self)
     }
 
@@ -203,7 +204,7 @@ impl Tree {
 
 impl Disk for Tree {
     type File = TreeFile;
-    type Lock = File;
+    type Lock = LockGuard<FileDisk>;
 
     fn directory(&self) -> String {
         self.disk.directory()
@@ -241,8 +242,8 @@ impl Disk for Tree {
         self.file_system.sync_directory(self.path())
     }
 
-    fn lock(&self, name: &str) -> io::Result<File> {
-        self.disk.lock(name)
+    fn lock(&self, name: &str) -> io::Result<Self::Lock> {
+        LockGuard::acquire(&self.disk, name)
     }
 
     fn unique_number(&self) -> u64 {

@@ -12,6 +12,7 @@ mod golden;
 mod inspect;
 mod log;
 mod model;
+mod portable;
 mod repair;
 mod reuse;
 mod thread;
