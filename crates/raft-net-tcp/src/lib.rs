@@ -102,6 +102,7 @@ mod outbox;
 mod outgoing;
 pub mod peers_file;
 mod pings;
+mod platform;
 mod problem;
 mod read_progress;
 mod reception;

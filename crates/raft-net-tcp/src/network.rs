@@ -2,13 +2,12 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_core::{Message, NodeId};
-use socket2::SockRef;
 
 use crate::config::Config;
 use crate::discovery::{Discoverer, Discovery, Finding, Progress};
@@ -433,24 +432,6 @@ impl Network {
     pub fn shutdown(self) {
         drop(self);
     }
-
-    /// Ends the call in which the accepting thread waits for a connection.
-    fn wake_acceptor(&self) {
-        if SockRef::from(&self.listener).shutdown(Shutdown::Both).is_ok() {
-            return;
-        }
-        // Some systems do not shut listening sockets. There, a connection to this node wakes the
-        // thread.
-        let mut address = self.local_address;
-        match address.ip() {
-            IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-            IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-            IpAddr::V4(_) | IpAddr::V6(_) => {}
-        }
-        if let Err(error) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) {
-            log::debug!("could not wake the listener thread on {address}: {error}");
-        }
-    }
 }
 
 impl Drop for Network {
@@ -461,7 +442,7 @@ impl Drop for Network {
             self.shared.stop();
             std::mem::take(&mut *threads)
         };
-        self.wake_acceptor();
+        crate::platform::wake_acceptor(&self.listener, self.local_address);
         for thread in threads {
             // A panic has been reported by the thread itself.
             let _ = thread.join();

@@ -50,7 +50,6 @@ fn a_peer_that_cannot_be_one_is_not_added() {
 
 /// Returns how many threads of this process write to `peer`. The system shows the first 15 bytes of
 /// a name.
-#[cfg(target_os = "linux")]
 fn writer_threads(peer: u64) -> usize {
     let name = format!("raft-net-n{peer}\n");
     let threads = std::fs::read_dir("/proc/self/task").expect("this process");
@@ -59,8 +58,8 @@ fn writer_threads(peer: u64) -> usize {
     names.filter(|it| *it == name).count()
 }
 
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn of_a_removed_peer_nothing_is_left() {
     const PEER: u64 = 70_707;
     let (played, address) = listener();

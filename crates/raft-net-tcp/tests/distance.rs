@@ -72,6 +72,7 @@ fn a_peer_that_answers_late_stays_connected_and_its_round_trip_is_reported() {
 
 /// The shutdown once waited for the end of an attempt to connect.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's listen queue")]
 fn a_network_that_connects_to_a_silent_host_shuts_down_at_once() {
     let (listener, address) = listener();
     let _queue = fill_queue(&listener, address);
@@ -110,6 +111,7 @@ fn a_paused_peer_keeps_its_connection_because_its_host_responds() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's listen queue")]
 fn the_connection_to_an_unreachable_host_is_closed_before_the_silence_timeout() {
     let (played, address) = listener();
     let one = checking_soon(address);
