@@ -1,6 +1,5 @@
 //! Defers Ctrl-C, SIGTERM and SIGHUP while the program has to clean up before it exits.
 
-use std::fs;
 use std::io;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -57,11 +56,7 @@ pub(crate) fn defer_with_hangup() -> Deferral {
 /// Returns the signals that ask this process to terminate. Under `nohup`, SIGHUP is not among them:
 /// a handler would stop it from being ignored, here and in child processes.
 pub(crate) fn termination_signals() -> Vec<i32> {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    let is_nohup = ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0);
-    if is_nohup { vec![SIGINT, SIGTERM] } else { vec![SIGINT, SIGTERM, SIGHUP] }
+    if platform::ignores_hangup() { vec![SIGINT, SIGTERM] } else { vec![SIGINT, SIGTERM, SIGHUP] }
 }
 
 impl Drop for Deferral {

@@ -24,7 +24,6 @@
 //! reads the keys back and [`remove`] deletes them. [`progress`] and [`report`] print.
 
 mod driver;
-mod files;
 mod keys;
 mod link;
 mod nodes;
@@ -58,7 +57,9 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let keys = Keys::new(args)?;
-    files::raise_limit();
+    // A benchmark can use more connections than most shells allow. If raising the limit fails, the
+    // first connection above the limit reports the error.
+    let _ = platform::raise_open_file_limit();
     let plan = Plan::new(args, keys, &client.cluster_status()?, client.config())?;
     if args.keep_keys {
         return measure(&plan, client, format, out, &mut false);

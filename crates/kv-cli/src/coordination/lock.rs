@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
+use std::process;
 use std::time::Duration;
-use std::{fs, process};
 
 use kv_client::Kv;
 use kv_client::kv_proto::KeyValue;
@@ -33,9 +33,7 @@ pub(crate) fn lock(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     // A lock is an election whose value tells the waiters who holds it.
-    let host = fs::read_to_string("/proc/sys/kernel/hostname");
-    let host = host.map(|name| format!(" on {}", name.trim())).unwrap_or_default();
-    let value = format!("process {}{host}", process::id());
+    let value = format!("process {} on {}", process::id(), platform::host_name());
     let election = kv.election(args.name.as_bytes());
     hold(&election, value.as_bytes(), &args.hold, environment, format, out)
 }

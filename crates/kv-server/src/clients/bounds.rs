@@ -86,14 +86,6 @@ impl Held {
     }
 }
 
-/// Lets the operating system take only little beyond what it can send at once. It would otherwise
-/// hold megabytes for each client that does not read, and no limit here would know of them.
-pub(super) fn limit_unsent(stream: &std::net::TcpStream) -> std::io::Result<()> {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(32 << 10)?;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
+use super::socket_options;
+
 /// The idle time before the first probe.
 const IDLE: Duration = Duration::from_secs(30);
 
@@ -21,15 +23,13 @@ const PROBES: u32 = 3;
 /// How long sent bytes may stay unacknowledged. While there are any, the system repeats them
 /// instead of probing, and would do so for a quarter of an hour. This also closes the connection of
 /// a client that reads nothing from full buffers for this long.
-#[cfg(any(target_os = "linux", target_os = "android"))]
 const UNACKNOWLEDGED: Duration = Duration::from_mins(1);
 
 /// Lets the operating system close the connection if the client has disappeared.
 pub(super) fn enable(stream: &TcpStream) -> io::Result<()> {
-    let socket = SockRef::from(stream);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))?;
+    socket_options::limit_unacknowledged(stream, UNACKNOWLEDGED)?;
+
     let keepalive =
         TcpKeepalive::new().with_time(IDLE).with_interval(INTERVAL).with_retries(PROBES);
-    socket.set_tcp_keepalive(&keepalive)
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }

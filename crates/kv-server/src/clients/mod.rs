@@ -40,6 +40,7 @@ mod nodes;
 mod renewals;
 mod seats;
 mod slow_requests;
+mod socket_options;
 mod unread;
 mod watch_answers;
 
@@ -620,7 +621,7 @@ impl Server {
         let tune = || {
             socket.set_nodelay(true)?;
             keepalive::enable(socket)?;
-            bounds::limit_unsent(socket)
+            socket_options::limit_unsent(socket)
         };
         // A Unix socket has none of these options.
         let tuned = if peer == NO_ADDRESS { Ok(()) } else { tune() };

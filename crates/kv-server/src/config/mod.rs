@@ -28,7 +28,6 @@ pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};
 pub(crate) use memory::memory_defaults;
-pub(crate) use node_id::host_name;
 pub(crate) use options::EtcdOptions;
 pub use options::NodeOptions;
 pub use origins::Origins;

@@ -2,14 +2,6 @@
 
 use std::str::FromStr;
 
-/// Where Linux has the name of this machine.
-const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
-
-pub(crate) fn host_name() -> Result<String, String> {
-    let name = std::fs::read_to_string(HOSTNAME_FILE);
-    Ok(name.map_err(|error| format!("cannot read {HOSTNAME_FILE}: {error}"))?.trim().to_owned())
-}
-
 /// The id of a node, as a number or taken from a host name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdFlag {
@@ -39,7 +31,7 @@ impl FromStr for NodeIdFlag {
     /// Parses a number, a host name such as `kv-0.kv.svc`, or the word `hostname`.
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "hostname" {
-            let name = host_name()?;
+            let name = platform::host_name();
             return of_host(&name).ok_or_else(|| {
                 format!("the host name {name:?} does not end in a number, as kv-0 does")
             });

@@ -12,6 +12,7 @@ use super::Owner;
 
 /// The credentials to which the thread returns when this is dropped.
 #[derive(Debug)]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux switches"))]
 pub struct Switched {
     user: Uid,
     group: Gid,

@@ -31,7 +31,7 @@ use super::files::{Facts, Files, has_credentials};
 use super::saved::{Saved, keyring_file};
 use super::{expiry, issue, join_token, reset};
 use crate::cluster::node_calls::NodeCalls;
-use crate::config::{Automatic, ClientPortTls, Settings, host_name, is_anywhere};
+use crate::config::{Automatic, ClientPortTls, Settings, is_anywhere};
 use crate::system::random_key;
 
 /// The pause between two looks at the keyring, and the one while a founder waits for its cluster.
@@ -111,7 +111,7 @@ impl Agent {
         let addresses = binds.map(|it| Address::from(*it)).chain([settings.client_address.clone()]);
         let hosts: BTreeSet<_> = (addresses.filter_map(|it| host_of(&it)))
             .chain(["localhost", "127.0.0.1", "::1"].map(String::from))
-            .chain(host_name().ok().filter(|name| name.is_ascii() && !name.is_empty()))
+            .chain(Some(platform::host_name()).filter(|name| name.is_ascii() && !name.is_empty()))
             .chain(hosts.iter().cloned())
             .collect();
         let peers = settings.tls.peers.iter().map(|it| it.server().clone());

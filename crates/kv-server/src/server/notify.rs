@@ -4,6 +4,7 @@
 //! after the other with `systemctl restart` then never takes two out of the cluster.
 
 use std::ffi::OsStr;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -52,6 +53,7 @@ fn has_caught_up(node: &Inspection<'_>) -> bool {
 
 fn send(socket: &OsStr, message: &str) -> io::Result<()> {
     let address = match socket.as_bytes() {
+        #[cfg(target_os = "linux")]
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };

@@ -4,7 +4,7 @@
 //! sends it when the terminal is closed, and then the node stops, unless `nohup` has started it.
 
 use std::env;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
@@ -45,7 +45,7 @@ impl SignalThread {
     /// Starts the thread. `configuration` is the one with which the node starts.
     pub fn start(configuration: Configuration) -> io::Result<Self> {
         // Both are asked before the first signal is caught, which would change the answers.
-        let stops_without_terminal = has_terminal() && !ignores_hangup();
+        let stops_without_terminal = has_terminal() && !platform::ignores_hangup();
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let (handle, node) = (signals.handle(), Arc::new(OnceLock::new()));
         let watcher = Watcher {
@@ -164,15 +164,6 @@ impl Watcher {
 
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
-}
-
-/// Returns true if this process was started to ignore SIGHUP, as `nohup` does.
-fn ignores_hangup() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    // The first signal, SIGHUP, has the lowest bit.
-    ignored.is_some_and(|mask| mask & 1 == 1)
 }
 
 /// Ends the process when an orderly stop takes too long. As after a crash, acknowledged writes are

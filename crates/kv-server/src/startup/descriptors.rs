@@ -13,7 +13,7 @@
 use std::os::fd::RawFd;
 
 use log::warn;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use platform::{open_file_limit, raise_open_file_limit};
 
 use crate::clients::{Bounds, MIN_CLIENTS};
 use crate::config::Settings;
@@ -50,7 +50,7 @@ impl Shares {
     /// Raises the limit if the process is the node's own, divides it, and holds the state to its
     /// share. Call it before the state is opened.
     pub(crate) fn claim(settings: &Settings) -> Self {
-        let limit = if settings.halt.has_host() { limit() } else { raise_limit() };
+        let limit = if settings.halt.has_host() { open_file_limit() } else { raise_limit() };
         let limit = limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
 
         let shares = Self::of(limit, settings.client_threads);
@@ -76,23 +76,13 @@ impl Shares {
     }
 }
 
-/// Returns the limit. `None` means no limit.
-fn limit() -> Option<u64> {
-    getrlimit(Resource::Nofile).current
-}
-
 /// Raises the limit as far as the system allows, and returns it. `None` means no limit.
 fn raise_limit() -> Option<u64> {
-    let limit = getrlimit(Resource::Nofile);
-    let highest = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    match setrlimit(Resource::Nofile, highest) {
-        Ok(()) => limit.maximum,
-        Err(error) => {
-            let now = limit.current.map_or_else(|| "none".into(), |limit| limit.to_string());
-            warn!("cannot raise the open file limit above {now}: {error}");
-            limit.current
-        }
+    if let Err(error) = raise_open_file_limit() {
+        let now = open_file_limit().map_or_else(|| "none".into(), |limit| limit.to_string());
+        warn!("cannot raise the open file limit above {now}: {error}");
     }
+    open_file_limit()
 }
 
 #[cfg(test)]
@@ -103,6 +93,7 @@ mod tests {
     fn clients_and_segments_share_what_the_node_does_not_need() {
         for (limit, threads, clients, segments) in [
             (100, 2, MIN_CLIENTS, 0),
+            (256, 4, 64, 16),
             (1024, 4, 832, 16),
             (1024, 32, 496, 16),
             (4096, 4, 2896, 1024),

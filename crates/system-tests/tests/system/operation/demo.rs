@@ -71,8 +71,11 @@ struct Demo {
 
 impl Demo {
     fn start(flags: &[&str]) -> Self {
+        Self::start_with(server(), flags)
+    }
+
+    fn start_with(mut command: Command, flags: &[&str]) -> Self {
         let stderr = NamedTempFile::new().unwrap();
-        let mut command = server();
         command.arg("demo").args(flags).env("KV_TIMEOUT", "20s");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr.reopen().unwrap());
         let mut child = command.spawn().unwrap();
@@ -123,6 +126,40 @@ impl Drop for Demo {
             self.finish();
         }
     }
+}
+
+/// Runs a binary without `/proc`, without a terminal, and with a soft limit of 256 open files. Only
+/// the link that `current_exe` needs on Linux remains.
+fn as_on_macos(binary: &Command) -> Command {
+    require(Need::Mounts);
+    let script = r#"mount -t tmpfs none /proc && mkdir /proc/self && ln -s "$1" /proc/self/exe &&
+                    ulimit -Sn 256 && exec setsid "$@""#;
+
+    let mut command = programs::command("unshare");
+    command.args(["--mount", "sh", "-c", script, "sh"]);
+    programs::wrap(command, binary)
+}
+
+#[test]
+fn a_demo_and_a_lock_work_with_the_fallbacks_for_macos() {
+    let mut demo = Demo::start_with(as_on_macos(&server()), &["--port", "0"]);
+
+    let mut lock = as_on_macos(&programs::cli(&demo.endpoints));
+    lock.args(["lock", "job", "--ttl", "1h", "--", "sh", "-c"]);
+    lock.arg("(echo working; sleep 60; echo survived) & wait");
+    let mut child = lock.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let holder = Process::adopt(child);
+    assert_eq!(lines.next().as_deref(), Some("working"));
+
+    demo.types("elect job");
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let described = demo.after("\tprocess ");
+    assert!(described.ends_with(&format!(" on {}", host.trim())), "{described}");
+
+    // The pipe closes when the worker has exited too.
+    drop(holder);
+    assert_eq!(lines.next(), None);
 }
 
 #[test]
