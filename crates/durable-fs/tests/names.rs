@@ -1,6 +1,6 @@
 //! Directories that cannot be synced, and those that can.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -37,7 +37,7 @@ fn every_path_lies_in_some_directory() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_file_system_that_cannot_sync_directories_is_no_error() {
-    let refused = File::open("/proc").and_then(|directory| directory.sync_all());
+    let refused = fs::File::open("/proc").and_then(|directory| directory.sync_all());
     assert_eq!(refused.expect_err("as squashfs does").kind(), ErrorKind::InvalidInput);
     sync_directory("/proc").expect("as durable as it gets");
     sync_name("/proc/sys").expect("as durable as it gets");
@@ -59,7 +59,7 @@ fn a_directory_may_be_writable_and_not_readable() {
         if rustix::process::geteuid().is_root() {
             rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(NOBODY)).expect("root");
         }
-        let refused = File::open(&drop_box).expect_err("it may not be read");
+        let refused = fs::File::open(&drop_box).expect_err("it may not be read");
         assert_eq!(refused.kind(), ErrorKind::PermissionDenied);
         fs::write(drop_box.join("a.new"), "new").expect("it may be written");
         rename(drop_box.join("a.new"), drop_box.join("a")).expect("it is there, and synced");

@@ -48,7 +48,9 @@ impl Node {
         let errors = NamedTempFile::new_in(&self.folder).expect("a file");
         let mut child = programs::command("env")
             // Tests that run under `nohup` or in the background inherit ignored signals.
-            .args(["--default-signal", wrapper])
+            // Only GNU's `env` can reset them.
+            .args(cfg!(target_os = "linux").then_some("--default-signal"))
+            .arg(wrapper)
             .args([env!("CARGO_BIN_EXE_kv-cli"), "--endpoints", &self.server.client_address(1)])
             .args(arguments)
             .env("KV_TIMEOUT", "20s")
@@ -235,6 +237,7 @@ fn a_program_runs_under_a_lock_and_its_exit_code_is_passed_on() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_program_ends_with_the_command_that_holds_its_lock() {
     let node = Node::start();
     let file = node.folder.path().join("id");

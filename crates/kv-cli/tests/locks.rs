@@ -74,6 +74,7 @@ fn terminal(node: &Node) -> Person {
 
 /// The TTL is too long for a renewal to reveal the loss, or for an expiry to release the lock.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and setsid")]
 fn workers_are_gone_when_a_holder_exits_because_of_a_loss_or_a_signal() {
     let node = Node::start();
     let cases: [(Disturb<'_, Running>, i32); 5] = [
@@ -93,6 +94,7 @@ fn workers_are_gone_when_a_holder_exits_because_of_a_loss_or_a_signal() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and setsid")]
 fn workers_do_not_outlive_a_holder_that_is_killed_or_suspended() {
     let node = Node::start();
     for (how, ttl, code) in [(Signal::STOP, "3s", Some(4)), (Signal::KILL, "1h", None)] {
@@ -106,6 +108,7 @@ fn workers_do_not_outlive_a_holder_that_is_killed_or_suspended() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and setsid")]
 fn in_a_terminal_workers_do_not_outlive_the_lock() {
     let node = Node::start();
     let cases: [(&str, &str, Disturb<'_, Person>); 4] = [
@@ -124,6 +127,7 @@ fn in_a_terminal_workers_do_not_outlive_the_lock() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and setsid")]
 fn workers_do_not_outlive_a_command_that_traps_ctrl_c() {
     let node = Node::start();
     let mut person = terminal(&node);
@@ -134,6 +138,7 @@ fn workers_do_not_outlive_a_command_that_traps_ctrl_c() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setsid")]
 fn a_command_reads_both_its_input_and_the_terminal() {
     let node = Node::start();
     let mut person = terminal(&node);

@@ -11,8 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use kv_testkit::programs;
+use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Pid, Signal, kill_process};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::pty::{grantpt, ptsname, unlockpt};
 use tempfile::TempDir;
 
 use crate::fake::Fake;
@@ -40,8 +41,10 @@ impl Person {
     }
 
     pub(crate) fn running(program: &mut Command) -> Self {
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
-            .expect("a terminal");
+        // `openpt` opens the same device, but has no flag for close-on-exec on macOS.
+        let ours =
+            open("/dev/ptmx", OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
+                .expect("a terminal");
         grantpt(&ours).expect("it is ours");
         unlockpt(&ours).expect("it is ours");
         let name = ptsname(&ours, Vec::new()).expect("it has a name");

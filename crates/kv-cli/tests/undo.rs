@@ -173,7 +173,7 @@ fn an_old_undo_command_spares_what_was_written_again_with_the_same_value() {
     desk.expect("printf 'HOST=wrong\\nPORT=1\\n' > a.env; kv import a.env --prefix app/", "2\n");
     let undo = "kv undo app/ --prefix --revision 2-2";
     desk.expect(undo, "reverted revisions 2-2: 0 restored, 2 deleted\n");
-    desk.expect("sed -i s/wrong/right/ a.env; kv import a.env --prefix app/", "2\n");
+    desk.expect("sed -i.old s/wrong/right/ a.env; kv import a.env --prefix app/", "2\n");
     desk.fails(undo, 3, "2 of the keys stay");
     desk.expect("kv list app/", "app/HOST\napp/PORT\n");
     desk.fails(&format!("{undo} --force"), 3, "1 of the keys stay");

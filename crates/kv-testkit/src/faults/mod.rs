@@ -8,6 +8,7 @@ mod log_damage;
 mod name_server;
 mod peers;
 mod relay;
+#[cfg(target_os = "linux")]
 mod slow_network;
 mod small_disk;
 mod throttle;
@@ -17,6 +18,7 @@ mod uplink;
 pub use log_damage::{Damage, damage_log, flip_log_bit};
 pub use name_server::NameServer;
 pub(crate) use peers::PeerRelays;
+#[cfg(target_os = "linux")]
 pub use slow_network::{Link, SlowNetwork};
 pub use small_disk::SmallDisk;
 pub use throttle::Throttle;
