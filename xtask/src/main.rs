@@ -7,6 +7,7 @@ mod check;
 mod ci;
 mod demo;
 mod jobs;
+mod macos;
 mod system_tests;
 
 use std::env;
@@ -27,12 +28,13 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 18] = [
+const COMMANDS: [(&str, Handler, &str); 21] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
     ("ci", BuiltIn(ci::run), "Run everything that a change has to pass"),
     ("tidy", Tool("xtask-tidy"), "Check crate dependencies, pure code, leftovers and links"),
+    ("macos", BuiltIn(macos::run), "Type-check the crates and their tests for macOS"),
     ("sim", Tool("xtask-sim"), "Run deterministic simulations, one per seed"),
     ("model", Tool("xtask-sim"), "Model-check every reachable state of a small cluster"),
     ("system-tests", BuiltIn(system_tests::run), "Test the binaries as processes, under faults"),
@@ -43,7 +45,9 @@ const COMMANDS: [(&str, Handler, &str); 18] = [
     ("etcd", Tool("system-tests"), "Run etcd's own clients and tools against real nodes"),
     ("parity", Tool("system-tests"), "Compare with etcd on slow disks, links and CPUs"),
     ("dist", Tool("xtask-release"), "Build an archive, a Debian package and a container image"),
-    ("deploy", Tool("xtask-release"), "Test the packages, Compose file, chart and alerts"),
+    ("deploy", Tool("xtask-release"), "Test the image, Compose file, chart and alerts"),
+    ("systemd", Tool("xtask-release"), "Install, upgrade and recover under a real systemd"),
+    ("vm", Tool("xtask-release"), "Test power cuts, cgroup v2 and Docker in a virtual machine"),
     ("kubeadm", Tool("xtask-release"), "Let a real kubeadm build a control plane"),
     ("bench", Tool("xtask-bench"), "Benchmark a three-node cluster, or a single component"),
 ];

@@ -62,6 +62,7 @@ pub(super) const JOBS: &[Row] = &[
     (Analysis, "simulation", "raft-sim --seeds 1000"),
     // The tests of `raft-sim` run the first 80 seeds.
     (Analysis, "simulation (servers)", "raft-sim --server --from 80 --seeds 30"),
+    (Analysis, "macos", "cargo xtask macos"),
     (Clusters, "console", "system-tests console"),
     (Clusters, "upgrade", "system-tests upgrades recent"),
     (Clusters, "torture", "system-tests torture-briefly"),
@@ -70,6 +71,9 @@ pub(super) const JOBS: &[Row] = &[
     // Apart from the others, because it downloads a database and can fail without any change here.
     (Release, "advisories", "xtask-release deny advisories"),
     (Release, "packages", "xtask-release packages"),
+    (Release, "systemd", "xtask-release systemd"),
+    (Release, "vm", "xtask-release vm"),
+    (Release, "architectures", "xtask-release deploy architectures"),
     (Release, "instructions", "xtask-bench bench instructions"),
     (Release, "full-size", "FULL_SIZE=1 cargo xtask system-tests --test-threads 2"),
     (Release, "older-releases (programs)", "system-tests programs older"),
