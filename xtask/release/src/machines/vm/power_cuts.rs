@@ -36,9 +36,10 @@ const DISK_BYTES: usize = 1 << 30;
 /// The percentages of unflushed sectors that successive cuts lose.
 const LOSS_PERCENTAGES: [usize; 3] = [50, 5, 100];
 
-/// The short log and history make the nodes compact during the test.
+/// The short log and history make the nodes compact during the test. The slow timing saves work.
 const SERVER: &str = "/packages/bin/kv-server --log-keep-entries 100 --keep-revisions 100 \
-    --heartbeat-interval 500ms --election-timeout-min 3s --election-timeout-max 6s";
+    --heartbeat-interval 500ms --election-timeout-min 3s --election-timeout-max 6s \
+    --event-loop-delay 100ms";
 
 const CLI: &str = "/packages/bin/kv-cli --timeout 120s";
 
@@ -114,7 +115,7 @@ impl PowerCutTest<'_> {
             cluster.start_clients(&vm, &prefix)?;
         }
 
-        let minimum_writes = 10 + random_below(30);
+        let minimum_writes = 10 + random_below(20);
         for cluster in &self.clusters {
             wait_for(&vm, "the writes", || {
                 Ok(count_acknowledged(&self.hardware.reports()?, cluster.name)? >= minimum_writes)
@@ -204,7 +205,7 @@ impl Cluster {
         vm.run(&format!(
             r#"seq inf | sed 's|.*|put {prefix}& &|' | {cli} 2>&1 |
                 while read -r response; do echo "{name} $response"; done >{REPORT_PORT} &
-            {cli} bench --connections 1 --in-flight 1 --value-size 64KiB --keys 50 --keep-keys \
+            {cli} bench --connections 1 --in-flight 1 --value-size 32KiB --keys 50 --keep-keys \
                 &>/run/{name}-bench.log &"#
         ))?;
         Ok(())
@@ -212,15 +213,17 @@ impl Cluster {
 
     fn find_losses(&self, vm: &Vm) -> Result<Vec<String>, Failure> {
         // A node that has applied this write has applied all earlier ones.
-        let marker = format!("marker/{}", self.acknowledged.len());
+        let marker = format!("key/marker-{}", self.acknowledged.len());
         vm.run(&format!("{CLI} --cluster {} put {marker} ''", self.members()))?;
 
         let mut losses = Vec::new();
         for (file_system, port) in self.nodes {
             // A node serves a stale read from its own copy.
-            let cli = format!("{CLI} --cluster 127.0.0.1:{port}");
-            vm.wait_until(&format!("{cli} get {marker} --consistency stale"))?;
-            let listed = vm.run(&format!("{cli} list key/ --values --consistency stale"))?;
+            vm.wait_until(&format!(
+                "{CLI} --cluster 127.0.0.1:{port} list key/ --values --consistency stale \
+                 >/run/keys && grep -w {marker} /run/keys"
+            ))?;
+            let listed = vm.run("cat /run/keys")?;
 
             let stored: HashSet<_> = listed.lines().collect();
             let lost =

@@ -175,7 +175,14 @@ impl Shell for Vm {
     }
 
     fn logs(&self) -> Result<Outcome, Failure> {
-        self.execute("if test -d /run/systemd/system; then journalctl -n 40; else tail /run/*.log; dmesg | tail; fi")
+        self.execute(
+            "if test -d /run/systemd/system; then
+                journalctl -n 40
+            else
+                tail /run/*.log
+                dmesg | tail
+            fi",
+        )
     }
 }
 
