@@ -7,6 +7,7 @@ mod deploy;
 mod dist;
 mod install;
 mod kubeadm;
+mod machines;
 
 use std::process::ExitCode;
 
@@ -19,8 +20,12 @@ use xtask::workspace::{self, succeed};
 enum Task {
     /// Build an archive, a Debian package and a container image
     Dist(dist::Options),
-    /// Test the packages, the Compose file, the chart and the alerts (needs root)
+    /// Test the image, the Compose file, the chart and the alerts (needs root)
     Deploy(deploy::Options),
+    /// Install the packages under a real systemd, and follow the manual (needs root)
+    Systemd(machines::systemd::Options),
+    /// Test power cuts, cgroup v2 and Docker Compose in a virtual machine (needs root)
+    Vm(machines::vm::Options),
     /// Let a real kubeadm build a control plane (needs kubeadm, kubectl, kube-apiserver, etcdutl)
     Kubeadm(kubeadm::Options),
 
@@ -37,6 +42,8 @@ fn main() -> ExitCode {
     failure::exit_code(match Task::parse() {
         Task::Dist(options) => dist::run(&options),
         Task::Deploy(options) => deploy::run(&options),
+        Task::Systemd(options) => machines::systemd::run(&options),
+        Task::Vm(options) => machines::vm::run(&options),
         Task::Kubeadm(options) => kubeadm::run(&options),
         Task::Deny { checks } => deny(&checks),
         Task::Packages => deploy::run_briefly(),
