@@ -116,7 +116,29 @@ fn run_cluster(site: &mut Site) -> Result<(), Failure> {
     let digest = compare(site, &pods, 2)?;
     println!("{digest} on all nodes after each architecture has opened the other's data directory");
 
+    back_up(site)?;
     pods.iter().try_for_each(|pod| site.stop(pod, Signal::TERM))
+}
+
+/// Archives the cluster on the emulated architecture, and verifies the archive on the native one.
+fn back_up(site: &mut Site) -> Result<(), Failure> {
+    let mut pod = Pod {
+        name: "backup".into(),
+        command: words("kv-backup run /backup/archive --endpoints kv3.test:2379"),
+        volume: "/backup".into(),
+        cpu: Cpu::Emulated,
+        ..Pod::default()
+    };
+    let restore = "kv-backup restore /backup/archive --output /backup/restored";
+    site.start(&pod, 4)?;
+    site.wait("a backup", |site| site.exec(&pod, restore))?;
+    site.stop(&pod, Signal::TERM)?;
+
+    pod.cpu = Cpu::Native;
+    pod.command = words("kv-backup verify /backup/archive --work-dir /backup");
+    site.complete(&pod, 4)?;
+    println!("one architecture verifies the other's backup");
+    Ok(())
 }
 
 fn pod(id: usize, cpu: Cpu) -> Pod {
@@ -130,11 +152,15 @@ fn pod(id: usize, cpu: Cpu) -> Pod {
     Pod {
         name: format!("kv{id}"),
         host: format!("kv{id}.test"),
-        command: command.split(' ').map(str::to_owned).collect(),
+        command: words(&command),
         volume: "/var/lib/etcd".into(),
         cpu,
         ..Pod::default()
     }
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(str::to_owned).collect()
 }
 
 fn start_all(site: &mut Site, pods: &[Pod]) -> Result<(), Failure> {
