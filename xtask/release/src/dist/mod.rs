@@ -253,6 +253,7 @@ fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Fa
     for (source, dir) in [
         ("packaging/quorate-prepare", "bin"),
         ("packaging/kv-server.service", "lib/systemd/system"),
+        ("packaging/kv-server-retry.timer", "lib/systemd/system"),
         ("packaging/kv-server.toml", "share/quorate"),
         ("packaging/kv-backup.service", "lib/systemd/system"),
         ("packaging/kv-backup.env", "share/quorate"),

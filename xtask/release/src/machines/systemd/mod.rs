@@ -30,6 +30,8 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("late-address", units::late_address),
     ("late-default-disk", units::late_default_disk),
     ("late-other-disk", units::late_other_disk),
+    ("stays-stopped", units::stays_stopped),
+    ("drop-ins", units::drop_ins),
     ("no-quorum", units::no_quorum),
     ("sandbox", units::sandbox),
     ("reload", units::reload),

@@ -7,6 +7,7 @@ use super::container::{Container, Site};
 use crate::machines::shell::Shell;
 
 const CONFIG: &str = "/etc/kv-server.toml";
+const DROP_IN: &str = "/etc/systemd/system/kv-server.service.d/override.conf";
 const PUT: &str = "kv-cli --timeout 60s put colour green";
 const GET: &str = "kv-cli --timeout 60s get colour";
 
@@ -30,7 +31,7 @@ fn await_restarts(node: &Container<'_>, unit: &str, count: u32) -> Result<(), Fa
 
 pub(super) fn late_address(site: &Site) -> Result<(), Failure> {
     let node = install(site, "bind = '192.0.2.1:8080'")?;
-    node.write("/etc/systemd/system/kv-server.service.d/quick.conf", "[Service]\nRestartSec=0.1")?;
+    node.write(DROP_IN, "[Service]\nRestartSec=0.1")?;
     node.run("systemctl daemon-reload; systemctl start --no-block kv-server")?;
     await_restarts(&node, "kv-server", 15)?;
 
@@ -48,7 +49,7 @@ pub(super) fn late_default_disk(site: &Site) -> Result<(), Failure> {
 }
 
 pub(super) fn late_other_disk(site: &Site) -> Result<(), Failure> {
-    let mut node = install(site, "data-dir = '/srv/link/node one'")?;
+    let mut node = install(site, r#"data-dir = '/srv/link/node "1 %z'"#)?;
     node.run("install -d -o kv-server /srv/kv /disk; ln -s kv /srv/link")?;
     survive_failed_mounts(&mut node, "/srv/kv")
 }
@@ -74,7 +75,9 @@ fn survive_failed_mounts(node: &mut Container<'_>, mount_point: &str) -> Result<
     ))?;
 
     node.crash_and_boot()?;
-    await_restarts(node, "kv-server", 1)?;
+    node.wait_until(
+        "(($(journalctl -b -u kv-server | grep -c 'Dependency failed\\|cannot mount') > 2))",
+    )?;
     await_restarts(node, "kv-backup", 1)?;
     node.expect(&format!("find {mount_point} /mnt -mindepth 1"), "")?;
 
@@ -82,6 +85,56 @@ fn survive_failed_mounts(node: &mut Container<'_>, mount_point: &str) -> Result<
     node.expect(GET, "green")?;
     node.wait_until("kv-backup verify /share/archive")?;
     println!("both services retry a failed mount, and write nothing below its mount point");
+    Ok(())
+}
+
+pub(super) fn stays_stopped(site: &Site) -> Result<(), Failure> {
+    // Longer than the interval of the retries.
+    const LATER_STATE: &str = "sleep 8; systemctl show kv-server -P ActiveState";
+
+    let node = install(site, "")?;
+    // The second start finds the node running, but starts the node's dependencies again.
+    node.run(
+        "systemctl start kv-server
+        systemctl start kv-server
+        process=$(systemctl show kv-server -P MainPID)
+        kill $process
+        tail --pid=$process --follow /dev/null",
+    )?;
+    node.expect(LATER_STATE, "inactive")?;
+
+    node.write(
+        "/etc/systemd/system/attach.service",
+        "[Service]\nType=oneshot\nExecStart=test -e /run/attached",
+    )?;
+    node.write(DROP_IN, "[Unit]\nRequires=attach.service\nAfter=attach.service")?;
+    node.run("systemctl daemon-reload")?;
+    node.expect_failure("systemctl start kv-server")?;
+    node.run("systemctl stop kv-server; touch /run/attached")?;
+    node.expect(LATER_STATE, "inactive")?;
+    println!("no retry starts a node that the operator has stopped");
+    Ok(())
+}
+
+/// Each of these drop-ins relies on `StateDirectory=` in the unit.
+pub(super) fn drop_ins(site: &Site) -> Result<(), Failure> {
+    const ACCESS: &str = "stat -Lc %U:%G:%a /var/lib/kv-server";
+
+    let node = site.boot("node")?;
+    for options in [
+        "ProtectSystem=strict\nGroup=daemon\nStateDirectoryMode=0750",
+        "DynamicUser=yes\nExecStart=\nExecStart=kv-server --data-dir ${STATE_DIRECTORY}",
+    ] {
+        node.write(DROP_IN, &format!("[Service]\n{options}"))?;
+        node.run(&format!("dpkg -i /packages/previous.deb; systemctl start kv-server; {PUT}"))?;
+        let access = node.run(ACCESS)?;
+
+        node.run("dpkg -i /packages/quorate.deb; systemctl restart kv-server")?;
+        node.expect(GET, "green")?;
+        node.expect(ACCESS, &access)?;
+        node.run("dpkg --purge quorate; rm -r /var/lib/kv-server")?;
+    }
+    println!("drop-ins for the previous release's unit keep working after an upgrade");
     Ok(())
 }
 
@@ -128,6 +181,17 @@ pub(super) fn reload(site: &Site) -> Result<(), Failure> {
     node.wait_until("journalctl -t kv-server | grep 'now in effect: verbose'")?;
     node.expect("systemctl show kv-server -P MainPID", &process)?;
     println!("a reload fails on an invalid file, and the node keeps running");
+
+    node.write(DROP_IN, "[Service]\nExecStart=\nExecStart=kv-server --config /etc/other.toml")?;
+    node.run(&format!(
+        "mv {CONFIG} /etc/other.toml
+        systemctl daemon-reload
+        systemctl restart kv-server
+        sed -i /verbose/d /etc/other.toml
+        systemctl reload kv-server || true"
+    ))?;
+    node.wait_until("journalctl -I -u kv-server | grep 'now in effect: verbose'")?;
+    println!("the check of the packaged file does not prevent the reload of another file");
     Ok(())
 }
 
@@ -138,7 +202,7 @@ pub(super) fn private_config(site: &Site) -> Result<(), Failure> {
 
     for (user, expected) in [("kv-server", "kv-server:640"), ("daemon", "root:644")] {
         let drop_in = format!("[Service]\nUser={user}");
-        node.write("/etc/systemd/system/kv-server.service.d/user.conf", &drop_in)?;
+        node.write(DROP_IN, &drop_in)?;
         node.run(&format!(
             "dpkg --purge quorate
             dpkg -i /packages/previous.deb
