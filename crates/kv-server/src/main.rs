@@ -219,7 +219,7 @@ fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> 
     if !settings.has_etcd_layout() {
         print_addresses(&server, settings);
     }
-    server.notify_when_ready()?;
+    server.notify_when_ready(settings)?;
     let outcome = server.wait();
     signals.finish();
     outcome.map_err(|error| error.to_string().into())

@@ -59,7 +59,7 @@ impl Files {
 }
 
 /// Returns true if a node has been in a secure cluster with this data directory.
-pub(super) fn has_credentials(data_dir: &Path) -> bool {
+pub(crate) fn has_credentials(data_dir: &Path) -> bool {
     data_dir.join(CREDENTIALS).join(IDENTITY_FILE).exists()
 }
 

@@ -26,6 +26,7 @@ pub(crate) mod reset;
 mod saved;
 
 pub(crate) use self::agent::{Agent, AgentThread};
+pub(crate) use self::files::has_credentials;
 pub(crate) use self::issue::{now, presented, validity_of};
 pub(crate) use self::prepare::{await_member, prepare};
 pub(crate) use self::saved::{

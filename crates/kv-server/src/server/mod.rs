@@ -259,8 +259,8 @@ impl Server {
     }
 
     /// Tells a service manager when the node has caught up.
-    pub fn notify_when_ready(&self) -> io::Result<()> {
-        notify::when_ready(self.engine.events().clone())
+    pub fn notify_when_ready(&self, settings: &Settings) -> io::Result<()> {
+        notify::when_ready(self.engine.events().clone(), settings)
     }
 
     /// Returns the address at which it listens for the other nodes.

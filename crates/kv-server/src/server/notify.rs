@@ -2,12 +2,15 @@
 //!
 //! Ready means that the node has caught up and reaches a majority. Whoever restarts the nodes one
 //! after the other with `systemctl restart` then never takes two out of the cluster.
+//!
+//! A secure node also waits for root's credentials, which the operator's next command may use.
 
 use std::ffi::OsStr;
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, io, thread};
 
@@ -16,6 +19,8 @@ use kv_node::replica::{Event, Inspection};
 use log::warn;
 
 use crate::cluster::node_calls::inspect_now;
+use crate::config::Settings;
+use crate::secure::has_credentials;
 
 const WAITING: &str = "STATUS=waiting for a majority of the members, and for their data\n";
 const READY: &str = "READY=1\nSTATUS=serving\n";
@@ -23,11 +28,17 @@ const READY: &str = "READY=1\nSTATUS=serving\n";
 /// How long a node waits before it says why. Usually, [`READY`] is the only message.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
+/// A node that cannot write root's credentials, as on a full disk, is ready after this time.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(10);
+
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts a thread that ends when the node is ready. Does nothing without a service manager.
-pub(super) fn when_ready(events: Sender<Event>) -> io::Result<()> {
+pub(super) fn when_ready(events: Sender<Event>, settings: &Settings) -> io::Result<()> {
     let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let keeps_credentials = settings.credentials().is_some();
+    let data_dir = settings.data_dir.clone();
+
     let run = move || {
         let mut explain_at = Some(Instant::now() + QUIET_TIME);
         // A read that cannot succeed would count as a failed request, so it is tried last.
@@ -39,6 +50,11 @@ pub(super) fn when_ready(events: Sender<Event>) -> io::Result<()> {
             }
             thread::sleep(PAUSE);
         }
+
+        if keeps_credentials {
+            await_credentials(&data_dir);
+        }
+
         if let Err(error) = send(&socket, READY) {
             warn!("cannot notify the service manager at {}: {error}", socket.display());
         }
@@ -49,6 +65,13 @@ pub(super) fn when_ready(events: Sender<Event>) -> io::Result<()> {
 fn has_caught_up(node: &Inspection<'_>) -> bool {
     let raft = &node.replica.status.raft;
     node.is_complete && !raft.recovering && raft.leader.is_some()
+}
+
+fn await_credentials(data_dir: &Path) {
+    let deadline = Instant::now() + CREDENTIALS_TIMEOUT;
+    while !has_credentials(data_dir) && Instant::now() < deadline {
+        thread::sleep(PAUSE);
+    }
 }
 
 fn send(socket: &OsStr, message: &str) -> io::Result<()> {

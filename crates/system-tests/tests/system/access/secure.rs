@@ -70,7 +70,7 @@ pub(crate) fn found(size: usize) -> Cluster {
 }
 
 /// Returns the command with which node `id` joins through node `contact`.
-fn joiner(cluster: &Cluster, id: usize, contact: usize, token: &str) -> Command {
+pub(crate) fn joiner(cluster: &Cluster, id: usize, contact: usize, token: &str) -> Command {
     let mut command = node(cluster, id, &["--join", &cluster.raft_address(contact)]);
     command.env("KV_JOIN_TOKEN", token);
     command

@@ -9,6 +9,7 @@ use kv_testkit::programs::server;
 use kv_testkit::{Cluster, Process, TIMEOUT, free_ports};
 use tempfile::TempDir;
 
+use crate::access::secure;
 use crate::storage::snapshots::put_many;
 
 fn next_message(manager: &UnixDatagram) -> String {
@@ -40,6 +41,23 @@ fn a_node_is_ready_only_when_it_reaches_a_majority_and_has_caught_up() {
     start(&mut cluster);
     while !next_message(&manager).starts_with("READY=1\n") {}
     assert!(metrics(&cluster.client_address(1)).value("kv_store_keys") >= 50.0);
+}
+
+#[test]
+fn a_node_that_joins_a_secure_cluster_is_ready_only_with_credentials() {
+    let mut cluster = secure::found(3);
+    let path = cluster.directory().join("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+
+    for id in [2, 3] {
+        let token = secure::root(&cluster, 1).join_token().unwrap();
+        let mut command = secure::joiner(&cluster, id, 1, token.expose());
+        command.env("NOTIFY_SOCKET", &path);
+        cluster.restart_as(id, command);
+
+        while !next_message(&manager).starts_with("READY=1\n") {}
+        assert!(secure::credentials(&cluster, id).join("client.pem").exists(), "node {id}");
+    }
 }
 
 #[test]
