@@ -27,7 +27,7 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 /// The time limit for something that takes a few seconds.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The memory limit of each pod, which is what the chart requests.
+/// The memory limit of each native pod, which is what the chart requests.
 pub(super) const MEMORY_MIB: u64 = 256;
 
 /// The name of the emulator in a container. Registering it with `binfmt_misc` instead would change
@@ -66,6 +66,14 @@ impl Cpu {
             Self::Native => "root",
             Self::Emulated => "emulated-root",
         })
+    }
+
+    fn memory_mib(self) -> u64 {
+        match self {
+            Self::Native => MEMORY_MIB,
+            // The limit also counts the emulator of each process, with its translated code.
+            Self::Emulated => 8 * MEMORY_MIB,
+        }
     }
 
     /// Returns the command line that runs `command` on this processor.
@@ -289,7 +297,7 @@ impl Site {
                 { "destination": pod.volume, "source": self.volume(pod), "options": ["bind"] },
             ],
             "linux": {
-                "resources": { "memory": { "limit": MEMORY_MIB << 20 } },
+                "resources": { "memory": { "limit": pod.cpu.memory_mib() << 20 } },
                 "namespaces": [
                     { "type": "pid" },
                     { "type": "mount" },
