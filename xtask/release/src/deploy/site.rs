@@ -126,7 +126,13 @@ impl Site {
         unpack(image, architecture, &root)?;
 
         let copied = fs::copy(architecture.emulator()?, root.join(EMULATOR));
-        copied.map(drop).context(|| "cannot copy the emulator".into())
+        copied.context(|| "cannot copy the emulator".into())?;
+
+        let mut trial = Command::new("chroot");
+        trial.arg(&root).arg(format!("/{EMULATOR}")).arg("--version");
+        output_of(&mut trial)
+            .map(drop)
+            .context(|| "the emulator does not run in a container: install qemu-user-static".into())
     }
 
     /// Returns whether the image has this binary.

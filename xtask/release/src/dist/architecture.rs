@@ -1,6 +1,7 @@
 //! The processor architectures for which packages exist, with the names that tools have for them.
 
 use std::env;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -55,13 +56,22 @@ impl Architecture {
         }
     }
 
-    /// Finds QEMU's user-mode emulator in `PATH`. The static build also runs in a container.
+    /// Finds QEMU's user-mode emulator in `PATH`.
     pub(crate) fn emulator(self) -> Result<PathBuf, Failure> {
-        let name = format!("qemu-{}-static", self.cpu());
         let path = env::var_os("PATH").unwrap_or_default();
+        self.emulator_in(&path).ok_or_else(|| {
+            let emulator = format!("qemu-{}: install qemu-user-static or qemu-user", self.cpu());
+            Failure::not_run(self.name(), &emulator)
+        })
+    }
 
-        let found = env::split_paths(&path).map(|dir| dir.join(&name)).find(|file| file.exists());
-        found.ok_or_else(|| Failure::not_run(self.name(), &format!("{name} of qemu-user-static")))
+    /// Prefers the static build, which also runs in a container. Recent distributions have only
+    /// that build, without a suffix.
+    fn emulator_in(self, path: &OsStr) -> Option<PathBuf> {
+        ["-static", ""].into_iter().find_map(|suffix| {
+            let name = format!("qemu-{}{suffix}", self.cpu());
+            env::split_paths(path).map(|dir| dir.join(&name)).find(|file| file.exists())
+        })
     }
 
     /// Fails unless `binary` is an ELF file for this architecture.
@@ -86,6 +96,17 @@ impl Architecture {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_emulator_may_have_either_name_but_the_static_one_is_preferred() {
+        let dir = tempfile::tempdir().unwrap();
+
+        for name in ["qemu-aarch64", "qemu-aarch64-static"] {
+            let file = dir.path().join(name);
+            File::create(&file).unwrap();
+            assert_eq!(Architecture::Arm64.emulator_in(dir.path().as_os_str()), Some(file));
+        }
+    }
 
     #[test]
     fn a_binary_is_accepted_only_for_its_own_architecture() {
