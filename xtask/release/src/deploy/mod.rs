@@ -23,7 +23,7 @@ use clap::{Args, ValueEnum};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
-use crate::dist::{self, Packages, output_of};
+use crate::dist::{self, Packages, output_of, temporary_directory};
 
 /// Is set for the process that runs one part in its namespaces.
 const ISOLATED: &str = "XTASK_ISOLATED";
@@ -71,7 +71,7 @@ pub(crate) fn run(Options { parts, dist }: &Options) -> Result<(), Failure> {
     default_parts.retain(|part| *part != Part::Architectures);
     let parts = if parts.is_empty() { &default_parts } else { parts };
 
-    let built = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let built = temporary_directory()?;
     if dist.is_none() && parts.contains(&Part::Architectures) {
         dist::package_all_targets(built.path())?;
     } else if dist.is_none() && parts.iter().any(|part| *part != Part::Monitoring) {
@@ -131,7 +131,7 @@ fn run_isolated(part: Part, dist: &Path) -> Result<(), Failure> {
     // Hides the sockets of this machine's services, and holds the names of network namespaces.
     succeed(Command::new("mount").args(["-t", "tmpfs", "run", "/run"]))?;
     succeed(Command::new("ip").args(["link", "set", "lo", "up"]))?;
-    let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let work = temporary_directory()?;
     let packages = Packages::in_directory(dist)?;
     let site = |work: &Path| site::Site::new(&packages.image, work);
     match part {

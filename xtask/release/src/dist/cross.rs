@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
-use xtask::failure::{Context, Failure};
+use xtask::failure::Failure;
 use xtask::toolchain;
 use xtask::workspace::{self, succeed};
 
-use super::files::{copy, output_of, strip};
+use super::files::{copy, output_of, strip, temporary_directory};
 use super::{Architecture, BINARIES, glibc};
 
 /// The parts of glibc that the binaries need. `getaddrinfo` loads the last three at run time.
@@ -70,7 +70,7 @@ impl CrossToolchain {
         let is_foreign = architecture != Architecture::of_host()?;
         let emulator = is_foreign.then(|| architecture.emulator()).transpose()?;
 
-        let runtime = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+        let runtime = temporary_directory()?;
         let found = Self { architecture, runtime, emulator };
         found.fill_runtime(&sysroot, &libgcc)?;
         Ok(found)

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use tempfile::TempDir;
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
@@ -95,6 +96,10 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Failure> {
 
 pub(crate) fn make_directory(dir: &Path) -> Result<(), Failure> {
     fs::create_dir_all(dir).context(|| format!("cannot create {}", dir.display()))
+}
+
+pub(crate) fn temporary_directory() -> Result<TempDir, Failure> {
+    TempDir::with_prefix("quorate-").context(|| "cannot create a temporary directory".into())
 }
 
 /// Writes a file, and creates its parents.

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
-use super::files::{Packer, copy, extract, make_directory, output_of, rename, write};
+use super::files::{
+    Packer, copy, extract, make_directory, output_of, rename, temporary_directory, write,
+};
 use super::{Architecture, BINARIES, ETCD_TOOLS, VERSION, source_path};
 
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
@@ -111,7 +113,7 @@ pub(crate) fn unpack(
     architecture: Architecture,
     root: &Path,
 ) -> Result<Value, Failure> {
-    let layout = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let layout = temporary_directory()?;
     let blob = |descriptor: &Value| layout.path().join(blob_path(descriptor));
     extract(file, layout.path())?;
 

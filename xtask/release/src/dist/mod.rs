@@ -27,7 +27,7 @@ use xtask::workspace::{self, Profile, source_path, succeed};
 pub(crate) use self::architecture::Architecture;
 use self::cross::CrossToolchain;
 use self::files::{Packer, copy, strip};
-pub(crate) use self::files::{extract, make_directory, output_of, write};
+pub(crate) use self::files::{extract, make_directory, output_of, temporary_directory, write};
 use self::image::Image;
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -141,7 +141,7 @@ fn build(
     let targets = prepare_targets(options)?;
     let output = options.output.clone().unwrap_or(workspace::target_directory()?.join("dist"));
     make_directory(&output)?;
-    let work = tempfile::tempdir().context(|| "cannot make a temporary directory".into())?;
+    let work = temporary_directory()?;
 
     let mut files = Vec::new();
     let mut images = Vec::new();

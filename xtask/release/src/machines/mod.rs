@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use tempfile::TempDir;
 use xtask::failure::{Context, Failure};
 
 use crate::dist::{self, Packages, make_directory};
@@ -93,10 +92,6 @@ fn tethered(program: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig=KILL", program]);
     command
-}
-
-fn temporary_directory() -> Result<TempDir, Failure> {
-    TempDir::with_prefix("quorate-").context(|| "cannot create a temporary directory".into())
 }
 
 fn copy_file(from: &Path, to: &Path) -> Result<(), Failure> {

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use tempfile::{NamedTempFile, TempDir};
 use xtask::failure::{Context, Failure};
 
-use crate::dist::{make_directory, output_of};
+use crate::dist::{make_directory, output_of, temporary_directory};
 use crate::machines::guest::Guest;
 use crate::machines::shell::{Outcome, Shell};
-use crate::machines::{read_text, temporary_directory, tethered};
+use crate::machines::{read_text, tethered};
 
 /// The limit for a boot, a shutdown or a script.
 const TIMEOUT: Duration = Duration::from_mins(10);

@@ -17,8 +17,8 @@ use xtask::releases;
 
 use self::container::Site;
 use super::guest::Guest;
-use super::{PackageSource, copy_file, require, run_scenarios, temporary_directory};
-use crate::dist::output_of;
+use super::{PackageSource, copy_file, require, run_scenarios};
+use crate::dist::{output_of, temporary_directory};
 
 type Scenario = fn(&Site) -> Result<(), Failure>;
 

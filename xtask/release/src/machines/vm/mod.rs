@@ -12,7 +12,8 @@ use xtask::failure::Failure;
 
 use self::qemu::Hardware;
 use super::guest::Guest;
-use super::{PackageSource, require, run_scenarios, temporary_directory};
+use super::{PackageSource, require, run_scenarios};
+use crate::dist::temporary_directory;
 
 /// The options of `cargo xtask vm`.
 #[derive(Args, Clone, Debug)]

@@ -24,8 +24,8 @@ use xtask::failure::{Context, Failure};
 
 use super::disk::{Disk, OnFlush};
 use super::qemu::{Hardware, Init, REPORT_PORT, TIMEOUT, Vm};
+use crate::dist::temporary_directory;
 use crate::machines::shell::Shell;
-use crate::machines::temporary_directory;
 
 /// Each file system, with its device.
 const FILE_SYSTEMS: [(&str, &str); 3] =

@@ -13,10 +13,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 use xtask::failure::{Context, Failure};
 
-use crate::dist::output_of;
+use crate::dist::{output_of, temporary_directory};
 use crate::machines::guest::{AGENT, Guest};
 use crate::machines::shell::{Outcome, Shell};
-use crate::machines::{read_text, temporary_directory, tethered};
+use crate::machines::{read_text, tethered};
 
 /// What the guest writes to this device is stored on the host, and so survives a power cut.
 pub(super) const REPORT_PORT: &str = "/dev/ttyS2";
