@@ -26,6 +26,9 @@ const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
 
+/// The shortest RSA key whose signatures the provider verifies.
+pub(crate) const MIN_RSA_BITS: usize = 2048;
+
 /// The bit `keyCertSign` in the first byte of the key usage.
 const KEY_CERT_SIGN: u8 = 0x04;
 

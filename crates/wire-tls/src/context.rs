@@ -14,11 +14,36 @@ use rustls::sign::CertifiedKey;
 use crate::files::{Contents, Loaded};
 use crate::revocation::Revocations;
 use crate::trust::{self, Authorities, Trust};
+use crate::version_1::Version1;
 use crate::{Error, KeyFiles, Options, Stream, identity, lock};
 
 /// The pause between two readings of the files. Contents are compared, because modification times
 /// miss symbolic links that are switched, as Kubernetes does for secrets.
 const RELOAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// The kind of endpoint that a context serves.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    Client,
+    Server,
+    Peer,
+}
+
+impl Role {
+    fn own_version_1(self) -> Version1 {
+        match self {
+            Self::Client => Version1::Accepted,
+            Self::Server | Self::Peer => Version1::Rejected,
+        }
+    }
+
+    fn remote_version_1(self) -> Version1 {
+        match self {
+            Self::Server => Version1::Accepted,
+            Self::Client | Self::Peer => Version1::Rejected,
+        }
+    }
+}
 
 /// The state that all connections with the same options share.
 pub(crate) struct Context {
@@ -46,9 +71,9 @@ pub(crate) struct Current {
 
 impl Context {
     /// Reads the files, and starts the thread that reloads them. It ends with the context.
-    pub(crate) fn load(options: Options) -> Result<Arc<Self>, Error> {
+    pub(crate) fn load(options: Options, role: Role) -> Result<Arc<Self>, Error> {
         let provider = options.provider()?;
-        let files = Files::load(&options, &provider)?;
+        let files = Files::load(&options, role, &provider)?;
         let context = Self::new(options, provider, files.current())?;
         *lock(&context.files) = Some(files);
         let weak = Arc::downgrade(&context);
@@ -116,6 +141,7 @@ impl fmt::Debug for Context {
 
 /// The last valid contents of each file. A damaged one does not hold back the others.
 struct Files {
+    role: Role,
     provider: Arc<CryptoProvider>,
     /// For accepting, and for connecting.
     identities: [Option<Loaded<CertifiedKey>>; 2],
@@ -126,9 +152,10 @@ struct Files {
 }
 
 impl Files {
-    fn load(options: &Options, provider: &Arc<CryptoProvider>) -> Result<Self, Error> {
+    fn load(options: &Options, role: Role, provider: &Arc<CryptoProvider>) -> Result<Self, Error> {
+        let version_1 = role.own_version_1();
         let pair = |files: &KeyFiles| {
-            let parse = |it: &[Contents]| identity::parse(&it[0], &it[1], provider);
+            let parse = |it: &[Contents]| identity::parse(&it[0], &it[1], version_1, provider);
             Loaded::new(&[&files.cert_file, &files.key_file], parse)
         };
         let identities = [
@@ -147,10 +174,16 @@ impl Files {
                 return Err(Error("a revocation list needs a trusted CA file: specify one".into()));
             }
         };
-        let provider = Arc::clone(provider);
-        let (trust, ignores_authority_dates) = (None, options.ignores_authority_dates);
-        let mut files =
-            Self { provider, identities, authorities, revocations, trust, ignores_authority_dates };
+
+        let mut files = Self {
+            role,
+            provider: Arc::clone(provider),
+            identities,
+            authorities,
+            revocations,
+            trust: None,
+            ignores_authority_dates: options.ignores_authority_dates,
+        };
         files.update_trust();
         Ok(files)
     }
@@ -158,8 +191,9 @@ impl Files {
     /// Returns true if the authorities or the revocation lists have changed.
     fn reload(&mut self, level: log::Level) -> bool {
         let provider = &self.provider;
+        let version_1 = self.role.own_version_1();
         for pair in self.identities.iter_mut().flatten() {
-            pair.reload(level, false, |it| identity::parse(&it[0], &it[1], provider));
+            pair.reload(level, false, |it| identity::parse(&it[0], &it[1], version_1, provider));
         }
         let Some(authorities) = &mut self.authorities else { return false };
         let mut has_changed = authorities.reload(level, false, |it| Authorities::parse(&it[0]));
@@ -185,6 +219,7 @@ impl Files {
                 revocations: revocations.unwrap_or_default(),
                 provider: Arc::clone(&self.provider),
                 ignores_authority_dates: self.ignores_authority_dates,
+                version_1: self.role.remote_version_1(),
             })
         });
     }

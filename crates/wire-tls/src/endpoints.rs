@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustls::pki_types::UnixTime;
 
 use crate::certificate::{Certificate, Purpose};
-use crate::context::Context;
+use crate::context::{Context, Role};
 use crate::{Error, Handshake, Options, Stream, explain, trust};
 
 /// Opens connections to servers. Two values are equal if one is a clone of the other.
@@ -33,7 +33,7 @@ impl ClientTls {
         } else if options.trusted_ca_file.is_none() {
             options.trusted_ca_file = Some(trust::system_file()?);
         }
-        Context::load(options).map(Self::new)
+        Context::load(options, Role::Client).map(Self::new)
     }
 
     fn new(context: Arc<Context>) -> Self {
@@ -91,6 +91,9 @@ impl PartialEq for ClientTls {
 impl Eq for ClientTls {}
 
 /// Accepts connections. With a trusted CA file, every client needs a certificate.
+///
+/// A client's certificate may have X.509 version 1 if a trusted CA without name constraints has
+/// signed it directly. The server of a [`PeerTls`] accepts only version 3.
 #[derive(Clone, Debug)]
 pub struct ServerTls(Arc<Context>);
 
@@ -101,6 +104,10 @@ impl ServerTls {
     ///
     /// If there is no identity, a file cannot be used, or the options contradict each other.
     pub fn load(options: Options) -> Result<Self, Error> {
+        Self::load_as(options, Role::Server)
+    }
+
+    fn load_as(options: Options, role: Role) -> Result<Self, Error> {
         if options.identity.is_none() {
             return Err(Error("a server needs a certificate and its key: specify both".into()));
         }
@@ -112,7 +119,7 @@ impl ServerTls {
         if has_names && options.certificate_is_optional {
             return Err(Error("allowed names need a certificate from every client".into()));
         }
-        Context::load(options).map(Self)
+        Context::load(options, role).map(Self)
     }
 
     /// Begins the handshake on a socket, which may be blocking or not.
@@ -194,7 +201,7 @@ impl PeerTls {
             let why = "peers always verify each other: specify a trusted CA file";
             return Err(Error(why.into()));
         }
-        ServerTls::load(options).map(|server| Self::new(server.0))
+        ServerTls::load_as(options, Role::Peer).map(|server| Self::new(server.0))
     }
 
     /// Encrypts with a new self-signed certificate, and accepts any peer. This protects against

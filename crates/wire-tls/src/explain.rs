@@ -3,8 +3,9 @@
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, PeerIncompatible};
 
-use crate::certificate::{Certificate, Purpose};
-use crate::trust::{Authorities, Rejection};
+use crate::certificate::{Certificate, MIN_RSA_BITS, Purpose};
+use crate::trust::{Rejection, Trust};
+use crate::version_1::{Leaf, Version1};
 
 /// The maximum number of hosts that a message lists.
 const MAX_LISTED_HOSTS: usize = 8;
@@ -17,19 +18,27 @@ fn about(leaf: &[u8], what: &str) -> String {
     format!("the certificate {} {what}", subject(leaf))
 }
 
-/// Returns why no node or client accepts this certificate, whatever they trust.
-pub(crate) fn unusable(leaf: &[u8]) -> Option<String> {
+/// Returns why the other side rejects this certificate, whichever CAs it trusts.
+pub(crate) fn unusable(leaf: &[u8], version_1: Version1) -> Option<String> {
     let Some(certificate) = Certificate::parse(leaf) else {
         return Some("the certificate is malformed: issue it again".into());
     };
-    let what = if certificate.is_version_1 {
-        "has X.509 version 1: issue it again with an extension such as subjectAltName \
-         ('openssl x509 -req -extfile FILE')"
+    let what = if certificate.is_version_1 && version_1 == Version1::Rejected {
+        "has X.509 version 1, which only clients may use: issue it again with an extension such as \
+         subjectAltName ('openssl x509 -req -extfile FILE')"
             .into()
-    } else if let Some(bits @ ..2048) = certificate.rsa_bits() {
+    } else if let Some(bits @ ..MIN_RSA_BITS) = certificate.rsa_bits() {
         format!("has an RSA key of {bits} bits: issue it again for a key of at least 2048 bits")
     } else if certificate.is_signed_with_sha1() && !certificate.is_self_issued() {
         "is signed with SHA-1: issue it again with SHA-256".into()
+    } else if certificate.is_version_1 {
+        match Leaf::parse(leaf).err()? {
+            webpki::Error::MalformedExtensions => {
+                "has X.509 version 1, but extensions or unique ids: issue it again as version 3"
+                    .into()
+            }
+            other => format!("is malformed ({other}): issue it again"),
+        }
     } else {
         match webpki::EndEntityCert::try_from(&CertificateDer::from(leaf)).err()? {
             webpki::Error::UnsupportedCriticalExtension => {
@@ -96,10 +105,10 @@ pub(crate) fn untrusted(
     leaf: &[u8],
     rejection: &Rejection,
     (purpose, now): (Purpose, UnixTime),
-    authorities: &Authorities,
+    trust: &Trust,
 ) -> String {
     use webpki::Error as E;
-    if let Some(why) = unusable(leaf).or_else(|| unfit(leaf, purpose, now)) {
+    if let Some(why) = unusable(leaf, trust.version_1).or_else(|| unfit(leaf, purpose, now)) {
         return why;
     }
     let error = match rejection {
@@ -107,10 +116,27 @@ pub(crate) fn untrusted(
         Rejection::Issuer(what) => return about(leaf, what),
     };
     let issuer = Certificate::parse(leaf).map(|it| it.issuer.to_string()).unwrap_or_default();
-    let file = authorities.path.display();
+    let file = trust.authorities.path.display();
+    let is_version_1 = trust.version_1.applies_to(leaf);
+
     // The leaf itself is in order, so the other causes concern its issuers.
     let what = match error {
         E::CertRevoked => "is revoked: issue a new one".into(),
+        E::UnknownIssuer if is_version_1 => format!(
+            "has X.509 version 1, so its issuer {issuer} must itself be in {file}: add that CA, or \
+             have a trusted CA issue the certificate again as version 3"
+        ),
+        E::InvalidSignatureForPublicKey if is_version_1 => format!(
+            "has no valid signature from the {issuer} in {file}: have a trusted CA sign it with \
+             SHA-256; a CA's RSA key needs at least 2048 bits"
+        ),
+        E::CaUsedAsEndEntity if is_version_1 => {
+            "has X.509 version 1 and the key of a CA: issue a certificate for another key".into()
+        }
+        E::NameConstraintViolation if is_version_1 => format!(
+            "has X.509 version 1, but its issuer {issuer} has name constraints: issue it again as \
+             version 3 ('openssl x509 -req -extfile FILE')"
+        ),
         E::UnknownIssuer | E::CaUsedAsEndEntity => format!(
             "is issued by {issuer}, which is not in {file}: use a certificate from a trusted \
              authority, append its intermediate certificates, or trust that authority"
@@ -153,9 +179,9 @@ pub(crate) fn wrong_common_name(leaf: &[u8], allowed: &[String]) -> String {
     about(leaf, &format!("{what}: issue it with one of them, or allow its name"))
 }
 
-pub(crate) fn wrong_signature(leaf: &[u8]) -> String {
+pub(crate) fn wrong_signature(leaf: &[u8], version_1: Version1) -> String {
     let what = "was presented without proof of its key: use the key that it was issued for";
-    unusable(leaf).unwrap_or_else(|| about(leaf, what))
+    unusable(leaf, version_1).unwrap_or_else(|| about(leaf, what))
 }
 
 pub(crate) const NOT_TLS: &str = "the other side does not use TLS: enable it on both or on neither";

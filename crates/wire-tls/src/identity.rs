@@ -4,17 +4,20 @@ use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 
 use crate::files::Contents;
+use crate::version_1::Version1;
 use crate::{Error, explain};
 
 /// Reads a certificate chain and its key.
 pub(crate) fn parse(
     certificate: &Contents,
     key: &Contents,
+    version_1: Version1,
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, Error> {
     let mut chain = certificate.certificates()?;
     let unusable = |leaf: &[u8]| {
-        explain::unusable(leaf).map(|why| Error(format!("{}: {why}", certificate.path.display())))
+        explain::unusable(leaf, version_1)
+            .map(|why| Error(format!("{}: {why}", certificate.path.display())))
     };
     let Ok(signer) = provider.key_provider.load_private_key(key.private_key()?) else {
         return Err(unusable(&chain[0]).unwrap_or_else(|| {

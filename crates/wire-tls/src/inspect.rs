@@ -8,6 +8,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use crate::certificate::{Certificate, Purpose};
 use crate::files::Contents;
 use crate::trust::{self, Authorities, Trust};
+use crate::version_1::Version1;
 use crate::{Error, Options, explain, identity};
 
 /// What a certificate file is good for.
@@ -45,25 +46,28 @@ pub fn inspect(
     host: Option<&str>,
 ) -> Result<Inspection, Error> {
     let (file, provider) = (Contents::read(cert_file), Options::default().provider()?);
-    let pair = key_file.map(|key| identity::parse(&file, &Contents::read(key), &provider));
+    let pair = key_file
+        .map(|key| identity::parse(&file, &Contents::read(key), Version1::Accepted, &provider));
     let (chain, unpaired) = match pair.transpose() {
         Ok(Some(pair)) => (pair.cert, None),
         other => (file.certificates()?, other.err().map(|why| why.0)),
     };
     let authorities = trusted_ca_file.map(|path| Authorities::parse(&Contents::read(path)));
-    let trust = authorities.transpose()?.map(|it| Trust {
-        authorities: Arc::new(it),
-        revocations: Arc::default(),
-        provider,
-        ignores_authority_dates: false,
-    });
+    let authorities = authorities.transpose()?.map(Arc::new);
     let (leaf, now) = (&chain[0], UnixTime::now());
-    let problem = |purpose| {
+    let problem = |purpose, version_1| {
+        let trust = authorities.clone().map(|authorities| Trust {
+            authorities,
+            revocations: Arc::default(),
+            provider: Arc::clone(&provider),
+            ignores_authority_dates: false,
+            version_1,
+        });
         let untrusted = |trust: &Trust| {
             let error = trust.verify(leaf, &chain[1..], purpose, now).err()?;
-            Some(explain::untrusted(leaf, &error, (purpose, now), &trust.authorities))
+            Some(explain::untrusted(leaf, &error, (purpose, now), trust))
         };
-        (explain::unusable(leaf).or_else(|| unpaired.clone()))
+        (explain::unusable(leaf, version_1).or_else(|| unpaired.clone()))
             .or_else(|| explain::unfit(leaf, purpose, now))
             .or_else(|| trust.as_ref().and_then(untrusted))
     };
@@ -80,8 +84,9 @@ pub fn inspect(
             .concat(),
         not_after: certificate.not_after.to_string(),
         is_authority: certificate.is_authority(),
-        server_problem: problem(Purpose::Server).or(host_problem(leaf, &hosts, host)?),
-        client_problem: problem(Purpose::Client),
+        server_problem: problem(Purpose::Server, Version1::Rejected)
+            .or(host_problem(leaf, &hosts, host)?),
+        client_problem: problem(Purpose::Client, Version1::Accepted),
         hosts,
     })
 }

@@ -28,6 +28,7 @@
 //! - `files` reads PEM, `certificate` and `der` read X.509, and `identity` is a key pair.
 //! - `trust` decides whether a chain is accepted, with `revocation`; `verifier` connects it to
 //!   rustls, and `explain` has the sentences. `inspect` checks a file without a connection.
+//! - `version_1` reads the client certificates of X.509 version 1, which webpki rejects.
 //! - `handshake` opens a connection, and `stream` carries its bytes.
 //! - `authority` issues certificates, with the feature of that name.
 //!
@@ -55,6 +56,7 @@ mod stream;
 mod summary;
 mod trust;
 mod verifier;
+mod version_1;
 
 #[cfg(feature = "authority")]
 pub use authority::{Authority, Subject};

@@ -118,7 +118,7 @@ impl Stream {
             return;
         };
         let Err(error) = trust.verify(leaf, rest, purpose, then) else { return };
-        let why = explain::untrusted(leaf, &error, (purpose, then), &trust.authorities);
+        let why = explain::untrusted(leaf, &error, (purpose, then), trust);
         if let Ok(peer) = self.socket.peer_addr() {
             log::warn!("closing the connection with {peer}: {why}");
         }

@@ -13,9 +13,10 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{Cert, EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::certificate::{Certificate, Purpose};
+use crate::certificate::{Certificate, MIN_RSA_BITS, Purpose};
 use crate::files::Contents;
 use crate::revocation::Revocations;
+use crate::version_1::{Leaf, Version1};
 use crate::{Error, explain};
 
 /// Where Debian, Red Hat, SUSE and Alpine keep the authorities of the system.
@@ -83,6 +84,7 @@ pub(crate) struct Trust {
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) ignores_authority_dates: bool,
+    pub(crate) version_1: Version1,
 }
 
 impl Trust {
@@ -94,6 +96,10 @@ impl Trust {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Rejection> {
+        if self.version_1.applies_to(leaf) {
+            return self.verify_version_1(leaf, now);
+        }
+
         let usage = match purpose {
             Purpose::Server => KeyUsage::server_auth(),
             Purpose::Client => KeyUsage::client_auth(),
@@ -128,6 +134,52 @@ impl Trust {
             }
         };
         if is_revoked { Err(Rejection::Chain(webpki::Error::CertRevoked)) } else { Ok(()) }
+    }
+
+    /// Verifies a client certificate of version 1. A signature with SHA-1 or from a short RSA key
+    /// is never valid, because the provider has no algorithm for those.
+    fn verify_version_1(&self, bytes: &[u8], now: UnixTime) -> Result<(), Rejection> {
+        use webpki::Error as E;
+        let leaf = Leaf::parse(bytes).map_err(Rejection::Chain)?;
+        leaf.check_dates(now).map_err(Rejection::Chain)?;
+
+        // The proof of a short key would fail too, but with an alert that blames the issuer.
+        let certificate = Certificate::parse(bytes).ok_or(Rejection::Chain(E::BadDer))?;
+        if certificate.rsa_bits().is_some_and(|bits| bits < MIN_RSA_BITS) {
+            return Err(Rejection::Chain(E::BadDer));
+        }
+
+        // A trusted root may have version 1 too, and would pass as a leaf that it has signed.
+        let trusted = self.authorities.certificates();
+        if trusted.iter().any(|it| it.may_issue() && it.public_key == leaf.public_key.as_ref()) {
+            return Err(Rejection::Chain(E::CaUsedAsEndEntity));
+        }
+
+        // Several trusted CAs have the same name after a renewal or a key rotation.
+        let name = certificate.issuer;
+        let ca_time = Some(now).filter(|_| !self.ignores_authority_dates);
+        let mut rejection = None;
+        for (ca, anchor) in self.authorities.certificates.iter().zip(&self.authorities.anchors) {
+            let Some(issuer) = Certificate::parse(ca).filter(|it| it.subject == name) else {
+                continue;
+            };
+
+            if !issuer.has_signed(bytes, &self.provider) {
+                rejection.get_or_insert(Rejection::Chain(E::InvalidSignatureForPublicKey));
+            } else if let Some(why) = explain::unfit_issuer(ca, 0, Purpose::Client, ca_time) {
+                rejection = Some(Rejection::Issuer(why));
+            } else if anchor.name_constraints.is_some() {
+                // Only webpki can evaluate name constraints.
+                rejection = Some(Rejection::Chain(E::NameConstraintViolation));
+            } else if self.revocations.contain(issuer.public_key, &leaf.serial)
+                || self.has_revoked_anchor(anchor)
+            {
+                return Err(Rejection::Chain(E::CertRevoked));
+            } else {
+                return Ok(());
+            }
+        }
+        Err(rejection.unwrap_or(Rejection::Chain(E::UnknownIssuer)))
     }
 
     fn check_issuers(

@@ -10,6 +10,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Signatu
 
 use crate::certificate::{Certificate, Purpose};
 use crate::trust::{self, Rejection, Trust};
+use crate::version_1::{self, Version1};
 use crate::{Options, explain};
 
 type Result<T> = std::result::Result<T, rustls::Error>;
@@ -57,11 +58,16 @@ impl Verifier {
                 _ => CertificateError::BadEncoding,
             },
         };
-        self.reject(alert, explain::untrusted(leaf, &error, (purpose, now), &trust.authorities))
+        self.reject(alert, explain::untrusted(leaf, &error, (purpose, now), trust))
+    }
+
+    fn version_1(&self) -> Version1 {
+        self.trust.as_ref().map_or(Version1::Rejected, |trust| trust.version_1)
     }
 
     fn signed<T>(&self, leaf: &[u8], verified: Result<T>) -> Result<T> {
-        verified.or_else(|error| self.reject(error, explain::wrong_signature(leaf)))
+        verified
+            .or_else(|error| self.reject(error, explain::wrong_signature(leaf, self.version_1())))
     }
 }
 
@@ -147,6 +153,11 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid> {
+        if self.version_1().applies_to(leaf) {
+            let verified =
+                version_1::verify_tls12_signature(message, leaf, signature, &self.algorithms);
+            return self.signed(leaf, verified);
+        }
         ServerCertVerifier::verify_tls12_signature(self, message, leaf, signature)
     }
 
@@ -156,6 +167,11 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid> {
+        if self.version_1().applies_to(leaf) {
+            let verified =
+                version_1::verify_tls13_signature(message, leaf, signature, &self.algorithms);
+            return self.signed(leaf, verified);
+        }
         ServerCertVerifier::verify_tls13_signature(self, message, leaf, signature)
     }
 

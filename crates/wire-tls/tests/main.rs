@@ -4,6 +4,7 @@ mod files;
 mod pki;
 mod streams;
 mod verification;
+mod version_1;
 
 use std::io;
 use std::net::{TcpListener, TcpStream};
