@@ -8,13 +8,15 @@ use kv_testkit::{Need, require};
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile, source_path, succeed};
 
+const PACKAGE: &str = "crates/kv-console";
+
 /// The names of the browser in Debian, in other distributions, and in Google's packages.
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// Also installs the packages that the tests need.
 pub(crate) fn lint() -> Result<(), Failure> {
-    succeed(npm().args(["ci", "--ignore-scripts"]))?;
-    succeed(npm().args(["run", "check"]))
+    succeed(npm(PACKAGE).args(["ci", "--ignore-scripts"]))?;
+    succeed(npm(PACKAGE).args(["run", "check"]))
 }
 
 pub(crate) fn test() -> Result<(), Failure> {
@@ -24,16 +26,17 @@ pub(crate) fn test() -> Result<(), Failure> {
     };
 
     let programs = workspace::build(Profile::Test, &["kv-server", "kv-cli"])?;
-    succeed(npm().arg("test").env("CHROMIUM", browser).env("KV_BIN", programs))
+    succeed(npm(PACKAGE).arg("test").env("CHROMIUM", browser).env("KV_BIN", programs))
 }
 
-fn npm() -> Command {
+/// Returns an npm command for the package in this directory of the repository.
+pub(crate) fn npm(package: &str) -> Command {
     // The minimum for both Playwright and ESLint.
     require(Need::Version("node --version", "20.9"));
     require(Need::Tool("npm"));
 
     let mut npm = Command::new("npm");
-    npm.current_dir(source_path("crates/kv-console"));
+    npm.current_dir(source_path(package));
     npm
 }
 

@@ -1,7 +1,7 @@
-//! `cargo xtask etcd`: etcd's own clients and tools against real nodes.
+//! `cargo xtask etcd`: etcd's clients and tools, Vault and Traefik against real nodes.
 //!
 //! The tests are the Go module in `xtask/etcd`, which pins the tools. They are no part of `cargo
-//! xtask ci`, because they need Go and `protoc`, and take minutes.
+//! xtask ci`, because they need many other tools, and take minutes.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,6 +9,8 @@ use std::process::Command;
 use kv_testkit::{Need, require};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile, source_path, succeed};
+
+use crate::console::npm;
 
 /// The name of a tool, the directory of the module that pins it, and its package.
 type Tool = (&'static str, &'static str, &'static str);
@@ -46,6 +48,18 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     tests.arg("-parallel=6").args(arguments);
     tests.env("TEST_SERVER", programs.server).env("TEST_CLI", programs.cli);
     succeed(tests.env("TEST_TOOLS", tools))
+}
+
+/// Checks the format of the clients in JavaScript and Java, and lints them.
+pub(crate) fn lint_clients() -> Result<(), Failure> {
+    let package = "xtask/etcd/node-client";
+    succeed(npm(package).args(["ci", "--ignore-scripts", "--prefer-offline"]))?;
+    succeed(npm(package).args(["run", "check"]))?;
+
+    require(Need::Tool("mvn"));
+    let mut maven = Command::new("mvn");
+    maven.current_dir(source_path("xtask/etcd/java-client"));
+    succeed(maven.args(["--batch-mode", "--no-transfer-progress", "checkstyle:check"]))
 }
 
 pub(crate) fn build_latest_server() -> Result<PathBuf, Failure> {

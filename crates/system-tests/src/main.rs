@@ -36,7 +36,7 @@ enum Task {
     Secure,
     /// Run a secure cluster under Kubernetes' traffic and random faults (needs root and Go)
     Soak(soak::Options),
-    /// Run etcd's own clients and tools against real nodes (needs Go and protoc)
+    /// Run software for etcd against real nodes (needs the tools in docs/from-etcd/software.md)
     Etcd {
         /// Arguments for `go test`, such as `-short` or `-run Etcdctl`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -61,6 +61,7 @@ enum Task {
     TortureBriefly,
     Console,
     LintConsole,
+    LintEtcdClients,
     LintSoak,
 }
 
@@ -107,6 +108,7 @@ fn run(task: Task) -> Result<(), Failure> {
         }
         Task::Console => console::test(),
         Task::LintConsole => console::lint(),
+        Task::LintEtcdClients => etcd::lint_clients(),
         Task::LintSoak => soak::lint(),
     }
 }

@@ -59,6 +59,7 @@ pub(super) const JOBS: &[Row] = &[
     (Analysis, "tidy", "xtask-tidy tidy"),
     (Analysis, "console (lints)", "system-tests lint-console"),
     (Analysis, "go", "system-tests lint-soak"),
+    (Analysis, "etcd-clients", "system-tests lint-etcd-clients"),
     (Analysis, "simulation", "raft-sim --seeds 1000"),
     // The tests of `raft-sim` run the first 80 seeds.
     (Analysis, "simulation (servers)", "raft-sim --server --from 80 --seeds 30"),
