@@ -1,11 +1,10 @@
 //! [`LeaseCommands`]: completes grants of leases before they enter the log.
 //!
 //! All replicas apply a command alike, so it contains whatever a node would decide by itself: the
-//! id of a lease whose client chose none, and the time to live that outlasts an election.
-
-use std::time::Duration;
+//! id of a lease whose client chose none, and the minimum TTL.
 
 use kv_proto::{LeaseCommand, LeaseId};
+use raft_core::Config;
 
 /// The settings of one node for leases.
 #[derive(Clone, Copy, Debug)]
@@ -18,8 +17,13 @@ pub(super) struct LeaseCommands {
 
 impl LeaseCommands {
     /// Creates the settings. `seed` is random, and different on every start of a node.
-    pub(super) fn new(election_timeout_max: Duration, seed: u64) -> Self {
-        let needed = election_timeout_max * 3 / 2;
+    pub(super) fn new(timing: &Config, seed: u64) -> Self {
+        // As in etcd: one and a half election timeouts, counted in whole heartbeats. A longer
+        // election expires no lease, because only a leader advances the clock.
+        let heartbeat = timing.heartbeat_interval;
+        let heartbeats = timing.election_timeout_min.as_nanos() / heartbeat.as_nanos().max(1);
+        let needed = heartbeat.saturating_mul((heartbeats * 3 / 2).try_into().unwrap_or(u32::MAX));
+
         let seconds = needed.as_secs() + u64::from(needed.subsec_nanos() > 0);
         Self { min_ttl_millis: 1000 * seconds.max(1), random: seed }
     }
@@ -45,7 +49,19 @@ impl LeaseCommands {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use raft_core::NodeId;
+
     use super::*;
+
+    fn with_timing(heartbeat_millis: u64, election_millis: u64) -> LeaseCommands {
+        let mut timing = Config::new(NodeId::new(1));
+        timing.heartbeat_interval = Duration::from_millis(heartbeat_millis);
+        timing.election_timeout_min = Duration::from_millis(election_millis);
+        timing.election_timeout_max = 2 * timing.election_timeout_min;
+        LeaseCommands::new(&timing, 7)
+    }
 
     fn granted(commands: &mut LeaseCommands, id: Option<u64>, ttl_millis: u64) -> (u64, u64) {
         let mut command = LeaseCommand::Grant { id: id.map(LeaseId::new), ttl_millis };
@@ -57,8 +73,16 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_gets_an_id_and_outlasts_an_election() {
-        let mut commands = LeaseCommands::new(Duration::from_secs(3), 7);
+    fn the_minimum_ttl_is_that_of_etcd() {
+        for (heartbeat, election, ttl) in [(100, 1000, 2000), (500, 5000, 8000), (400, 2100, 3000)]
+        {
+            assert_eq!(granted(&mut with_timing(heartbeat, election), None, 1).1, ttl);
+        }
+    }
+
+    #[test]
+    fn a_grant_gets_an_id_and_the_minimum_ttl() {
+        let mut commands = with_timing(100, 3000);
         assert_eq!(granted(&mut commands, Some(9), 60_000), (9, 60_000));
         let (first, ttl_millis) = granted(&mut commands, None, 1);
         assert_eq!(ttl_millis, 5000, "4.5 s, rounded up");

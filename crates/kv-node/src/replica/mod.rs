@@ -140,7 +140,7 @@ impl KvApplication {
             records: Arc::default(),
             changes: MemberChanges::default(),
             ticks: Ticks::new(Duration::from_millis(50)),
-            leases: LeaseCommands::new(Duration::from_millis(300), own.get()),
+            leases: LeaseCommands::new(&Config::new(own), own.get()),
             feature_level: 0,
             peer_levels: BTreeMap::new(),
             excess: None,
@@ -166,7 +166,7 @@ impl KvApplication {
     #[must_use]
     pub fn with_timing(mut self, timing: &Config, seed: u64) -> Self {
         self.ticks = Ticks::new(timing.heartbeat_interval);
-        self.leases = LeaseCommands::new(timing.election_timeout_max, seed);
+        self.leases = LeaseCommands::new(timing, seed);
         self
     }
 
