@@ -32,6 +32,8 @@ type watcher struct {
 	events, partial []*mvccpb.Event
 	fragments       int
 	canceled        *pb.WatchResponse
+	// For each response among those events, the revision in its header by that of its last event.
+	boundaries map[int64]int64
 }
 
 // watchFrom creates a watch on both servers.
@@ -54,7 +56,7 @@ func (h *history) watchFrom(text string) {
 
 func (h *history) createWatcher(s side, text string, request *pb.WatchRequest) (*watcher, *pb.WatchResponse) {
 	ctx, cancel := context.WithCancel(h.Context())
-	w := &watcher{name: s.name + ": " + text, close: cancel, complete: h.revision}
+	w := &watcher{name: s.name + ": " + text, close: cancel, complete: h.revision, boundaries: map[int64]int64{}}
 	w.stream = openStream(ctx, s.conn, findMethod("Watch.Watch"))
 	// So many that the client never lags.
 	w.responses = make(chan result, 1<<14)
@@ -128,6 +130,7 @@ func (w *watcher) take(h *history, response *pb.WatchResponse) {
 				first, last, header, w.complete))
 		}
 		w.events, w.partial, w.complete = append(w.events, w.partial...), nil, last
+		w.boundaries[last] = header
 	case len(w.partial) > 0:
 		h.differs(w.name, "progress between two fragments")
 	default:
@@ -188,8 +191,32 @@ func (h *history) compareWatch(w *watchPair) {
 	if found := difference("watch", theirs, ours); found != "" {
 		h.differs(w.text, found)
 	}
+	h.compareBoundaries(w)
 	h.countEvents(w)
 	w.etcd.events, w.ours.events, w.ours.fragments = nil, nil, 0
+}
+
+// compareBoundaries requires one of our responses to end wherever one of etcd's does. Ours may end
+// in more places, because etcd merges revisions while a watch lags. Either server may divide the
+// revisions before the creation of the watch as it likes.
+func (h *history) compareBoundaries(w *watchPair) {
+	for last, theirs := range w.etcd.boundaries {
+		// A racing compaction may have cancelled our watch earlier.
+		if last <= w.created || last > w.ours.complete {
+			continue
+		}
+
+		ours, exists := w.ours.boundaries[last]
+		if !exists {
+			h.differs(w.text, fmt.Sprintf("only etcd ends a response after revision %d", last))
+		}
+		if theirs == last && ours != last {
+			h.differs(w.text, fmt.Sprintf("the header for revision %d has revision %d", last, ours))
+		}
+	}
+
+	clear(w.etcd.boundaries)
+	clear(w.ours.boundaries)
 }
 
 func (h *history) cancelWatches(isChosen func() bool) {

@@ -22,7 +22,7 @@ pub(crate) enum Body {
 #[derive(Debug)]
 pub(crate) enum Streamed {
     Frame(Frame<Bytes>),
-    /// One message. Its parts are queued together, so that no trailers can come between them.
+    /// Complete messages. Their parts are queued together, so no trailers can come between them.
     Parts(Vec<Bytes>),
 }
 

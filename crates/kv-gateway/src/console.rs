@@ -56,10 +56,10 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
     let Some(name) = head.uri.path().strip_prefix(CALLS) else {
         body.discard().await;
         return match calls.node().console_file(head.uri.path()) {
-            Some((content_type, text)) if head.method == Method::GET => {
+            Some((content_type, text)) if matches!(head.method, Method::GET | Method::HEAD) => {
                 response(StatusCode::OK, content_type, text)
             }
-            Some(_) => wrong_method("GET"),
+            Some(_) => wrong_method("GET, HEAD"),
             None => response(StatusCode::NOT_FOUND, TEXT, "not found: the console is at /\n"),
         };
     };

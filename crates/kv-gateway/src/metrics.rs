@@ -10,6 +10,7 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use kv_node::apply::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use prometheus_client::collector::Collector;
@@ -82,6 +83,7 @@ impl Collector for Numbers {
         page.last_rejoin(&self.report)?;
         page.log(log)?;
         page.store(store)?;
+        page.operations(&self.report.operations)?;
         let help = "Whether the NOSPACE alarm rejects writes that add data";
         page.gauge(&["kv_alarm_nospace"], help, u64::from(self.report.alarms.has(Alarm::NoSpace)))?;
         let help = "The time to make a batch durable in the state file";
@@ -317,6 +319,17 @@ impl Page<'_> {
         )
     }
 
+    fn operations(&mut self, counts: &OperationCounts) -> fmt::Result {
+        self.counter(&["etcd_mvcc_range"], "Reads of a key or a range", counts.ranges)?;
+        self.counter(
+            &["etcd_mvcc_txn"],
+            "Transactions that the node executed",
+            counts.transactions,
+        )?;
+        let help = "Batches of log entries that took more than 100 ms to apply";
+        self.counter(&["etcd_server_slow_apply"], help, counts.slow_applies)
+    }
+
     fn clients(&mut self, clients: &ClientReport, meters: &Meters) -> fmt::Result {
         let connections = [("native", clients.connections), ("http", clients.http_connections)];
         self.labelled(
@@ -369,6 +382,17 @@ impl Page<'_> {
             })
         });
         self.labelled(Counter, "grpc_server_handled", "Calls of etcd's API that ended", handled)?;
+
+        let received = meters.methods.iter().map(|it| (it.labels.clone(), it.received_messages()));
+        self.labelled(
+            Counter,
+            "grpc_server_msg_received",
+            "Request messages of etcd's API",
+            received,
+        )?;
+        let sent = meters.methods.iter().map(|it| (it.labels.clone(), it.sent_messages()));
+        self.labelled(Counter, "grpc_server_msg_sent", "Response messages of etcd's API", sent)?;
+
         let used = meters.methods.iter().filter(|method| method.started.get() > 0);
         let mut timed = used.filter_map(|it| Some((&it.labels, it.seconds.as_ref()?))).peekable();
         if timed.peek().is_none() {
@@ -473,6 +497,7 @@ impl Page<'_> {
                 "The process's resident memory",
                 process.resident_bytes,
             ),
+            ("process_virtual_memory_bytes", "The process's virtual memory", process.virtual_bytes),
             ("process_open_fds", "Open files and sockets", process.open_files),
             ("process_max_fds", "The limit on open files and sockets", process.max_open_files),
         ];

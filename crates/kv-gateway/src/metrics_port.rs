@@ -56,6 +56,8 @@ pub(crate) async fn serve<N: Node>(
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(head_timeout);
+        // A probe such as `nc` shuts down its sending side before it reads the response.
+        builder.half_close(true);
         let served =
             builder.max_buf_size(MAX_HEAD_BYTES).serve_connection(TokioIo::new(socket), service);
         open.push(tokio::spawn(served));

@@ -58,7 +58,9 @@ pub(crate) fn check<B>(
     origins: &Origins,
 ) -> Result<Option<HeaderValue>, Refusal> {
     let host = host(request);
-    if host.is_none() && request.version() == Version::HTTP_11 {
+    // The header may be empty (RFC 9112, section 3.2).
+    let has_host = host.is_some() || request.headers().get_all(HOST).iter().count() == 1;
+    if !has_host && request.version() == Version::HTTP_11 {
         return Err(Refusal::NoHost);
     }
     let mut senders = request.headers().get_all(ORIGIN).iter();

@@ -10,6 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Process {
     pub(crate) cpu_seconds: f64,
+    pub(crate) virtual_bytes: Option<u64>,
     pub(crate) resident_bytes: Option<u64>,
     pub(crate) open_files: Option<u64>,
     pub(crate) max_open_files: Option<u64>,
@@ -24,7 +25,8 @@ impl Process {
         let cpu_time = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
         Self {
             cpu_seconds: cpu_time.unwrap_or_default().as_secs_f64(),
-            resident_bytes: resident_bytes(),
+            virtual_bytes: memory_bytes(StatmColumn::Size),
+            resident_bytes: memory_bytes(StatmColumn::Resident),
             open_files: fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as u64),
             max_open_files: getrlimit(Resource::Nofile).current,
             started_at,
@@ -32,9 +34,15 @@ impl Process {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
-    // "size resident shared ...", in pages.
-    let pages = fs::read_to_string("/proc/self/statm").ok()?;
-    let resident: u64 = pages.split(' ').nth(1)?.parse().ok()?;
-    Some(resident * rustix::param::page_size() as u64)
+/// The first columns of `/proc/self/statm`, in their order.
+#[derive(Clone, Copy)]
+enum StatmColumn {
+    Size,
+    Resident,
+}
+
+fn memory_bytes(column: StatmColumn) -> Option<u64> {
+    let line = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = line.split(' ').nth(column as usize)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kv_node::apply::OperationCounts;
 use kv_node::replica::BackupHealth;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
@@ -28,6 +29,7 @@ pub struct Report {
     pub rejoined_at: Option<u64>,
     pub log: LogReport,
     pub store: StoreReport,
+    pub operations: OperationCounts,
     /// How long it took to make a batch durable in the store's file.
     pub commits: Durations,
     pub clients: ClientReport,

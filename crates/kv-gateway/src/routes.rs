@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -61,6 +61,7 @@ impl<N: Node> Service for Routes<N> {
         let limit = |setting| usize::try_from(node.limit(setting)).unwrap_or(usize::MAX);
         Limits {
             streams: limit(Setting::MaxStreams),
+            advertised_streams: self.etcd.settings().max_concurrent_streams,
             memory_bytes: limit(Setting::MaxAnswerMemory),
             explain: etcd::explain_refusal,
         }
@@ -135,7 +136,8 @@ impl<N: Node> Routes<N> {
                 return response(StatusCode::FORBIDDEN, TEXT, origin::deny_origin(&request));
             }
         };
-        let mut answer = if stranger.is_some() && request.method() == Method::OPTIONS {
+        // Besides browsers, HAProxy sends this method by default. etcd accepts it for any path.
+        let mut answer = if request.method() == Method::OPTIONS {
             response(StatusCode::OK, TEXT, "")
         } else {
             serve(request).await
@@ -148,7 +150,12 @@ impl<N: Node> Routes<N> {
 
     /// Answers a request on the port that has only the metrics and the health checks.
     pub(crate) async fn answer_monitoring(&self, request: &Request<()>) -> Response<Body> {
-        let (path, parameters) = (request.uri().path(), request.uri().query().unwrap_or(""));
+        if request.method() == Method::OPTIONS {
+            return response(StatusCode::OK, TEXT, "");
+        }
+
+        let path = request.uri().path();
+        let parameters = request.uri().query().unwrap_or("");
         if !matches!(path.split('/').nth(1), Some("metrics" | "health" | "livez" | "readyz")) {
             let why = "not found: this port serves /metrics, /health, /livez and /readyz\n";
             return response(StatusCode::NOT_FOUND, TEXT, why);
@@ -156,7 +163,7 @@ impl<N: Node> Routes<N> {
         if origin::check(request, &self.origins).is_err() {
             return response(StatusCode::FORBIDDEN, TEXT, "invalid Host or Origin\n");
         }
-        self.route(path, Parameters(parameters), request.method() == Method::GET).await
+        self.route(path, Parameters(parameters)).await
     }
 
     /// Returns etcd's API for the sender of a request with this token.
@@ -166,7 +173,9 @@ impl<N: Node> Routes<N> {
 
     async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
         if console::serves(request.uri().path()) {
-            if !origin::has_known_host(&request, &self.origins) {
+            // A balancer may check `/` without a host. A browser always sends one.
+            let is_check = request.uri() == "/" && !request.headers().contains_key(HOST);
+            if !is_check && !origin::has_known_host(&request, &self.origins) {
                 let why = origin::deny_host(&request);
                 request.into_body().discard().await;
                 return console::forbidden(why);
@@ -191,18 +200,16 @@ impl<N: Node> Routes<N> {
                 _ => method_not_allowed("POST"),
             };
         }
-        self.route(path, Parameters(parameters), head.method == Method::GET).await
+        self.route(path, Parameters(parameters)).await
     }
 
-    async fn route(&self, path: &str, parameters: Parameters<'_>, is_get: bool) -> Response<Body> {
+    /// These paths change nothing, so a health check may use any method.
+    async fn route(&self, path: &str, parameters: Parameters<'_>) -> Response<Body> {
         let (first, rest) = match path.trim_start_matches('/').split_once('/') {
             Some((first, rest)) => (first, Some(rest)),
             None => (path.trim_start_matches('/'), None),
         };
         match (first, rest) {
-            ("metrics" | "health" | "version", None) | ("livez" | "readyz", _) if !is_get => {
-                method_not_allowed("GET")
-            }
             _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
             ("metrics", None) => self.metrics().await,
             ("health", None) => {
@@ -249,7 +256,7 @@ impl<N: Node> Routes<N> {
     }
 }
 
-pub(crate) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
+fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     let mut refused = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
     refused.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     refused

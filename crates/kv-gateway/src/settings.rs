@@ -23,6 +23,8 @@ pub struct Settings {
     /// How long a client may take to send the head of a request. A connection that is idle
     /// between two requests stays open.
     pub head_timeout: Duration,
+    /// HTTP/2 clients are told to queue their calls beyond this number on one connection.
+    pub max_concurrent_streams: Option<u32>,
 }
 
 /// The rules for changes of the members through etcd's API, besides those of the node.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use http_body_util::BodyExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, join, split};
 use tokio::time::{sleep, timeout};
@@ -21,7 +21,7 @@ use crate::http2::{self, Head, Limits, Memory, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::origin::{self, Origins};
 use crate::process::Process;
-use crate::routes::{JSON, TEXT, method_not_allowed, response};
+use crate::routes::{JSON, TEXT, response};
 use crate::socket::Socket;
 use crate::{etcd, metrics};
 
@@ -98,11 +98,6 @@ impl Waiting {
             };
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         match (parts.next().unwrap_or_default(), parts.next()) {
-            ("metrics" | "health", None) | ("livez" | "readyz", _)
-                if request.method() != Method::GET =>
-            {
-                method_not_allowed("GET")
-            }
             ("livez", only) => probe(Probe::Live, only),
             ("readyz", only) => probe(Probe::Ready, only),
             ("health", None) => {
@@ -136,6 +131,11 @@ impl Service for Waiting {
     }
 
     fn limits(&self) -> Limits {
-        Limits { streams: MAX_STREAMS, memory_bytes: 0, explain: |_, _| None }
+        Limits {
+            streams: MAX_STREAMS,
+            advertised_streams: None,
+            memory_bytes: 0,
+            explain: |_, _| None,
+        }
     }
 }

@@ -83,6 +83,7 @@ pub(crate) fn serve_with(
         answer_timeout: TIMEOUT,
         election_timeout: Duration::from_secs(1),
         head_timeout,
+        max_concurrent_streams: None,
     };
     let (connections, inboxes) = kv_gateway::connections(THREADS);
     let gateway = Gateway::start(inboxes, Fake(Box::new(say)), settings).unwrap();

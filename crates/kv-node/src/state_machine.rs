@@ -3,11 +3,12 @@
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
     AdminCall, Difference, DigestsReply, Header, LeaseCommand, Limits, LogCommand, Principal,
-    Query, Revision, RpcError, Write,
+    Query, Revision, RpcError, RpcReply, Write,
 };
 use kv_store::{AHEAD, Need, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 
+use crate::apply::OperationCounts;
 use crate::audit::{AuditLog, EntryRecorder};
 use crate::maintenance::DigestHistory;
 use crate::replica::{self, Denied, RequestId};
@@ -21,13 +22,20 @@ pub(crate) struct StateMachine {
     /// The header of every response, without its revision and term.
     identity: Header,
     digest_history: DigestHistory,
+    pub(crate) operations: OperationCounts,
     audit: EntryRecorder,
 }
 
 impl StateMachine {
     pub(crate) fn new(store: Store, identity: Header, audit: AuditLog) -> Self {
         let audit = EntryRecorder::new(audit);
-        Self { digest_history: DigestHistory::new(store.digest()), store, identity, audit }
+        Self {
+            digest_history: DigestHistory::new(store.digest()),
+            store,
+            identity,
+            operations: OperationCounts::default(),
+            audit,
+        }
     }
 
     /// Must be called before the first entry, and after the store was replaced.
@@ -98,6 +106,9 @@ impl StateMachine {
         let result = applied.as_ref().map(|applied| &applied.result);
         self.audit.applied(&self.store, command(entry).zip(result), waiter.is_some());
         let Some(applied) = applied else { return Ok(None) };
+        if matches!(applied.result, Ok(RpcReply::Transaction(_))) {
+            self.operations.transactions += 1;
+        }
         Ok(waiter.map(|request_id| {
             let term = entry.at.term.get();
             let header = Header { revision: applied.revision, term, ..self.identity };

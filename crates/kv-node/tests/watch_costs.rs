@@ -321,3 +321,30 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
     }
     assert_eq!((notifications, complete), (1, node.store.revision()));
 }
+
+#[test]
+fn the_progress_interval_of_streams_leaves_native_watches_alone() {
+    for (seconds, expected) in [(1, 59), (20, 2)] {
+        let mut node = Node::new();
+        node.hub.set_stream_progress_interval(Duration::from_secs(seconds), node.now);
+
+        let mut watch = Watch::key("idle");
+        watch.options.progress = true;
+        let native = node.watch(watch.clone());
+        let (outlet, stream) = channel();
+        let call = WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default());
+        let outlet = Box::new(move |it| _ = outlet.send(it));
+        node.hub.watches().call(ClientId::Stream(0), 0, call, outlet);
+
+        for second in 0..=60 {
+            node.now = Time::ZERO + Duration::from_secs(second);
+            node.settle();
+        }
+
+        // A watch counts as idle only after a complete interval.
+        let reports = [stream, native].map(|answers| {
+            answers.try_iter().filter(|it| matches!(it.reply, SharedReply::Progress)).count()
+        });
+        assert_eq!(reports, [expected, 11]);
+    }
+}

@@ -75,7 +75,8 @@ impl<N: Node> Etcd<N> {
         format: Format,
         metered: Metered,
     ) -> Body {
-        let (etcd, (answers, body)) = (Arc::clone(self), Answers::new(format, self.meters()));
+        let etcd = Arc::clone(self);
+        let (answers, body) = Answers::new(format, self.meters(), &metered);
         tokio::spawn(async move {
             let sender = Sender { answers: &answers, memory: &etcd.shared.memory };
             let sent = async {

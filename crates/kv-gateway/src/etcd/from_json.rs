@@ -200,7 +200,13 @@ fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
         Kind::Uint32 => u32::try_from(number()?).ok()?.into(),
         Kind::Uint64 => number()?.try_into().ok()?,
         Kind::Enum(name) => signed(match string() {
-            Some(text) => SCHEMA.enums.get(name)?.iter().find(|(known, _)| *known == &*text)?.1,
+            Some(text) => {
+                match SCHEMA.enums.get(name)?.iter().find(|(known, _)| *known == &*text) {
+                    Some((_, number)) => *number,
+                    // etcd skips an unknown name like an unknown field.
+                    None => return Some(()),
+                }
+            }
             None => number()?.try_into().ok()?,
         }),
         Kind::String => return string().map(|it| write_bytes(field.number, it.as_bytes(), out)),

@@ -119,8 +119,8 @@ impl<N: Node> Etcd<N> {
             };
             let format = Format::Json(method);
             if is_stream(path) {
-                let (answers, body) = Answers::new(format, self.meters());
-                let requests = Requests::json(messages, self.meters());
+                let (answers, body) = Answers::new(format, self.meters(), &metered);
+                let requests = Requests::json(messages, self.meters(), &metered);
                 self.spawn_stream(path.to_owned(), requests, answers, limits, metered);
                 return Ok(body);
             }

@@ -128,6 +128,7 @@ impl<N: Node> Etcd<N> {
         let mut add = |response| {
             let response = RangeStreamResponse { range_response: Some(response) };
             messages.extend_from_slice(&grpc::encode(&response));
+            answers.count_message();
         };
         for pair in std::mem::take(&mut last.kvs) {
             chunk_bytes += pair.encoded_len();

@@ -111,6 +111,7 @@ impl LargeRevision {
             while rest.read != size {
                 line.extend(rest.next_piece(size, &response, to.answers.format()).await?);
             }
+            to.answers.count_message();
             return to.answers.send_counted(line.into(), Some(Box::new(charge))).await;
         }
         // The length of the next piece and how much of it is sent, if it had to be dropped.
@@ -133,6 +134,10 @@ impl LargeRevision {
                 continue;
             }
             rest = after;
+            // A fragment is a message. Other pieces are parts of a single one.
+            if format.is_none() || rest.read == size {
+                to.answers.count_message();
+            }
         }
         Ok(())
     }

@@ -213,6 +213,9 @@ impl List {
                     return Ok(false);
                 }
             }
+            if matches!(form, Form::Stream) {
+                to.answers.count_message();
+            }
             (progress.pairs, progress.bytes) = (end, 0);
             if end == page.pairs.len() {
                 return Ok(true);

@@ -54,6 +54,14 @@ pub(crate) struct MethodMeters {
     pub(crate) handled: [Counter; CODE_NAMES.len()],
     /// `None` for streams and [`WAITING_METHODS`].
     pub(crate) seconds: Option<Histogram>,
+    /// `None` for unary methods, whose messages follow from their calls.
+    streamed: Option<MessageCounters>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct MessageCounters {
+    pub(super) received: Counter,
+    pub(super) sent: Counter,
 }
 
 impl Meters {
@@ -95,7 +103,17 @@ impl MethodMeters {
             handled: Default::default(),
             // From 250 µs to 8 s, with the same limits as the node's other histograms.
             seconds: is_timed.then(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
+            streamed: (kind != "unary").then(MessageCounters::default),
         }
+    }
+
+    pub(crate) fn received_messages(&self) -> u64 {
+        self.streamed.as_ref().map_or(&self.started, |it| &it.received).get()
+    }
+
+    pub(crate) fn sent_messages(&self) -> u64 {
+        let [succeeded, ..] = &self.handled;
+        self.streamed.as_ref().map_or(succeeded, |it| &it.sent).get()
     }
 }
 
@@ -108,6 +126,11 @@ pub(super) struct Metered {
 }
 
 impl Metered {
+    /// Returns the counters of a streaming method. For other calls, nobody reads the result.
+    pub(super) fn messages(&self) -> MessageCounters {
+        self.method.as_ref().and_then(|method| method.streamed.clone()).unwrap_or_default()
+    }
+
     pub(super) fn finish<T>(mut self, result: Result<T>) -> Result<T> {
         self.code = result.as_ref().map_or_else(|status| status.code as usize, |_| 0);
         result

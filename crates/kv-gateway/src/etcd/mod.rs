@@ -181,6 +181,10 @@ impl<N: Node> Etcd<N> {
         &self.calls
     }
 
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
     pub(crate) fn drain(&self) -> &Drain {
         &self.drain
     }
@@ -208,8 +212,8 @@ impl<N: Node> Etcd<N> {
             return grpc::answer(metered.finish(Err(NO_LEADER)));
         }
         if is_stream(path) {
-            let (answers, body) = Answers::new(Format::Grpc, self.meters());
-            let requests = Requests::grpc(call.messages, self.meters());
+            let (answers, body) = Answers::new(Format::Grpc, self.meters(), &metered);
+            let requests = Requests::grpc(call.messages, self.meters(), &metered);
             self.spawn_stream(path.to_owned(), requests, answers, limits, metered);
             return grpc::respond(body);
         }

@@ -1,17 +1,16 @@
 //! The two ends of a call with many messages, whether the client speaks gRPC or JSON.
 
 use hyper::body::{Bytes, Frame};
-use kv_node::watches::SharedEvent;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::grpc::{self, Messages};
-use super::messages::WatchResponse;
-use super::meters::Meters;
+use super::json;
+use super::meters::{Metered, Meters};
 use super::schema::Method;
 use super::status::{Code, Result, Status};
-use super::{json, watch_events};
+use super::watch_events::Batch;
 use crate::body::{Body, Streamed};
 use crate::watches::Unfetched;
 
@@ -22,6 +21,7 @@ const MAX_WAITING: usize = 4;
 pub(super) struct Requests {
     source: Source,
     received_bytes: Counter,
+    received_messages: Counter,
 }
 
 #[derive(Debug)]
@@ -33,12 +33,24 @@ enum Source {
 }
 
 impl Requests {
-    pub(super) fn grpc(messages: Messages, meters: &Meters) -> Self {
-        Self { source: Source::Grpc(messages), received_bytes: meters.received_bytes.clone() }
+    pub(super) fn grpc(messages: Messages, meters: &Meters, call: &Metered) -> Self {
+        Self::new(Source::Grpc(messages), meters, call)
     }
 
-    pub(super) fn json(messages: std::vec::IntoIter<Bytes>, meters: &Meters) -> Self {
-        Self { source: Source::Json(messages), received_bytes: meters.received_bytes.clone() }
+    pub(super) fn json(
+        messages: std::vec::IntoIter<Bytes>,
+        meters: &Meters,
+        call: &Metered,
+    ) -> Self {
+        Self::new(Source::Json(messages), meters, call)
+    }
+
+    fn new(source: Source, meters: &Meters, call: &Metered) -> Self {
+        Self {
+            source,
+            received_bytes: meters.received_bytes.clone(),
+            received_messages: call.messages().received,
+        }
     }
 
     /// Returns the next message, or `None` after the last one. Loses nothing if it is cancelled.
@@ -48,6 +60,7 @@ impl Requests {
             Source::Json(messages) => messages.next(),
         };
         self.received_bytes.inc_by(message.as_ref().map_or(0, Bytes::len) as u64);
+        self.received_messages.inc_by(message.is_some().into());
         message.map(grpc::decode).transpose()
     }
 
@@ -63,6 +76,7 @@ pub(super) struct Answers {
     frames: Sender<Box<Streamed>>,
     format: Format,
     sent_bytes: Counter,
+    sent_messages: Counter,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,9 +100,11 @@ impl AsRef<[u8]> for Counted {
 
 impl Answers {
     /// Creates the way to a client, and the body of the answer.
-    pub(super) fn new(format: Format, meters: &Meters) -> (Self, Body) {
+    pub(super) fn new(format: Format, meters: &Meters, call: &Metered) -> (Self, Body) {
         let (frames, body): (_, Receiver<_>) = channel(MAX_WAITING);
-        (Self { frames, format, sent_bytes: meters.sent_bytes.clone() }, Body::Stream(body))
+        let sent_bytes = meters.sent_bytes.clone();
+        let sent_messages = call.messages().sent;
+        (Self { frames, format, sent_bytes, sent_messages }, Body::Stream(body))
     }
 
     /// Sends a message. Waits as long as the client has not taken enough of the earlier ones.
@@ -97,19 +113,24 @@ impl Answers {
     ///
     /// If the client has left. Then there is nothing more to do.
     pub(super) async fn send(&self, message: &impl Message) -> Result<()> {
+        self.count_message();
         self.send_encoded(self.encode(message)).await
     }
 
-    /// Sends a response with these events, which count as `unfetched` until their connection has
-    /// taken all of them.
-    pub(super) async fn send_events(
-        &self,
-        response: &WatchResponse,
-        events: Vec<SharedEvent>,
-        unfetched: Unfetched,
-    ) -> Result<()> {
-        let mut parts = watch_events::encode(self.format, response, &events);
-        drop(events);
+    /// Counts a message of a stream. The methods that send encoded bytes leave that to the caller.
+    pub(super) fn count_message(&self) {
+        self.sent_messages.inc();
+    }
+
+    /// Sends watch responses, which count as `unfetched` until their connection has taken all of
+    /// them.
+    pub(super) async fn send_batch(&self, batch: Batch, unfetched: Unfetched) -> Result<()> {
+        if batch.responses() == 0 {
+            return Ok(());
+        }
+
+        self.sent_messages.inc_by(batch.responses());
+        let mut parts = batch.into_parts();
         self.sent_bytes.inc_by(parts.iter().map(Bytes::len).sum::<usize>() as u64);
         let last = parts.pop().map(|encoded| Counted { encoded, _unfetched: unfetched });
         parts.extend(last.map(Bytes::from_owner));

@@ -6,6 +6,10 @@
 //! That revision is never below one that the stream has reported: after a broken connection, the
 //! client would go on from there, and get events twice.
 //!
+//! Many clients read only the first event of a response. So each revision after the creation of a
+//! watch has its own response, even if the node reports several together. As in etcd, earlier
+//! revisions may share one.
+//!
 //! A revision that the node reports in parts waits as a [`LargeRevision`] until it is complete.
 //! While that is sent, the stream's other responses wait in the node, which limits them.
 
@@ -23,7 +27,8 @@ use super::messages::{
     WatchRequestRequestUnion as Asked, WatchResponse,
 };
 use super::status::{COMPACTED, Code, Result, Status};
-use super::stream::{Answers, Requests};
+use super::stream::{Answers, Format, Requests};
+use super::watch_events::Batch;
 use super::watch_stream::WatchStream;
 use crate::node::Node;
 use crate::watches::{Unfetched, WatchAnswer};
@@ -58,6 +63,8 @@ struct Watching {
     id: i64,
     options: WatchCreateRequest,
     is_created: bool,
+    /// The revision of the store when the node created the watch.
+    created_at: Revision,
     /// The client gets no more events.
     is_cancelled: bool,
     partial: Option<Box<LargeRevision>>,
@@ -76,6 +83,27 @@ impl Watching {
             EventKind::Delete => FilterType::Nodelete,
         };
         !self.options.filters.contains(&(filter as i32))
+    }
+
+    /// Divides complete revisions into responses, which have the other fields of `response`.
+    fn encode(&self, format: Format, mut response: WatchResponse, events: &[SharedEvent]) -> Batch {
+        let reported = response.header.as_ref().map_or(0, |header| header.revision);
+        let group_of = |event: &SharedEvent| event.kv.mod_revision.max(self.created_at);
+
+        let mut batch = Batch::new(format);
+        for group in events.chunk_by(|a, b| group_of(a) == group_of(b)) {
+            // A client resumes after the header's revision, which must not cover a later group.
+            if let Some(header) = &mut response.header {
+                header.revision = reported.min(signed(group_of(&group[0]).get()));
+            }
+
+            if self.options.fragment {
+                push_fragments(&mut batch, &response, group);
+            } else {
+                batch.push(&response, group);
+            }
+        }
+        batch
     }
 }
 
@@ -178,8 +206,14 @@ impl<N: Node> Session<'_, N> {
             Err(error) => return self.reject_in_order(&Status::from(error).cancel_reason()).await,
         }
         self.numbers.insert(id, number);
-        let watching =
-            Watching { id, options, is_created: false, is_cancelled: false, partial: None };
+        let watching = Watching {
+            id,
+            options,
+            is_created: false,
+            created_at: Revision::ZERO,
+            is_cancelled: false,
+            partial: None,
+        };
         self.watches.insert(number, watching);
         self.uncreated += 1;
         // The client will take the answer to an earlier question for this watch too.
@@ -238,24 +272,24 @@ impl<N: Node> Session<'_, N> {
         match answer.reply {
             SharedReply::Created => {
                 watch.is_created = true;
+                watch.created_at = header.revision;
                 self.answers.send(&WatchResponse { created: true, ..response }).await
             }
             SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
             SharedReply::Events { mut events, .. } => {
                 events.retain(|event| watch.wants(event));
                 let mut unfetched: Unfetched = Some(Box::new(answer.unfetched));
-                let takes_fragments = watch.options.fragment;
                 if watch.partial.is_some() || answer.excerpt.is_some() {
                     let parts = (&mut events, &mut unfetched);
                     Box::pin(self.join_parts(number, &response, parts, answer.excerpt)).await?;
                 }
-                if events.is_empty() {
-                    Ok(())
-                } else if takes_fragments {
-                    send_fragments(self.answers, response, events, unfetched).await
-                } else {
-                    self.answers.send_events(&response, events, unfetched).await
-                }
+
+                // A revision that is too large has ended the watch.
+                let Some(watch) = self.watches.get(&number) else { return Ok(()) };
+                let batch = watch.encode(self.answers.format(), response, &events);
+                // Only the encoded events wait for a slow client.
+                drop(events);
+                self.answers.send_batch(batch, unfetched).await
             }
             SharedReply::Progress => {
                 let is_notified = watch.options.progress_notify
@@ -401,25 +435,96 @@ impl<N: Node> Session<'_, N> {
     }
 }
 
-/// Sends events in answers of limited size. The last one is a fragment if `response` is one.
-async fn send_fragments(
-    answers: &Answers,
-    response: WatchResponse,
-    events: Vec<SharedEvent>,
-    unfetched: Unfetched,
-) -> Result<()> {
+/// Appends events in responses of limited size. All but the last one are marked as fragments.
+fn push_fragments(batch: &mut Batch, response: &WatchResponse, events: &[SharedEvent]) {
     let fragment = WatchResponse { fragment: true, ..response.clone() };
-    let (mut part, mut part_bytes) = (Vec::new(), 0);
-    for event in events {
-        if !part.is_empty() && part_bytes + event.size_bytes() > MAX_ANSWER_BYTES {
-            answers.send_events(&fragment, std::mem::take(&mut part), None).await?;
-            part_bytes = 0;
+
+    let mut first = 0;
+    let mut fragment_bytes = 0;
+    for (index, event) in events.iter().enumerate() {
+        if index > first && fragment_bytes + event.size_bytes() > MAX_ANSWER_BYTES {
+            batch.push(&fragment, &events[first..index]);
+            first = index;
+            fragment_bytes = 0;
         }
-        part_bytes += event.size_bytes();
-        part.push(event);
+        fragment_bytes += event.size_bytes();
     }
-    if part.is_empty() {
-        return Ok(());
+
+    batch.push(response, &events[first..]);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use hyper::body::Bytes;
+    use kv_proto::KeyValue;
+    use prost::Message;
+
+    use super::*;
+    use crate::etcd::grpc::Buffered;
+    use crate::etcd::json;
+
+    /// The header's revision and the number of events, for each response of [`encode_report`].
+    const RESPONSES: [(i64, usize); 3] = [(4, 2), (5, 2), (7, 1)];
+
+    /// Encodes one report up to revision 9, for a watch that was created at revision 4.
+    fn encode_report(format: Format, options: WatchCreateRequest) -> Vec<Bytes> {
+        let events = [2, 3, 5, 5, 7].map(|revision| {
+            let pair = KeyValue {
+                key: b"key".as_slice().into(),
+                value: b"value".as_slice().into(),
+                create_revision: Revision::new(2),
+                mod_revision: Revision::new(revision),
+                version: 1,
+                lease: None,
+            };
+            SharedEvent::new(Event::new(EventKind::Put, pair, None), Arc::default())
+        });
+        let watch = Watching {
+            id: 0,
+            options,
+            is_created: true,
+            created_at: Revision::new(4),
+            is_cancelled: false,
+            partial: None,
+        };
+
+        let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
+        let response = WatchResponse { header, ..WatchResponse::default() };
+        watch.encode(format, response, &events).into_parts()
     }
-    answers.send_events(&response, part, unfetched).await
+
+    #[test]
+    fn each_new_revision_has_a_grpc_message_and_all_share_one_buffer() {
+        for fragment in [false, true] {
+            let options = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
+            let parts = encode_report(Format::Grpc, options);
+            assert_eq!(parts.len(), 1);
+
+            let mut received = Buffered::default();
+            received.push(parts[0].clone());
+            let mut responses = Vec::new();
+            while let Some((_, message)) = received.take(usize::MAX).unwrap() {
+                let response = WatchResponse::decode(message).unwrap();
+                assert!(!response.fragment);
+                responses.push((response.header.unwrap().revision, response.events.len()));
+            }
+            assert_eq!(responses, RESPONSES);
+        }
+    }
+
+    #[test]
+    fn each_new_revision_has_a_json_line_in_its_own_chunk() {
+        let format = Format::Json(json::method("/v3/watch").unwrap());
+
+        let mut responses = Vec::new();
+        for chunk in encode_report(format, WatchCreateRequest::default()) {
+            let line: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
+            let revision = line["result"]["header"]["revision"].as_str().unwrap();
+            let events = line["result"]["events"].as_array().unwrap();
+            responses.push((revision.parse::<i64>().unwrap(), events.len()));
+        }
+        assert_eq!(responses, RESPONSES);
+    }
 }

@@ -17,47 +17,78 @@ use super::{grpc, json};
 /// From this size on, an event is a part of its own. Copying a smaller one costs less than a frame.
 const PART_BYTES: usize = 4 << 10;
 
+/// Encodes consecutive responses, which their connection then takes together.
+pub(super) struct Batch {
+    format: Format,
+    parts: Vec<Bytes>,
+    /// The bytes after `parts`. Small gRPC messages share this buffer, and so an HTTP/2 frame.
+    copied: Vec<u8>,
+    responses: u64,
+}
+
+impl Batch {
+    pub(super) fn new(format: Format) -> Self {
+        Self { format, parts: Vec::new(), copied: Vec::new(), responses: 0 }
+    }
+
+    /// Appends `response` with these events, of which there is at least one.
+    pub(super) fn push(&mut self, response: &WatchResponse, events: &[SharedEvent]) {
+        self.responses += 1;
+        match self.format {
+            Format::Grpc => self.push_grpc(response, events),
+            // One part for each line, because some clients take each HTTP chunk for a line.
+            Format::Json(method) => {
+                self.parts.push(Pieces::json(method, response).next(events, true).into());
+            }
+        }
+    }
+
+    fn push_grpc(&mut self, response: &WatchResponse, events: &[SharedEvent]) {
+        let fields = || events.iter().map(|event| event.grpc(grpc_field));
+        let length = response.encoded_len() + fields().map(Bytes::len).sum::<usize>();
+        let shared_bytes: usize = fields().map(Bytes::len).filter(|it| *it >= PART_BYTES).sum();
+        self.copied.reserve(grpc::PREFIX_BYTES + length - shared_bytes);
+
+        // Responses are limited to much less than 4 GiB.
+        self.copied.extend_from_slice(&grpc::prefix(u32::try_from(length).unwrap_or(u32::MAX)));
+        // The buffer grows, so that it is never too small.
+        let _ = response.encode(&mut self.copied);
+
+        for field in fields() {
+            if field.len() < PART_BYTES {
+                self.copied.extend_from_slice(field);
+            } else {
+                self.finish_part();
+                self.parts.push(field.clone());
+            }
+        }
+    }
+
+    fn finish_part(&mut self) {
+        if !self.copied.is_empty() {
+            self.parts.push(std::mem::take(&mut self.copied).into());
+        }
+    }
+
+    pub(super) fn responses(&self) -> u64 {
+        self.responses
+    }
+
+    pub(super) fn into_parts(mut self) -> Vec<Bytes> {
+        self.finish_part();
+        self.parts
+    }
+}
+
 /// Returns the parts of `response` with these events, of which there is at least one.
 pub(super) fn encode(
     format: Format,
     response: &WatchResponse,
     events: &[SharedEvent],
 ) -> Vec<Bytes> {
-    match format {
-        Format::Grpc => grpc_parts(response, events),
-        // In one part, because some clients take each chunk of HTTP for a whole line.
-        Format::Json(method) => vec![json_line(method, response, events)],
-    }
-}
-
-fn grpc_parts(response: &WatchResponse, events: &[SharedEvent]) -> Vec<Bytes> {
-    let fields = || events.iter().map(|event| event.grpc(grpc_field));
-    let length = response.encoded_len() + fields().map(Bytes::len).sum::<usize>();
-    // Responses are limited to much less than 4 GiB.
-    let mut copied = grpc::prefix(u32::try_from(length).unwrap_or(u32::MAX)).to_vec();
-    let shared_bytes: usize = fields().map(Bytes::len).filter(|it| *it >= PART_BYTES).sum();
-    copied.reserve_exact(length - shared_bytes);
-    // The buffer grows, so that it is never too small.
-    let _ = response.encode(&mut copied);
-    let mut parts = Vec::new();
-    for field in fields() {
-        if field.len() < PART_BYTES {
-            copied.extend_from_slice(field);
-            continue;
-        }
-        if !copied.is_empty() {
-            parts.push(std::mem::take(&mut copied).into());
-        }
-        parts.push(field.clone());
-    }
-    if !copied.is_empty() {
-        parts.push(copied.into());
-    }
-    parts
-}
-
-fn json_line(method: &'static Method, response: &WatchResponse, events: &[SharedEvent]) -> Bytes {
-    Pieces::json(method, response).next(events, true).into()
+    let mut batch = Batch::new(format);
+    batch.push(response, events);
+    batch.into_parts()
 }
 
 /// Returns the memory of events, without their encodings.

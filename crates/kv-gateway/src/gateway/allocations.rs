@@ -81,6 +81,7 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
         answer_timeout: head_timeout,
         election_timeout: Duration::from_secs(1),
         head_timeout,
+        max_concurrent_streams: None,
     };
     let routes = Routes::new(Arc::new(Leader(connections.clone())), settings);
     let runtime = runtime(&routes, answers).unwrap();

@@ -40,6 +40,7 @@ const HAS_PRIORITY: u8 = 0x20;
 // Settings.
 pub(super) const HEADER_TABLE_SIZE: u16 = 1;
 pub(super) const ENABLE_PUSH: u16 = 2;
+pub(super) const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(super) const MAX_FRAME_SIZE: u16 = 5;
 pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
@@ -53,6 +54,8 @@ pub(super) enum Code {
     FlowControlError = 3,
     StreamClosed = 5,
     FrameSizeError = 6,
+    /// The request was not executed, so the client may retry it.
+    RefusedStream = 7,
     CompressionError = 9,
     /// A limit was exceeded. Clients of gRPC report "resource exhausted".
     EnhanceYourCalm = 11,

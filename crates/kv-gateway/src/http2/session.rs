@@ -64,6 +64,8 @@ const WINDOW_TOO_LARGE: Violation = Violation(Code::FlowControlError, "a window 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) streams: usize,
+    /// The limit that the client learns at the start, and at which it queues its requests.
+    pub(crate) advertised_streams: Option<u32>,
     pub(crate) memory_bytes: usize,
     /// Returns the fields of an answer that explains the refusal of a request with these fields.
     /// Without one, the request is reset.
@@ -160,11 +162,13 @@ type Requests = Vec<(StreamId, Head)>;
 impl Session {
     pub(super) fn new(memory: Memory, limits: Limits) -> Self {
         let (mut settings, mut output) = (Vec::new(), Vec::new());
-        // The limit of streams is not among them: clients would wait at it without a message.
-        for (name, value) in [
+        let sizes = [
             (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
             (frame::MAX_HEADER_LIST_SIZE, MAX_HEAD_BYTES),
-        ] {
+        ];
+        // `limits.streams` is not advertised: clients would wait at it without a message.
+        let streams = limits.advertised_streams.map(|count| (frame::MAX_CONCURRENT_STREAMS, count));
+        for (name, value) in sizes.into_iter().chain(streams) {
             settings.extend(name.to_be_bytes());
             settings.extend(value.to_be_bytes());
         }
@@ -414,6 +418,11 @@ impl Session {
         if self.is_going_away {
             // The GOAWAY has told the client that it may retry this stream elsewhere (section 6.8).
             self.last_abandoned = id;
+            return Ok(());
+        }
+        if self.limits.advertised_streams.is_some_and(|max| self.streams.len() >= max as usize) {
+            // The client may have sent the request before it had the settings (section 5.1.2).
+            self.reset(id, Code::RefusedStream);
             return Ok(());
         }
         if head.is_too_large {

@@ -18,7 +18,7 @@ use super::*;
 struct Echo;
 
 pub(super) const LIMITS: Limits =
-    Limits { streams: 200, memory_bytes: 64 << 20, explain: |_, _| None };
+    Limits { streams: 200, advertised_streams: None, memory_bytes: 64 << 20, explain: |_, _| None };
 
 impl Service for Echo {
     fn limits(&self) -> Limits {
@@ -159,6 +159,23 @@ fn a_request_that_crosses_the_announcement_of_a_stop_is_served() {
     let input = frames([(HEADERS, whole, 1, POST), acknowledged, (HEADERS, whole, 3, POST)]);
     session.receive(&input, &mut requests).unwrap();
     assert_eq!(requests.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1]);
+}
+
+#[test]
+fn a_request_beyond_the_advertised_limit_may_be_retried() {
+    let limits = Limits { advertised_streams: Some(1), ..LIMITS };
+    let mut session = Session::new(Memory::default(), limits);
+
+    let mut requests = Vec::new();
+    let input = frames([1, 3].map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&input, &mut requests).unwrap();
+    assert_eq!(requests.len(), 1);
+
+    let mut output = session.output();
+    let settings = Frame::take(&mut output).unwrap().unwrap();
+    assert!(settings.payload.ends_with(&[0, 3, 0, 0, 0, 1]), "{settings:?}");
+    let last = std::iter::from_fn(|| Frame::take(&mut output).unwrap()).last().unwrap();
+    assert_eq!((last.kind, last.stream, last.number()), (RST_STREAM, 3, 7));
 }
 
 /// Returns the handshake of a client, and these frames.

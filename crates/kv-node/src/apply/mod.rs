@@ -10,6 +10,7 @@ mod change_log;
 mod completeness;
 mod host;
 mod notices;
+mod operation_counts;
 mod queries;
 mod removals;
 mod revision_times;
@@ -34,6 +35,7 @@ use self::change_log::ChangeLog;
 pub use self::completeness::Completeness;
 pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
 use self::notices::Notices;
+pub use self::operation_counts::OperationCounts;
 use self::removals::Removals;
 pub use self::revision_times::SavedTimes;
 use self::revision_times::{Moment, RevisionTimes};
@@ -188,7 +190,11 @@ impl<H: Host> Applier<H> {
     ) -> Result<(), StoreError> {
         let member_changes = self.store().member_changes();
         self.sample_writes(entries, waiters);
+
+        let started = self.shared.clock.now();
         self.state.apply(entries, waiters, &mut self.batch)?;
+        self.state.operations.note_apply(self.shared.clock.now().since(started));
+
         if self.store().member_changes() != member_changes {
             self.removals.hold(entries, waiters, &mut self.batch);
         }

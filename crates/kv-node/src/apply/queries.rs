@@ -40,8 +40,14 @@ impl<H: Host> Applier<H> {
             return Ok(());
         }
         let keys = match query {
-            Query::Range(query) => Keys::Range(query),
-            Query::Transaction(bytes) => Keys::Transaction(bytes),
+            Query::Range(query) => {
+                self.state.operations.ranges += 1;
+                Keys::Range(query)
+            }
+            Query::Transaction(bytes) => {
+                self.state.operations.transactions += 1;
+                Keys::Transaction(bytes)
+            }
             query => {
                 let header = self.state.header(term);
                 let response = self.respond(request_id, header, deadline, query).transpose();
@@ -115,6 +121,7 @@ impl<H: Host> Applier<H> {
                         store,
                         is_complete: self.completeness.is_complete(),
                         commits: &self.commits,
+                        operations: self.state.operations,
                         history,
                         unannounced_memory_bytes: self.memory_limit.unannounced(store),
                         backup: self.archive.health(self.shared.clock.now()),

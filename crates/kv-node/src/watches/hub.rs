@@ -273,6 +273,11 @@ impl Hub {
         let stalled = self.clients.values().flat_map(|client| &client.stalled);
         self.stalled_at = stalled.filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
         self.kept.tick(self.feed.compacted());
+
+        // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
+        if self.watches.is_empty() {
+            self.cache.clear();
+        }
     }
 
     /// Acts as if other clients had taken all memory for unfetched events.
@@ -423,14 +428,10 @@ impl Hub {
         }
     }
 
-    /// Reports the progress of watches that have had no event since the last call.
-    pub(super) fn report_quiet(&mut self) {
-        // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
-        if self.watches.is_empty() {
-            self.cache.clear();
-        }
+    /// Reports the progress of these clients' watches that have had no event since the last call.
+    pub(super) fn report_quiet(&mut self, is_chosen: fn(ClientId) -> bool) {
         let current = self.feed.revision();
-        for (id, watch) in &mut self.watches {
+        for (id, watch) in self.watches.iter_mut().filter(|(_, it)| is_chosen(it.client)) {
             let is_live = watch.scan.is_some_and(|scan| self.live.contains(&scan));
             let is_due = watch.wants_progress && watch.is_quiet && is_live && watch.asked.is_none();
             if is_due {

@@ -10,7 +10,7 @@ use kv_store::{Store, StoreError};
 use raft_core::Time;
 
 use super::gate::Gate;
-use super::handle::{Message, Signal, Watches, refuse};
+use super::handle::{ClientId, Message, Signal, Watches, refuse};
 use super::history::{HistoryJobs, HistoryReader};
 use super::hub::Hub;
 use super::route::Searcher;
@@ -22,6 +22,9 @@ const MESSAGES_TOGETHER: usize = 1024;
 /// How often a watch without events reports its progress, if its client has asked for that.
 /// Kubernetes has its etcd do it as often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// etcd's minimum. Each report visits all watches.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct WatchOptions {
     /// The header of every response, without its revision and term.
@@ -44,6 +47,9 @@ pub struct WatchRunner {
     /// The message that has ended a [`wait`](Self::wait).
     first: Option<Message>,
     progress_at: Time,
+    /// The same for the streams of etcd's API.
+    stream_progress_at: Time,
+    stream_progress_interval: Duration,
     has_more: bool,
 }
 
@@ -72,9 +78,17 @@ impl WatchRunner {
             inbox,
             first: None,
             progress_at: now + PROGRESS_INTERVAL,
+            stream_progress_at: now + PROGRESS_INTERVAL,
+            stream_progress_interval: PROGRESS_INTERVAL,
             has_more: false,
         };
         Some((runner, reader))
+    }
+
+    /// Changes how often idle watches of etcd's API report their progress.
+    pub fn set_stream_progress_interval(&mut self, interval: Duration, now: Time) {
+        self.stream_progress_interval = interval.max(MIN_PROGRESS_INTERVAL);
+        self.stream_progress_at = now + self.stream_progress_interval;
     }
 
     pub fn watches(&self) -> &Watches {
@@ -91,7 +105,8 @@ impl WatchRunner {
         if self.has_more || !self.inbox.is_empty() {
             return Duration::ZERO;
         }
-        self.gate.deadline().map_or(self.progress_at, |at| at.min(self.progress_at)).since(now)
+        let progress_at = self.progress_at.min(self.stream_progress_at);
+        self.gate.deadline().map_or(progress_at, |at| at.min(progress_at)).since(now)
     }
 
     /// Blocks until the next step is due.
@@ -116,8 +131,12 @@ impl WatchRunner {
             gate.pass(now, message, hub);
         }
         gate.expire(now);
+        if now >= self.stream_progress_at {
+            hub.report_quiet(|client| matches!(client, ClientId::Stream(_)));
+            self.stream_progress_at = now + self.stream_progress_interval;
+        }
         if now >= self.progress_at {
-            hub.report_quiet();
+            hub.report_quiet(|client| matches!(client, ClientId::Connection(_)));
             hub.review_history();
             self.progress_at = now + PROGRESS_INTERVAL;
         }

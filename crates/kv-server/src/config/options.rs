@@ -181,6 +181,14 @@ pub struct EtcdOptions {
     /// Compact the history that exceeds its limits only this often
     #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
     pub(crate) compaction_interval: Option<Duration>,
+
+    /// Tell HTTP/2 clients to queue their calls beyond this number on one connection
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), hide = true)]
+    pub(crate) max_concurrent_streams: Option<u32>,
+
+    /// Report the progress of idle watches of etcd's API this often
+    #[arg(long, value_name = "TIME", value_parser = flags::duration, hide = true)]
+    pub(crate) watch_progress_notify_interval: Option<Duration>,
 }
 
 impl NodeOptions {

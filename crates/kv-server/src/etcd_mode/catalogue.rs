@@ -24,7 +24,8 @@ const FLAGS: &[(Fate, &str)] = &[
          election-timeout auto-compaction-mode auto-compaction-retention quota-backend-bytes \
          max-txn-ops max-request-bytes max-concurrent-streams auth-token auth-token-ttl cors \
          tls-min-version tls-max-version cipher-suites log-level log-format debug? version? help? \
-         initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config?",
+         initial-cluster-token strict-reconfig-check? auto-rejoin? print-config? check-config? \
+         watch-progress-notify-interval",
     ),
     (
         Tls("listen-client-urls"),
@@ -45,7 +46,6 @@ const FLAGS: &[(Fate, &str)] = &[
     ),
     (Ignored("every write is synced"), "unsafe-no-fsync?"),
     (Ignored("the check is always on"), "pre-vote? corrupt-check-time compact-hash-check-time"),
-    (Ignored("watches report progress every five seconds"), "watch-progress-notify-interval"),
     (Ignored("JSON is always served"), "enable-grpc-gateway?"),
     (Ignored("passwords are hashed with cost 10"), "bcrypt-cost"),
     (

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
 
 use addresses::Address;
 use flags::Size;
@@ -22,7 +23,7 @@ use crate::config::is_anywhere;
 /// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
 const MAX_REQUEST_BYTES: u64 = 3 << 19;
 
-/// The minimum of the settings for `--max-txn-ops` and `--max-concurrent-streams`. etcd has none.
+/// The minimum of the setting for `--max-txn-ops`. etcd has none.
 const MIN_LIMIT: u64 = 2;
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
@@ -57,6 +58,8 @@ pub(super) fn translate(given: &Given, stored: &Stored) -> Result<Translation, S
     translator.timing()?;
     translator.history()?;
     translator.limits()?;
+    translator.streams()?;
+    translator.watch_progress();
     translator.tokens()?;
     translator.logging()?;
     Ok(translator.out)
@@ -113,6 +116,15 @@ impl Url {
         }
     }
 
+    /// Like [`bind`](Self::bind), but a wildcard includes IPv6 if `advertised` may need that.
+    fn bind_for(&self, advertised: &Self) -> String {
+        let is_ipv4 = advertised.address.host().parse::<Ipv4Addr>().is_ok();
+        if is_anywhere(&self.address) && !is_ipv4 && is_dual_stack() {
+            return format!("[::]:{}", self.address.port());
+        }
+        self.bind()
+    }
+
     /// Returns the URL to advertise for a listener if no other is given.
     fn reachable(&self) -> Result<Self, String> {
         if !is_anywhere(&self.address) {
@@ -121,6 +133,11 @@ impl Url {
         let scheme = if self.is_tls { "https" } else { "http" };
         Self::parse("", &format!("{scheme}://localhost:{}", self.address.port()))
     }
+}
+
+/// In Go, either wildcard covers IPv4 and IPv6. Here `[::]` does, if the kernel agrees.
+fn is_dual_stack() -> bool {
+    fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|it| it == b"0\n")
 }
 
 fn is_socket(url: &str) -> bool {
@@ -250,18 +267,21 @@ impl<'a> Translator<'a> {
             ));
         }
         self.bind_all("metrics-bind", &probes, false);
-        match self.given.get("cors") {
-            Some("*") => self.note("cors", "has no effect with *: list the origins to allow"),
-            Some(origins) => self.flag("allow-origin", joined(items(origins))),
-            None => {}
+
+        let origins = items(self.given.get("cors").unwrap_or_default());
+        let (wildcards, origins): (Vec<_>, Vec<_>) = origins.partition(|it| it.contains('*'));
+        if !wildcards.is_empty() {
+            self.note("cors", "has no effect with *: list the origins to allow");
+        }
+        if !origins.is_empty() {
+            self.flag("allow-origin", joined(origins));
         }
         Ok(())
     }
 
     /// etcd may listen both on all addresses and on one of them, or twice on the same.
     fn bind_all(&mut self, flag: &str, urls: &[Url], has_tls: bool) {
-        // In Go, either wildcard covers IPv4 and IPv6. Here `[::]` does, if the kernel agrees.
-        let is_dual = fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|it| it == b"0\n");
+        let is_dual = is_dual_stack();
         let bind = |url: &Url| {
             let port = url.address.port();
             // A wildcard without TLS must not swallow an address that requires it, or the reverse.
@@ -328,7 +348,7 @@ impl<'a> Translator<'a> {
         if listeners.len() > 1 {
             self.note("listen-peer-urls", &format!("has several; only {} is used", listener.text));
         }
-        self.flag("bind", listener.bind());
+        self.flag("bind", listener.bind_for(advertised));
         let urls = joined(own.iter().map(|url| &url.text));
         // An unchanged flag may be older than a `member update`.
         let last =
@@ -535,12 +555,33 @@ impl<'a> Translator<'a> {
         if let Some(count) = self.number("max-txn-ops")? {
             self.limit("max-txn-ops", Setting::MaxTxnOps, count, MAX_STEPS as u64)?;
         }
-        // etcd's default is the largest number, which stands for no wish.
-        match self.number("max-concurrent-streams")?.filter(|count| *count < u32::MAX.into()) {
-            Some(count) => {
-                self.limit("max-concurrent-streams", Setting::MaxStreams, count, u64::MAX)
-            }
-            None => Ok(()),
+        Ok(())
+    }
+
+    fn streams(&mut self) -> Result<(), String> {
+        const FLAG: &str = "max-concurrent-streams";
+        // etcd's default is the largest number, which stands for no limit.
+        let Some(count) = self.number(FLAG)?.filter(|count| *count < u32::MAX.into()) else {
+            return Ok(());
+        };
+        self.flag(FLAG, count);
+
+        // The setting rejects calls, and counts watches too. etcd's flag does neither, so the flag
+        // must not lower the setting. This also replaces a low value that 0.2.0 has stored.
+        let default = Setting::MaxStreams.default_value().unwrap_or(count);
+        self.set(FLAG, Setting::MaxStreams, count.max(default))
+    }
+
+    fn watch_progress(&mut self) {
+        const FLAG: &str = "watch-progress-notify-interval";
+        let Some(text) = self.given.get(FLAG) else { return };
+
+        // A configuration file has durations in nanoseconds.
+        let nanos = whole_number(text).map(Duration::from_nanos);
+        match nanos.map_or_else(|| flags::duration(text), Ok) {
+            Ok(Duration::ZERO) => {}
+            Ok(interval) => self.flag(FLAG, flags::duration_text(interval)),
+            Err(why) => self.note(FLAG, &format!("has no effect: {why}")),
         }
     }
 
@@ -555,8 +596,7 @@ impl<'a> Translator<'a> {
                 let ttl = option("ttl=").map(flags::duration).transpose();
                 let ttl = ttl.map_err(|why| format!("--auth-token: ttl: {why}"))?;
                 // etcd's default. With JWT, it ignores --auth-token-ttl.
-                let ttl =
-                    ttl.filter(|it| !it.is_zero()).unwrap_or(std::time::Duration::from_mins(5));
+                let ttl = ttl.filter(|it| !it.is_zero()).unwrap_or(Duration::from_mins(5));
                 self.flag("auth-token-max-age", flags::duration_text(ttl));
                 let millis = ttl.as_millis().try_into().unwrap_or(u64::MAX);
                 return self.set("auth-token", Setting::AuthTokenTtl, millis);
@@ -589,8 +629,6 @@ impl<'a> Translator<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::config::{Options, Settings};
 
@@ -750,11 +788,41 @@ mod tests {
 
     #[test]
     fn a_limit_below_the_minimum_is_raised() {
-        let translation =
-            with_variables("--max-txn-ops=1 --max-concurrent-streams=1", &[]).unwrap();
-        assert_eq!(translation.notes.len(), 2, "{:?}", translation.notes);
-        let wanted = [(Setting::MaxTxnOps, Some(2)), (Setting::MaxStreams, Some(2))];
+        let translation = with_variables("--max-txn-ops=1", &[]).unwrap();
+        assert_eq!(translation.notes.len(), 1, "{:?}", translation.notes);
+        let wanted = [(Setting::MaxTxnOps, Some(2))];
         assert_eq!(settings(translation).announcement.settings, wanted.into_iter().collect());
+    }
+
+    #[test]
+    fn the_stream_limit_never_lowers_the_number_of_watches() {
+        for (count, watches) in [(1, 65_536), (100_000, 100_000)] {
+            let words = words(&format!("--max-concurrent-streams={count}"));
+            let expected = format!("--max-concurrent-streams={count} --set=max-streams={watches} ");
+            assert!(words.contains(&expected), "{words}");
+        }
+    }
+
+    #[test]
+    fn the_progress_interval_is_a_duration_or_nanoseconds() {
+        for (text, seconds) in [("1m", Some(60)), ("2000000000", Some(2)), ("0s", None)] {
+            let flags = format!("--experimental-watch-progress-notify-interval={text}");
+            let node = settings(with_variables(&flags, &[]).unwrap());
+            assert_eq!(node.etcd.watch_progress_notify_interval, seconds.map(Duration::from_secs));
+        }
+    }
+
+    #[test]
+    fn a_wildcard_among_the_origins_allows_only_the_others() {
+        let node = settings(with_variables("--cors=*,https://a.example", &[]).unwrap());
+        assert_eq!(node.allowed_origins, ["https://a.example"]);
+    }
+
+    #[test]
+    fn the_ipv4_wildcard_accepts_peers_at_an_advertised_ipv6_address() {
+        let flags = "--listen-peer-urls=http://0.0.0.0:2 --initial-advertise-peer-urls=http://";
+        assert_eq!(words(&format!("{flags}[::1]:2")).contains("--bind=[::]:2 "), is_dual_stack());
+        assert!(words(&format!("{flags}127.0.0.1:2")).contains("--bind=0.0.0.0:2 "));
     }
 
     #[test]

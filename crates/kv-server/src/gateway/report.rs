@@ -119,6 +119,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let unrenewed = store.auth().unrenewed_certificates(secure::now());
     report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
     report.backup = node.backup;
+    report.operations = node.operations;
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());
     report.raft = RaftReport {

@@ -163,6 +163,7 @@ impl Server {
             identity,
             completeness.is_complete(),
             searcher(&events),
+            settings.etcd.watch_progress_notify_interval,
             &shared,
             settings.halt.clone(),
         )?;
@@ -463,6 +464,7 @@ fn gateway_settings(settings: &Settings, cluster_id: u64) -> kv_gateway::Setting
         node_id: settings.node_id,
         answer_timeout: request_timeout(&settings.timing),
         election_timeout: settings.timing.election_timeout_min,
+        max_concurrent_streams: settings.etcd.max_concurrent_streams,
         head_timeout: HELLO_TIMEOUT,
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use kv_node::shared::Shared;
 use kv_node::watches::{Searcher, WatchOptions, WatchRunner, Watches};
@@ -32,6 +33,7 @@ impl WatchThread {
         identity: Header,
         is_complete: bool,
         searcher: Searcher,
+        stream_progress_interval: Option<Duration>,
         shared: &Shared,
         halt: Halt,
     ) -> io::Result<Self> {
@@ -44,6 +46,10 @@ impl WatchThread {
         let clock = Arc::clone(&shared.clock);
         let (mut runner, reader) = WatchRunner::new(store, options, clock.now())
             .ok_or_else(|| io::Error::other("the store has no file"))?;
+        if let Some(interval) = stream_progress_interval {
+            runner.set_stream_progress_interval(interval, clock.now());
+        }
+
         let mut started = Self { watches: runner.watches().clone(), threads: Vec::new() };
         let run = move || loop {
             runner.wait(clock.now());

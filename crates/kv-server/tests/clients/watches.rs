@@ -265,6 +265,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
         Header { node_id: 7, ..Header::default() },
         true,
         Box::new(move |search| _ = sender.send(search)),
+        None,
         &Shared::new(Arc::new(clock), settings, ResponseMemory::default()),
         Halt::default(),
     );

@@ -1,9 +1,9 @@
 //! The client port answers HTTP: metrics and health of a real node.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 
-use kv_testkit::http::{get, metrics};
+use kv_testkit::http::{get, metrics, request, send};
 use kv_testkit::native::RawClient;
 use kv_testkit::{Cluster, TIMEOUT, free_address, wait_for, wait_until};
 
@@ -71,6 +71,8 @@ fn a_node_without_a_majority_is_alive_and_not_ready() {
     let (status, body) = get(&address, "/readyz");
     assert_eq!(status, 503);
     assert!(body.contains("[+]serializable_read ok\n[-]linearizable_read failed: "), "{body}");
+    assert_eq!(request(&address, "HEAD /readyz", "Host: a", "").0, 503);
+    assert_eq!(request(&address, "OPTIONS /health", "Host: a", "").0, 200, "as in etcd");
     cluster.restart(2);
     wait_until("the cluster to be ready again", || get(&address, "/readyz").0 == 200);
 }
@@ -108,5 +110,40 @@ fn every_address_for_clients_speaks_everything_and_the_first_is_advertised() {
         assert_eq!(get(address, "/livez").0, 200);
         let node = cluster.client().status(address).unwrap().reply.node;
         assert_eq!(node.member.client_address, Some(cluster.client_address(1)));
+    }
+}
+
+#[test]
+fn a_health_check_may_use_any_method_and_version() {
+    let probes = free_address();
+    let cluster = Cluster::in_process_with(1, &["--metrics-bind", &probes]);
+    let clients = cluster.client_address(1);
+    wait_until("the node to be ready", || get(&clients, "/readyz").0 == 200);
+
+    let check = |address: &str, line: &str| {
+        let mut response = String::new();
+        let mut stream = send(address, &format!("{line}\r\nConnection: close\r\n\r\n"));
+        if address == probes {
+            // This fails if the node has already responded and closed the connection.
+            let _ = stream.shutdown(Shutdown::Write);
+        }
+        stream.read_to_string(&mut response).unwrap();
+        assert_eq!(response.split(' ').nth(1), Some("200"), "{line}: {response}");
+        assert!(!line.starts_with("HEAD") || response.ends_with("\r\n\r\n"), "{response}");
+    };
+
+    for address in [&clients, &probes] {
+        for version in ["HTTP/1.0", "HTTP/1.1\r\nHost: balancer.example", "HTTP/1.1\r\nHost:"] {
+            check(address, &format!("OPTIONS / {version}"));
+            check(address, &format!("OPTIONS * {version}"));
+            for method in ["GET", "HEAD", "OPTIONS", "POST"] {
+                for path in ["/health", "/livez", "/readyz", "/metrics"] {
+                    check(address, &format!("{method} {path} {version}"));
+                }
+            }
+        }
+    }
+    for line in ["GET / HTTP/1.0", "HEAD / HTTP/1.0", "HEAD /version HTTP/1.0"] {
+        check(&clients, line);
     }
 }

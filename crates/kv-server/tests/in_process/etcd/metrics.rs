@@ -11,7 +11,7 @@ use kv_testkit::etcd::{LONG_BYTES, PUT, RANGE, Served, put, range};
 use kv_testkit::http::{get, metrics, post};
 use kv_testkit::{Cluster, free_address, wait_for};
 
-/// Every series that the alerts and the dashboard of etcd 3.7 read.
+/// Every series that the alerts and the dashboard of etcd 3.7 read, and two of other dashboards.
 const OF_ETCD: &str = "etcd_server_has_leader etcd_server_leader_changes_seen_total \
     etcd_server_proposals_failed_total etcd_server_quota_backend_bytes \
     etcd_disk_wal_fsync_duration_seconds_bucket etcd_disk_backend_commit_duration_seconds_bucket \
@@ -20,7 +20,7 @@ const OF_ETCD: &str = "etcd_server_has_leader etcd_server_leader_changes_seen_to
     etcd_network_peer_received_bytes_total etcd_network_peer_sent_bytes_total \
     etcd_network_client_grpc_received_bytes_total etcd_network_client_grpc_sent_bytes_total \
     grpc_server_started_total grpc_server_handled_total grpc_server_handling_seconds_bucket \
-    process_resident_memory_bytes";
+    process_resident_memory_bytes process_virtual_memory_bytes etcd_server_slow_apply_total";
 
 fn names(text: &str) -> BTreeSet<String> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
@@ -80,6 +80,8 @@ fn calls_are_counted_by_their_outcome_with_their_bytes() {
     for (series, expected) in [
         (format!("grpc_server_started_total{{{put}}}"), 4.0),
         (format!("grpc_server_handling_seconds_count{{{put}}}"), 4.0),
+        (format!("grpc_server_msg_received_total{{{put}}}"), 4.0),
+        (format!("grpc_server_msg_sent_total{{{put}}}"), 2.0),
         (handled("OK", put), 2.0),
         (handled("InvalidArgument", put), 2.0),
         (handled("OK", &range), 1.0),
@@ -108,7 +110,33 @@ fn a_stream_ends_as_cancelled_when_its_client_leaves() {
     watch.send(&WatchRequest { request_union });
     watch.receive::<WatchResponse>().unwrap();
     await_one(format!("grpc_server_started_total{{{labels}}}"));
+    await_one(format!("grpc_server_msg_received_total{{{labels}}}"));
+    await_one(format!("grpc_server_msg_sent_total{{{labels}}}"));
     drop(watch);
     drop(client);
     await_one(format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{labels}}}"));
+}
+
+#[test]
+fn a_read_counts_on_its_node_and_a_writing_transaction_on_all() {
+    let Served { cluster, .. } = Served::in_process(2);
+    let addresses = [1, 2].map(|id| cluster.client_address(id));
+    let before = addresses.each_ref().map(|address| metrics(address));
+
+    for (node, path, body) in [
+        (0, "/v3/kv/txn", r#"{"success":[{"request_put":{"key":"YQ=="}}]}"#),
+        (0, "/v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ=="}}]}"#),
+        (1, "/v3/kv/range", r#"{"key":"YQ=="}"#),
+    ] {
+        assert_eq!(post(&addresses[node], path, body).0, 200);
+    }
+
+    for (node, series, minimum) in [
+        (0, "etcd_mvcc_txn_total", 2.0),
+        (1, "etcd_mvcc_txn_total", 1.0),
+        (1, "etcd_mvcc_range_total", 1.0),
+    ] {
+        let grew = metrics(&addresses[node]).value(series) - before[node].value(series);
+        assert!(grew >= minimum, "{series} grew by {grew} at {}", addresses[node]);
+    }
 }

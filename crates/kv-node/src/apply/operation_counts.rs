@@ -1,0 +1,21 @@
+//! [`OperationCounts`]: what the apply thread has executed since the node started.
+
+use std::time::Duration;
+
+/// The default of etcd's `--warning-apply-duration`.
+const SLOW_APPLY: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OperationCounts {
+    /// Reads outside transactions. Each page of a long list is one read.
+    pub ranges: u64,
+    /// The transactions in the log, and the read-only ones that this node has served.
+    pub transactions: u64,
+    pub slow_applies: u64,
+}
+
+impl OperationCounts {
+    pub(super) fn note_apply(&mut self, took: Duration) {
+        self.slow_applies += u64::from(took > SLOW_APPLY);
+    }
+}
