@@ -298,6 +298,14 @@ impl<'a, N: Node> Replay<'a, N> {
     async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, RpcError> {
         query.range.options.revision = Some(revision);
         query.is_pinned = true;
+
+        // A revision is the same on every node. A round of heartbeats for each of thousands of
+        // operations would outlast the request.
+        query.range.options.consistency = kv_proto::Consistency::Stale;
+        if let Ok((_, reply)) = read(self.calls, query.clone()).await {
+            return Ok(reply);
+        }
+
         // This node may not have the revision yet.
         query.range.options.consistency = kv_proto::Consistency::Linearizable;
         Ok(read(self.calls, query).await?.1)
