@@ -105,6 +105,25 @@ fn keys_that_do_not_fit_are_named_before_anything_is_written() {
 }
 
 #[test]
+fn a_value_of_10_mib_is_imported_once_the_limit_is_raised() {
+    let folder = TempDir::new().expect("a directory");
+    let snapshot = database(&folder, &[("a", 400_000, 0), ("huge", 10 << 20, 0), ("z", 1, 0)]);
+    let server = Cluster::in_process(1);
+    let import = || run(&server, &["import", "--from-snapshot", &snapshot]);
+    assert!(import().err.contains("config set max-request-bytes"));
+
+    assert_eq!(run(&server, &["config", "set", "max-request-bytes", "10MiB"]).code, 0);
+    let imported = import();
+    assert_eq!(imported.code, 0, "{imported:?}");
+
+    let file = folder.path().join("export").display().to_string();
+    fs::write(&file, run(&server, &["export"]).out).expect("a file");
+    let copied = run(&server, &["import", &file, "--prefix", "copy/"]);
+    assert_eq!(copied.code, 0, "{copied:?}");
+    assert_eq!(run(&server, &["get", "copy/huge"]).out.trim_end().len(), 10 << 20);
+}
+
+#[test]
 fn a_lease_that_has_just_expired_does_not_stop_an_import() {
     let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
     let file = database(&folder, &[("held", 1, 7), ("expired", 1, 8)]);

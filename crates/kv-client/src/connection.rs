@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use kv_proto::auth::AuthError;
 use kv_proto::{
-    AdminCall, ClientHello, FrameReader, HEADER_BYTES, Limits, MAX_HELLO_BYTES, Part, Rpc,
-    RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
+    AdminCall, ClientHello, FrameReader, HEADER_BYTES, MAX_HELLO_BYTES, Part, Rpc, RpcError,
+    RpcReply, RpcRequest, RpcResponse, ServerHello, TIMELINE_SINCE_VERSION, Welcome,
 };
 use socket2::{SockRef, TcpKeepalive};
 use wire::transport::Transport;
@@ -196,7 +196,7 @@ impl Connection {
             }
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
-        frames.set_max_body_bytes(welcome.limits.max_response_frame_bytes());
+        frames.set_max_body_bytes(welcome.max_response_frame_bytes());
         let stream = AssertUnwindSafe(stream);
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
     }
@@ -263,7 +263,7 @@ impl Connection {
     ) -> Result<(), ConnectionError> {
         self.awaited.iter().try_for_each(AwaitedTimeline::check)?;
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
-        queue_request(&request, &self.welcome.limits, &mut self.out)
+        queue_request(&request, &self.welcome, &mut self.out)
     }
 
     /// Writes every queued request.
@@ -412,13 +412,13 @@ impl Receiver {
 /// Appends a request to `out`, unless it is larger than the server's limit.
 pub(crate) fn queue_request(
     request: &RpcRequest<'_>,
-    limits: &Limits,
+    welcome: &Welcome,
     out: &mut Vec<u8>,
 ) -> Result<(), ConnectionError> {
     let start = out.len();
     request.write(out).map_err(|error| ConnectionError::Refused(error.into()))?;
     let size_bytes = (out.len() - start - HEADER_BYTES) as u64;
-    let limit_bytes = u64::from(limits.max_request_bytes);
+    let limit_bytes = welcome.max_request_frame_bytes() as u64;
     if size_bytes > limit_bytes {
         // Earlier requests stay in the queue.
         out.truncate(start);

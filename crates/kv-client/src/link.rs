@@ -330,7 +330,7 @@ impl Link {
         if state.end.is_none() {
             let request =
                 RpcRequest::new(id, Deadline::after(OWN_TIMEOUT).remaining_millis(), call);
-            queue_request(&request, &socket.welcome.limits, &mut state.out)?;
+            queue_request(&request, &socket.welcome, &mut state.out)?;
             self.0.wake_writer(&mut state);
         }
         Ok(())
@@ -417,7 +417,7 @@ impl Inner {
         socket.check()?;
         let (id, mut frame) = (state.last_id + 1, Vec::new());
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
-        queue_request(&request, &socket.welcome.limits, &mut frame)?;
+        queue_request(&request, &socket.welcome, &mut frame)?;
         state.last_id = id;
         state.queue.insert((priority, id), frame);
         state.calls.insert(id, caller);

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use kv_proto::retry::{Attempt, Decision, Retry};
 use kv_proto::{
-    Command, Compact, CompactReply, Delete, DeleteReply, Forward, KeyValue, LeaseCommand,
-    LeaseQuery, LeaseReply, Outcome, Put, PutReply, Range, RangeReply, Rpc, RpcError, RpcReply,
-    Transaction, TransactionReply, Write, WriteId, WriteOutcome,
+    AdminCall, AdminReply, Command, Compact, CompactReply, Delete, DeleteReply, Forward, KeyValue,
+    LeaseCommand, LeaseQuery, LeaseReply, Limits, Outcome, Put, PutReply, Range, RangeReply, Rpc,
+    RpcError, RpcReply, Transaction, TransactionReply, Write, WriteId, WriteOutcome,
 };
 use log::debug;
 
@@ -162,8 +162,11 @@ impl Session {
         unpack: fn(RpcReply) -> Option<T>,
     ) -> Result<Answer<T>, Error> {
         let limits = *locked(&self.shared.limits);
-        let limits = if self.has_long_values { limits.with_long_values() } else { limits };
-        let bytes = self.namespace.encode(write, &limits).map_err(Error::Server)?;
+        let bytes = match self.encode(write, limits) {
+            Ok(bytes) => bytes,
+            Err(_) => Box::pin(self.encode_under_current_limits(write)).await?,
+        };
+
         if !(self.uses_write_ids && write.can_have_id()) {
             return self.call(&Rpc::Write(&bytes), unpack).await;
         }
@@ -189,6 +192,30 @@ impl Session {
             }
             return result;
         }
+    }
+
+    fn encode(&self, write: &Write<'_>, limits: Limits) -> Result<Vec<u8>, Error> {
+        let limits = if self.has_long_values { limits.with_long_values() } else { limits };
+        self.namespace.encode(write, &limits).map_err(Error::Server)
+    }
+
+    /// Asks the cluster for its limits before a write is rejected. The client may not have
+    /// connected yet, or the settings may have changed since the handshake.
+    async fn encode_under_current_limits(&mut self, write: &Write<'_>) -> Result<Vec<u8>, Error> {
+        // A write that no cluster accepts needs no request.
+        self.encode(write, Limits::highest())?;
+
+        let deadline = Deadline::after(self.options.timeout);
+        let limits = match self.execute(&Rpc::Admin(AdminCall::Settings), &deadline).await? {
+            Ending::Done(Answer { reply: RpcReply::Admin(reply), .. }) => match *reply {
+                AdminReply::Settings { in_force, .. } => Limits::of(&in_force),
+                _ => Limits::default(),
+            },
+            Ending::Rejected(error) if error.is_denial() => return Err(error.into()),
+            // The first release has no settings.
+            _ => Limits::default(),
+        };
+        self.encode(write, limits)
     }
 
     /// Lets the store forget the latest write. After the next one, it can no longer be applied.

@@ -246,7 +246,7 @@ fn what_breaks_the_limits_is_not_even_sent() {
     let mut client = client(&[&nobody()]);
     let empty = client.put(b"", b"v").expect_err("an empty key");
     assert_eq!(empty, Error::Server(kv_proto::Error::EmptyKey));
-    let large = client.put(b"k", &vec![0; 2 << 20]).expect_err("a large value");
+    let large = client.put(b"k", &vec![0; 11 << 20]).expect_err("no cluster accepts it");
     assert_eq!(large.exit_code(), ExitCode::Usage);
 }
 

@@ -94,7 +94,7 @@ fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(
 {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
-    let large = vec![0; 4 << 20];
+    let large = vec![0; 12 << 20];
     let refused = connection.queue(Rpc::Write(&large), &generous());
     assert!(matches!(refused, Err(ConnectionError::Refused(_))));
     let id = connection.queue(Rpc::Status, &generous())?;

@@ -209,12 +209,12 @@ fn ask_member(
     let metrics = if serves { report(peer, ReportTopic::Metrics)? } else { None };
     let metrics = metrics.map(|(time, text)| Metrics::new(&text, Some(time)));
     let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
-    let (limits, cluster_id) = (Some(peer.welcome().limits), peer.welcome().cluster_id);
+    let cluster_id = peer.welcome().cluster_id;
     let address = member.raft_address.clone();
     Ok((
         Endpoint { address, cluster_id, status: status.node, health },
         difference,
-        Details { id: member.id, limits, metrics, clock, settings: None },
+        Details { id: member.id, metrics, clock, settings: None },
     ))
 }
 

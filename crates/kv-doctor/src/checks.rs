@@ -7,6 +7,7 @@ use flags::setting_text;
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
+use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 
 use crate::finding::Finding;
 use crate::metrics::Metrics;
@@ -54,21 +55,13 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
             examine_foreign_nodes(details.id, cluster.nodes.len() == 1, metrics, &mut findings);
             examine_metrics(details, metrics, &mut findings);
             examine_limits(details, metrics, &mut findings);
+            examine_capped_flags(details.id, metrics, &mut findings);
             examine_certificates(details.id, metrics, &mut findings);
         }
     }
     examine_settings(details, &mut findings);
     examine_issued_certificates(details, &mut findings);
     findings.extend(stale_backup(details));
-    let limits: BTreeSet<_> =
-        details.iter().filter_map(|it| it.limits).map(|it| format!("{it:?}")).collect();
-    if limits.len() > 1 {
-        findings.push(Finding::new(
-            None,
-            "the nodes have different request limits",
-            "run the same binary with the same flags on every node",
-        ));
-    }
     findings
 }
 
@@ -174,6 +167,21 @@ fn examine_limits(details: &Details, metrics: &Metrics, findings: &mut Vec<Findi
                     "look for a leaking client, or raise the limit: kv-cli config set {setting} \
                      VALUE"
                 ),
+            ));
+        }
+    }
+}
+
+/// Looks for flags that promise applications more than the node accepts.
+fn examine_capped_flags(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    let maximums =
+        [(Setting::MaxRequestBytes, HIGHEST_REQUEST_BYTES), (Setting::MaxTxnOps, HIGHEST_TXN_OPS)];
+    for (flag, maximum) in maximums {
+        if metrics.number(&format!("kv_flag_capped{{flag=\"{flag}\"}}")).is_some() {
+            findings.push(Finding::new(
+                Some(id),
+                format!("--{flag} exceeds the maximum of {maximum}, so larger requests fail"),
+                format!("check that your applications need no more, and set --{flag}={maximum}"),
             ));
         }
     }
@@ -426,7 +434,6 @@ mod tests {
             settings: Some([(Setting::KeepTime, keep_millis)].into_iter().collect()),
             clock: Some(Offset { difference: Duration::from_secs(seconds), is_ahead: false }),
             metrics: Some(Metrics::default()),
-            limits: None,
         };
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
         let found = examine(&cluster, &[node(1, 90_000, 1), node(2, 300_000, 9)]);

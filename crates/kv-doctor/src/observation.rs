@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_client::ClusterStatus;
-use kv_client::kv_proto::{ClusterSettings, DiskState, Limits, NodeStatus, Role};
+use kv_client::kv_proto::{ClusterSettings, DiskState, NodeStatus, Role};
 
 use crate::metrics::{Metrics, Offset};
 use crate::survey::Survey;
@@ -16,7 +16,6 @@ const STALL_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Details {
     pub id: u64,
-    pub limits: Option<Limits>,
     pub metrics: Option<Metrics>,
     /// How its clock differed from that of this machine when the metrics arrived.
     pub clock: Option<Offset>,

@@ -12,9 +12,6 @@ use crate::node::{Answer, Node};
 /// The beginning of the path of a call. Its name follows.
 const CALLS: &str = "/console/api/";
 
-/// The largest call: a value of 2 MiB in base64.
-const MAX_BODY_BYTES: usize = 3 << 20;
-
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
@@ -72,8 +69,10 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
         body.discard().await;
         return response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "a call must be JSON\n");
     }
-    let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
-        let why = "the request is incomplete, or larger than 3 MiB\n";
+
+    let max_bytes = calls.message_limit().json_bytes();
+    let Ok(body) = Limited::new(body, max_bytes).collect().await else {
+        let why = "the request is incomplete, or larger than max-request-bytes allows\n";
         return response(StatusCode::PAYLOAD_TOO_LARGE, TEXT, why);
     };
     let (name, body) = (name.to_owned(), body.to_bytes().into());

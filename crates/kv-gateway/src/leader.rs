@@ -179,7 +179,7 @@ async fn serve(
     {
         is_connected.store(true, Ordering::Relaxed);
         let (reader, writer) = split(stream);
-        let frames = FrameReader::new(welcome.limits.max_response_frame_bytes());
+        let frames = FrameReader::new(welcome.max_response_frame_bytes());
         let in_flight = InFlight::default();
         let ended = tokio::select! {
             ended = read(reader, frames, &in_flight) => ended,

@@ -39,6 +39,7 @@ mod health;
 mod http2;
 mod incoming;
 mod leader;
+mod message_limit;
 mod metrics;
 mod metrics_port;
 mod node;

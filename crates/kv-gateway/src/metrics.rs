@@ -81,6 +81,7 @@ impl Collector for Numbers {
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.foreign_nodes(&self.report.foreign_nodes)?;
         page.last_rejoin(&self.report)?;
+        page.capped_flags(&self.report)?;
         page.log(log)?;
         page.store(store)?;
         page.operations(&self.report.operations)?;
@@ -416,6 +417,12 @@ impl Page<'_> {
         gauge("kv_tls_expiry_timestamp_seconds", help, |it| it.expires_at_unix_seconds)?;
         let help = "Whether a changed TLS file is invalid, so that its old contents are in use";
         gauge("kv_tls_files_invalid", help, |it| it.has_invalid_files.map(u64::from))
+    }
+
+    fn capped_flags(&mut self, report: &Report) -> fmt::Result {
+        let help = "A flag of etcd whose value the node has lowered to the supported maximum";
+        let values = report.capped_flags.iter().map(|flag| ([("flag", *flag)], 1));
+        self.labelled(Gauge, "kv_flag_capped", help, values)
     }
 
     fn last_rejoin(&mut self, report: &Report) -> fmt::Result {

@@ -41,7 +41,8 @@ impl<N: Node> Service for Routes<N> {
             let (routes, body) = (Arc::clone(self), stream.clone());
             return stream.answer_later(async move { routes.answer_rare(head, body).await });
         }
-        let (token, call) = (etcd::grpc_token(&head.fields), GrpcCall::new(head, stream.clone()));
+        let token = etcd::grpc_token(&head.fields);
+        let call = GrpcCall::new(head, stream.clone(), self.etcd.calls().message_limit());
         let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
         if sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some() {
             return;
@@ -107,7 +108,8 @@ impl<N: Node> Routes<N> {
         if !etcd::is_grpc(&head) {
             return self.answer_any(head.into_request(Incoming::Http2(body))).await;
         }
-        let (token, call) = (etcd::grpc_token(&head.fields), GrpcCall::new(head.clone(), body));
+        let token = etcd::grpc_token(&head.fields);
+        let call = GrpcCall::new(head.clone(), body, self.etcd.calls().message_limit());
         let serve = |_| async move { self.sender(token).await.answer(call).await };
         self.for_origin(head.into_request(()), serve).await
     }

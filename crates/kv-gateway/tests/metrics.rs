@@ -116,6 +116,7 @@ fn complete_report() -> Report {
     let mut report = report();
     report.raft.awaited_members = vec![2];
     report.rejoined_at = Some(1);
+    report.capped_flags = vec!["max-request-bytes"];
     report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
     let (expires_at_unix_seconds, has_invalid_files) = (Some(1), Some(false));
     report.ports =

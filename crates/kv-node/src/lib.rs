@@ -48,6 +48,7 @@ pub mod reads;
 pub mod repair;
 pub mod replica;
 pub mod reply;
+pub mod request_limits;
 pub mod settings;
 pub mod shared;
 pub mod snapshots;

@@ -5,9 +5,11 @@
 //! event loop, the sender of snapshots, and the watches. Other threads read them here.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use kv_proto::{ClusterSettings, Setting};
+use kv_proto::{ClusterSettings, Limits, Setting};
+
+use crate::request_limits::RequestLimits;
 
 /// The settings in force on this node. Clones share them.
 #[derive(Clone, Debug)]
@@ -16,6 +18,8 @@ pub struct SettingsInForce {
     own: ClusterSettings,
     /// By the numbers of the settings.
     current: Arc<[AtomicU64]>,
+    /// The applied feature level, on which the limits of requests depend.
+    feature_level: Arc<AtomicU32>,
 }
 
 impl SettingsInForce {
@@ -23,7 +27,8 @@ impl SettingsInForce {
     pub fn new(flags: &ClusterSettings) -> Self {
         let defaults = Setting::ALL.iter().filter_map(|it| Some((*it, it.default_value()?)));
         let own = flags.or(&defaults.collect());
-        Self { current: Setting::ALL.iter().map(|it| own.limit(*it).into()).collect(), own }
+        let current = Setting::ALL.iter().map(|it| own.limit(*it).into()).collect();
+        Self { own, current, feature_level: Arc::default() }
     }
 
     /// Returns the values in force when the cluster has set these.
@@ -36,6 +41,16 @@ impl SettingsInForce {
         for (setting, current) in Setting::ALL.iter().zip(&*self.current) {
             current.store(values.limit(*setting), Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn follow_level(&self, feature_level: u32) {
+        self.feature_level.store(feature_level, Ordering::Relaxed);
+    }
+
+    pub fn request_limits(&self) -> RequestLimits {
+        let configured =
+            Limits::of_values(self.get(Setting::MaxRequestBytes), self.get(Setting::MaxTxnOps));
+        RequestLimits::new(configured, self.feature_level.load(Ordering::Relaxed))
     }
 
     pub fn get(&self, setting: Setting) -> u64 {

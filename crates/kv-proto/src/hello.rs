@@ -22,9 +22,10 @@ use crate::limits::Limits;
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
 /// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
+/// | 8 | frames above the limits of the handshake, because settings can change those |
 ///
 /// A client never receives a response that its version does not define.
-pub const PROTOCOL_VERSION: u16 = 7;
+pub const PROTOCOL_VERSION: u16 = 8;
 
 /// The oldest protocol version that this crate supports.
 pub const OLDEST_PROTOCOL_VERSION: u16 = 1;
@@ -38,6 +39,12 @@ pub const TYPED_ERRORS_SINCE_VERSION: u16 = 6;
 /// The first protocol version with reports of [activity](crate::admin::ReportTopic::Activity) and
 /// [trends](crate::admin::ReportTopic::Trends).
 pub const ACTIVITY_SINCE_VERSION: u16 = 7;
+
+/// The first protocol version in which the sizes of frames do not depend on the handshake.
+const LARGE_FRAMES_SINCE_VERSION: u16 = 8;
+
+/// The largest response is an event with two values of 10 MiB, behind a batch of other events.
+const LARGE_RESPONSE_BYTES: usize = 24 << 20;
 
 /// The maximum body size of a handshake frame, in bytes. Both peers' frame readers enforce it.
 pub const MAX_HELLO_BYTES: usize = 4 << 10;
@@ -121,10 +128,29 @@ pub struct Welcome {
     pub cluster_id: u64,
     /// The ID of the node.
     pub node_id: u64,
-    /// The limits that the server enforces.
+    /// The limits that the settings of the cluster ask for, at the time of the handshake.
     pub limits: Limits,
     /// The software version of the server.
     pub server: String,
+}
+
+impl Welcome {
+    /// Returns the largest frame body that a client may send on this connection, in bytes. The
+    /// server still rejects a request above its current limit.
+    pub fn max_request_frame_bytes(&self) -> usize {
+        let has_large_frames = self.version >= LARGE_FRAMES_SINCE_VERSION;
+        let limits = if has_large_frames { Limits::highest() } else { self.limits };
+        limits.max_request_bytes as usize
+    }
+
+    /// Returns the largest frame body that the server sends on this connection, in bytes. A client
+    /// limits its frame reader to this size.
+    pub fn max_response_frame_bytes(&self) -> usize {
+        if self.version >= LARGE_FRAMES_SINCE_VERSION {
+            return LARGE_RESPONSE_BYTES;
+        }
+        self.limits.max_response_frame_bytes()
+    }
 }
 
 impl ServerHello {

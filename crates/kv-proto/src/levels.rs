@@ -4,10 +4,22 @@
 //! The level of a cluster determines what its log, snapshots and state files may contain, and how
 //! commands are applied. Level 0 has puts, deletes and compactions. A released level never changes.
 
+use crate::limits::Limits;
+use crate::settings::ClusterSettings;
+
 /// The newest feature level that this release supports.
 ///
 /// `docs/internals/formats/commands.md` lists what each level introduces.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
+
+/// The level that every cluster reaches once all members support it. A higher level rules out a
+/// rollback to 0.2.0, so a cluster takes that step only for a setting that needs it.
+pub const DEFAULT_LEVEL: u32 = 6;
+
+/// Returns the level to which a leader raises a cluster with these settings.
+pub fn wanted_level(settings: &ClusterSettings) -> u32 {
+    if Limits::of(settings).are_raised() { LARGE_REQUESTS_LEVEL } else { DEFAULT_LEVEL }
+}
 
 // Level 1
 
@@ -65,3 +77,8 @@ pub const MEMORY_LEVEL: u32 = 6;
 /// Entries name the proof of their user, issued certificates are recorded, a password cannot be set
 /// without effect, and root stays protected in a secure cluster without authentication.
 pub const PROOF_LEVEL: u32 = 6;
+
+// Level 7
+
+/// Replicas apply commands up to [`Limits::highest`], instead of the default limits.
+pub const LARGE_REQUESTS_LEVEL: u32 = 7;

@@ -3,13 +3,37 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Part};
+use crate::settings::{ClusterSettings, Setting};
+use crate::transaction::MAX_STEPS;
 
-/// The maximum frame body that either peer accepts, in bytes, regardless of the handshake.
+/// An upper bound on the frame body of a request, in bytes, regardless of the handshake. Up to
+/// protocol version 7, the bound also applies to a response.
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
+
+/// The default and the minimum of [`Setting::MaxRequestBytes`]. etcd has the same default.
+pub const DEFAULT_REQUEST_BYTES: u32 = 3 << 19;
+
+/// The maximum of [`Setting::MaxRequestBytes`], which is the maximum that etcd recommends.
+pub const HIGHEST_REQUEST_BYTES: u32 = 10 << 20;
+
+/// The maximum of [`Setting::MaxTxnOps`].
+pub const HIGHEST_TXN_OPS: u32 = 16_384;
+
+/// [`Setting::MaxTxnOps`] applies separately to the comparisons and to both branches.
+const LISTS_PER_TXN: u32 = 3;
+
+/// The maximum number of steps in a transaction under raised limits.
+pub(crate) const HIGHEST_STEPS: usize = (LISTS_PER_TXN * HIGHEST_TXN_OPS) as usize;
+
+/// etcd measures a request in protobuf, which is more compact than this protocol. These allowances,
+/// for each step and for the whole request, let a request fit that etcd would accept.
+const STEP_ALLOWANCE_BYTES: u32 = 32;
+const REQUEST_ALLOWANCE_BYTES: u32 = 8 << 10;
 
 /// Limits of one server. A request beyond a limit fails with an error that names the limit.
 ///
-/// Replicas revalidate commands when applying them, so all nodes must have the same limits.
+/// A node admits requests up to the limits [of the cluster's settings](Self::of). Replicas validate
+/// each command again, against limits that depend only on the feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Maximum key size, in bytes.
@@ -32,7 +56,7 @@ impl Default for Limits {
         Self {
             max_key_bytes: 4 << 10,
             max_value_bytes: 1 << 20,
-            max_request_bytes: 3 << 19,
+            max_request_bytes: DEFAULT_REQUEST_BYTES,
             max_reply_bytes: 4 << 20,
             max_reply_pairs: 10_000,
             max_in_flight: 1_024,
@@ -41,8 +65,51 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the largest frame body that a server with these limits sends, in bytes, capped at
-    /// [`MAX_FRAME_BYTES`]. A client limits its frame reader to this size.
+    /// Returns the limits that these settings ask for. Limits above the default take effect at
+    /// feature level 7.
+    pub fn of(settings: &ClusterSettings) -> Self {
+        Self::of_values(
+            settings.limit(Setting::MaxRequestBytes),
+            settings.limit(Setting::MaxTxnOps),
+        )
+    }
+
+    /// As [`of`](Self::of), for the values of `max-request-bytes` and `max-txn-ops`.
+    #[inline]
+    pub fn of_values(request_bytes: u64, txn_ops: u64) -> Self {
+        // A leader of an earlier release stores a value without checking it.
+        let narrow = |value| u32::try_from(value).unwrap_or(u32::MAX);
+        let bytes = narrow(request_bytes).clamp(DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES);
+        let steps = LISTS_PER_TXN * narrow(txn_ops).min(HIGHEST_TXN_OPS);
+        if bytes == DEFAULT_REQUEST_BYTES && steps as usize <= MAX_STEPS {
+            return Self::default();
+        }
+
+        let allowance = REQUEST_ALLOWANCE_BYTES + steps * STEP_ALLOWANCE_BYTES;
+        Self { max_value_bytes: bytes, max_request_bytes: bytes + allowance, ..Self::default() }
+    }
+
+    /// Returns the limits of the highest settings. They decide the results of log entries at
+    /// feature level 7, so other values would need a new level.
+    #[inline]
+    pub fn highest() -> Self {
+        Self::of_values(HIGHEST_REQUEST_BYTES.into(), HIGHEST_TXN_OPS.into())
+    }
+
+    /// Returns the maximum number of comparisons and operations in all branches of a transaction.
+    pub fn max_txn_steps(&self) -> usize {
+        if self.are_raised() { HIGHEST_STEPS } else { MAX_STEPS }
+    }
+
+    /// Raising either setting raises the size of a request, because of the allowances.
+    pub(crate) fn are_raised(&self) -> bool {
+        self.max_request_bytes > DEFAULT_REQUEST_BYTES
+    }
+
+    /// Returns the largest frame body that a server with these limits sends up to protocol version
+    /// 7, in bytes, capped at [`MAX_FRAME_BYTES`].
+    /// [`Welcome::max_response_frame_bytes`](crate::Welcome::max_response_frame_bytes) covers every
+    /// version.
     pub fn max_response_frame_bytes(&self) -> usize {
         let largest_pair = self.max_key_bytes as usize + self.max_value_bytes as usize;
         let raw = (self.max_reply_bytes as usize).max(largest_pair);
@@ -53,6 +120,10 @@ impl Limits {
     /// request, as in etcd. Other writes may reach a replica that would reject such a value.
     #[must_use]
     pub fn with_long_values(&self) -> Self {
+        // Raised limits allow long values in every write.
+        if self.are_raised() {
+            return *self;
+        }
         Self { max_value_bytes: self.max_request_bytes, ..*self }
     }
 

@@ -10,8 +10,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::limits::{DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 use crate::table;
-use crate::transaction::MAX_STEPS;
 
 /// A setting. Its number is part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,7 @@ pub enum Setting {
     /// earlier if the disk or the quota is nearly full.
     KeepSize = 5,
     /// The maximum number of comparisons in a transaction, and of operations in each branch.
+    /// A value above 1365 raises the cluster to feature level 7.
     MaxTxnOps = 6,
     /// The maximum number of leases in the cluster.
     MaxLeases = 7,
@@ -62,6 +63,9 @@ pub enum Setting {
     /// How far a continuous backup may lag before it is reported as stale; 0 if there is none.
     /// Until then, the nodes retain the log entries that it lacks. `kv-backup run` sets 10 minutes.
     BackupMaxAge = 17,
+    /// The maximum size of a request. A value above the default raises the cluster to feature
+    /// level 7. Larger values that are already stored stay readable.
+    MaxRequestBytes = 18,
 }
 
 /// The unit of a setting's value.
@@ -97,6 +101,7 @@ impl Setting {
         Self::KeepMemory,
         Self::CacheSize,
         Self::BackupMaxAge,
+        Self::MaxRequestBytes,
     ];
 
     /// Returns the name, which is also that of the corresponding server flag, if any.
@@ -120,6 +125,7 @@ impl Setting {
             Self::KeepMemory => "keep-memory",
             Self::CacheSize => "cache-size",
             Self::BackupMaxAge => "backup-max-age",
+            Self::MaxRequestBytes => "max-request-bytes",
         }
     }
 
@@ -136,6 +142,7 @@ impl Setting {
             Self::LogKeepSize
             | Self::SnapshotRate
             | Self::KeepSize
+            | Self::MaxRequestBytes
             | Self::MaxRequestMemory
             | Self::MaxAnswerMemory
             | Self::AuditSize
@@ -165,6 +172,7 @@ impl Setting {
             Self::MaxStreams => Some(1 << 16),
             Self::AuthTokenTtl => Some(3_600_000),
             Self::BackupMaxAge => Some(0),
+            Self::MaxRequestBytes => Some(DEFAULT_REQUEST_BYTES.into()),
             Self::MaxRequestMemory | Self::AuditSize => Some(256 << 20),
             Self::KeepSize | Self::MaxAnswerMemory => Some(1 << 30),
         }
@@ -178,10 +186,15 @@ impl Setting {
     pub fn check(self, value: u64) -> Result<(), String> {
         const NO_LIMIT: &str = "for no limit, use 'unlimited'";
         let why = match self {
-            Self::MaxTxnOps if !(2..=MAX_STEPS as u64).contains(&value) => format!(
-                "from 2 to {MAX_STEPS}: etcd's locks need 2 operations, and no transaction can \
-                 have more than {MAX_STEPS}"
-            ),
+            Self::MaxTxnOps if !(2..=HIGHEST_TXN_OPS.into()).contains(&value) => {
+                format!("from 2, which etcd's locks need, to {HIGHEST_TXN_OPS}")
+            }
+            Self::MaxRequestBytes
+                if !(DEFAULT_REQUEST_BYTES.into()..=HIGHEST_REQUEST_BYTES.into())
+                    .contains(&value) =>
+            {
+                "from 1536KiB to 10MiB".to_owned()
+            }
             Self::KeepRevisions | Self::MaxLeases | Self::MaxWatches | Self::Quota
                 if value == 0 =>
             {

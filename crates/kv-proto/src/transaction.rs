@@ -13,7 +13,7 @@ use crate::command::{Command, Delete, LeaseChange, Put};
 use crate::error::{Error, LimitKind, RpcError};
 use crate::ids::{LeaseId, Revision};
 use crate::levels::{DEEP_LEVEL, HISTORY_LEVEL, TRANSACTION_LEVEL};
-use crate::limits::Limits;
+use crate::limits::{HIGHEST_STEPS, Limits};
 use crate::range::{Range, RangeOptions};
 use crate::reply::{DeleteReply, PutReply, RangeReply};
 use crate::span::Span;
@@ -26,7 +26,8 @@ pub const MAX_DEPTH: usize = 129;
 /// The maximum depth that nodes below [`DEEP_LEVEL`] can decode.
 const SHALLOW_DEPTH: usize = 8;
 
-/// Maximum number of comparisons and operations in all branches together.
+/// Maximum number of comparisons and operations in all branches together, under the default
+/// limits. See [`Limits::max_txn_steps`].
 pub const MAX_STEPS: usize = 4096;
 
 /// The first byte of every transaction.
@@ -336,14 +337,14 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     ///
-    /// [`Error::Malformed`] above 1 MiB of metadata, far beyond [`MAX_STEPS`]. `out` is unchanged.
+    /// [`RpcError::LimitExceeded`] for more steps than any server allows. `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let (mut steps, mut raw) = (Vec::new(), Vec::new());
         self.write_steps(&mut steps, &mut raw);
         let start = out.len();
-        if let Err(error) = codec::encode(out, &(FORMAT, steps)) {
+        if let Err(error) = encode_steps(&steps, out) {
             out.truncate(start);
-            return Err(error.into());
+            return Err(error);
         }
         for bytes in raw {
             out.extend_from_slice(bytes);
@@ -419,7 +420,7 @@ impl<'a> Transaction<'a> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("a transaction in an unknown format"));
         };
-        let (steps, raw): (Vec<Step>, _) = codec::decode(bytes)?;
+        let (steps, raw) = decode_steps(bytes)?;
         let mut reader = StepReader { steps: steps.into_iter(), raw };
         let transaction = match reader.steps.next() {
             Some(Step::Transaction { compare, then, otherwise }) => {
@@ -442,8 +443,10 @@ impl<'a> Transaction<'a> {
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
         let mut steps = 0;
         self.check_steps(limits, 1, &mut steps)?;
-        if steps > MAX_STEPS {
-            return Err(LimitKind::TxnSteps.exceeded(steps as u64, MAX_STEPS as u64).into());
+
+        let max_steps = limits.max_txn_steps();
+        if steps > max_steps {
+            return Err(LimitKind::TxnSteps.exceeded(steps as u64, max_steps as u64).into());
         }
         self.check_duplicates()
     }
@@ -596,6 +599,37 @@ impl<'a> Transaction<'a> {
         check_no_key_twice(&mut written)?;
         Ok(written)
     }
+}
+
+/// Writes the format byte and the codec's layout of a sequence. Each step is encoded separately,
+/// because all steps together can exceed the codec's limit.
+fn encode_steps(steps: &[Step], out: &mut Vec<u8>) -> Result<(), Error> {
+    // The first step is the transaction itself, which no limit counts.
+    let count = steps.len() - 1;
+    if count > HIGHEST_STEPS {
+        return Err(LimitKind::TxnSteps.exceeded(count as u64, HIGHEST_STEPS as u64).into());
+    }
+
+    out.push(FORMAT);
+    out.extend_from_slice(&(steps.len() as u64).to_le_bytes());
+    Ok(steps.iter().try_for_each(|step| codec::encode(out, step))?)
+}
+
+/// Returns the steps at the beginning of `bytes`, and the raw bytes behind them.
+fn decode_steps(bytes: &[u8]) -> Result<(Vec<Step>, &[u8]), Error> {
+    let (count, mut rest): (usize, _) = codec::decode(bytes)?;
+    if count > HIGHEST_STEPS + 1 {
+        return Err(Error::malformed("a transaction with more steps than any server allows"));
+    }
+
+    // The count may be wrong, so it reserves only as much memory as an ordinary transaction needs.
+    let mut steps = Vec::with_capacity(count.min(256));
+    for _ in 0..count {
+        let (step, behind) = codec::decode(rest)?;
+        steps.push(step);
+        rest = behind;
+    }
+    Ok((steps, rest))
 }
 
 /// What a transaction, with those inside it, may do.

@@ -411,3 +411,24 @@ fn rule_14_a_request_beyond_its_limit_is_not_even_looked_into() {
     let error = RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes };
     assert_eq!(applied.result, Err(error));
 }
+
+#[test]
+fn the_level_at_an_entry_decides_its_limits_and_the_settings_do_not() {
+    let value = vec![7; 10 << 20];
+    let put = Put::new(b"key", &value);
+    let set_limit = |fed: &mut Fed, bytes| {
+        let change = [(kv_proto::Setting::MaxRequestBytes, bytes)].into_iter().collect();
+        let mut command = Vec::new();
+        kv_proto::ClusterCommand::Settings(change).encode(&mut command).expect("it is short");
+        fed.apply_bytes(&command).result.expect("it is valid");
+    };
+
+    let mut fed = Fed::new();
+    fed.raise_feature_level(6);
+    set_limit(&mut fed, Some(10 << 20));
+    assert!(matches!(fed.try_put(put), Err(RpcError::TooLarge { limit_bytes: 1_572_864, .. })));
+
+    fed.raise_feature_level(7);
+    set_limit(&mut fed, None);
+    fed.try_put(put).expect("it may have been admitted under a higher setting");
+}

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use kv_client::kv_proto::{ClusterSettings, Range};
-use kv_client::{Client, ClusterStatus, Config, Connection, Deadline, Error};
+use kv_client::{Client, ClusterStatus, Config, Deadline, Error};
 use kv_doctor::{Details, Endpoint, Metrics, Observation, Survey};
 use wire::transport::Transport;
 
@@ -34,14 +34,12 @@ pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
     Ok(seen)
 }
 
-/// Adds the limits and the settings of every node.
+/// Adds the settings of every node.
 pub(super) fn add_configuration(client: &Client, seen: &mut Observation) {
     let config = client.config().with_timeout(NODE_TIMEOUT);
     let has_quorum = seen.leader().is_some();
     for (id, address) in running(&seen.cluster) {
         let Some(details) = seen.details.iter_mut().find(|it| it.id == id) else { continue };
-        let connection = Connection::open_with(address, &config, &Deadline::after(NODE_TIMEOUT));
-        details.limits = connection.ok().map(|connection| connection.welcome().limits);
         details.settings = has_quorum.then(|| settings_of(id, address, &config)).flatten();
     }
 }

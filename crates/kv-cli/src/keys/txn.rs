@@ -12,8 +12,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use clap::{CommandFactory, Parser, Subcommand};
 use flags::{Size, whole};
 use kv_client::Client;
-use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
-use kv_client::kv_proto::transaction::MAX_STEPS;
+use kv_client::kv_proto::limits::{Limits, MAX_FRAME_BYTES};
 use kv_client::kv_proto::{
     Compare, LeaseId, Operation, OperationReply, Operator, Range, Revision, Target, Transaction,
     TransactionReply,
@@ -207,8 +206,9 @@ impl Script {
 
     /// Fails as soon as no server could accept the transaction, so that the rest is never parsed.
     fn check_limits(&self) -> Result<(), Failure> {
-        let limit = if self.conditions.len() + self.then.len() + self.otherwise.len() > MAX_STEPS {
-            format!("{MAX_STEPS} comparisons and operations")
+        let max_steps = Limits::highest().max_txn_steps();
+        let limit = if self.conditions.len() + self.then.len() + self.otherwise.len() > max_steps {
+            format!("{max_steps} comparisons and operations")
         } else if self.size_bytes > MAX_FRAME_BYTES {
             format!("{} of keys and values", Size(MAX_FRAME_BYTES as u64))
         } else {
@@ -486,8 +486,7 @@ mod tests {
     #[test]
     fn limits_are_checked_before_the_rest_is_read() {
         let large = format!("then put k {}\n", "v".repeat(1 << 20));
-        for (line, count, limit) in [("then get k\n", MAX_STEPS + 1, "4096"), (&large, 16, "16MiB")]
-        {
+        for (line, count, limit) in [("then get k\n", 49_153, "49152"), (&large, 16, "16MiB")] {
             let text = line.repeat(count);
             let endless = text.as_bytes().chain(io::repeat(b'\n'));
             let error = Script::parse(endless, Input::Taken).expect_err("too large").to_string();
@@ -496,8 +495,8 @@ mod tests {
                 "{error}"
             );
         }
-        let error = parse(&"then get k ".repeat(MAX_STEPS + 1)).expect_err("too many on one line");
-        assert!(error.contains("more than 4096"), "{error}");
+        let error = parse(&"then get k ".repeat(49_153)).expect_err("too many on one line");
+        assert!(error.contains("more than 49152"), "{error}");
     }
 
     #[test]

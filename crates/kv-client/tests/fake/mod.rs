@@ -331,6 +331,12 @@ impl Shared {
                 let reply = RpcReply::Admin(kv_proto::AdminReply::Health(health).into());
                 return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
             }
+            Rpc::Admin(kv_proto::AdminCall::Settings) => {
+                let set = kv_proto::ClusterSettings::default();
+                let settings = kv_proto::AdminReply::Settings { in_force: set.clone(), set };
+                let reply = RpcReply::Admin(settings.into());
+                return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
+            }
             Rpc::Watch(watch) => match self.feed.get() {
                 None => return self.watch(id, &watch, out),
                 Some(feed) => {

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(crate) use self::first_attempt::FirstAttempt;
 use crate::dispatch::Dispatcher;
 use crate::leader::{Leader, Target};
+use crate::message_limit::MessageLimit;
 use crate::node::{Answer, Audited, Node};
 
 /// Most writes fit in this size, so encoding them takes one allocation.
@@ -350,6 +351,11 @@ impl<N: Node> Calls<N> {
         }
         // Clients of etcd know this error as "may have been applied".
         Some(Err(RpcError::LeadershipLost))
+    }
+
+    pub(crate) fn message_limit(&self) -> MessageLimit {
+        let node: &N = self.node();
+        MessageLimit::of(node)
     }
 
     /// Sends a request to this node, or to the leader that it names.

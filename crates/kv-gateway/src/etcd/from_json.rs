@@ -15,9 +15,10 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
-use super::grpc::{MAX_MESSAGE_BYTES, too_large};
+use super::grpc::too_large;
 use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Result, Status, TOO_MANY_OPERATIONS};
+use crate::message_limit::MessageLimit;
 
 /// The wire type of a field that begins with its length. All others here are varints.
 pub(super) const LENGTH: u64 = 2;
@@ -29,25 +30,27 @@ const MAX_NESTING: usize = 2 * MAX_DEPTH + 1;
 const SHOWN_CHARS: usize = 80;
 
 /// Converts the body of a request into messages: one, unless the method takes many.
-pub(super) fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
+pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result<Vec<Bytes>> {
     // Without a body, nothing is asked for in particular.
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let (name, has_many) = &method.request;
     if !has_many {
-        return Ok(vec![first_message(name, body)?]);
+        return Ok(vec![first_message(name, body, limit)?]);
     }
     let objects = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
-    objects.map(|json| first_message(name, json.map_err(invalid)?.get().as_bytes())).collect()
+    objects
+        .map(|json| first_message(name, json.map_err(invalid)?.get().as_bytes(), limit))
+        .collect()
 }
 
-fn first_message(name: &str, json: &[u8]) -> Result<Bytes> {
+fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Bytes> {
     let mut parser = serde_json::Deserializer::from_slice(json);
     // Its limit allows only 42 transactions. `Object` has its own, and unknown fields are skipped
     // without recursion.
     parser.disable_recursion_limit();
     let message = parser.deserialize_map(Object { name, nesting: 1 }).map_err(invalid)?;
-    if message.len() > MAX_MESSAGE_BYTES {
-        return Err(too_large(message.len(), MAX_MESSAGE_BYTES));
+    if message.len() > limit.protobuf_bytes() {
+        return Err(too_large(message.len(), limit.protobuf_bytes()));
     }
     Ok(message.into())
 }
@@ -277,6 +280,10 @@ mod tests {
     use crate::etcd::json::{method, object};
     use crate::etcd::messages::{PutRequest, RangeRequest, SortOrder, TxnRequest, WatchRequest};
     use crate::seeded;
+
+    fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
+        super::parse(method, body, MessageLimit::DEFAULT)
+    }
 
     fn parsed<M: Message + Default>(path: &str, body: &str) -> Result<M> {
         let message = parse(method(path).expect("a path"), body.as_bytes())?;

@@ -20,14 +20,12 @@ use super::CallLimits;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
 use crate::http2::{Exceeded, Fields, Head, StreamHandle};
+use crate::message_limit::MessageLimit;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
-
-/// The largest message of a client: etcd allows requests of 1.5 MiB and half a MiB around them.
-pub(super) const MAX_MESSAGE_BYTES: usize = 2 << 20;
 
 /// The bytes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -44,19 +42,24 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(Head { path, fields, .. }: Head, body: StreamHandle) -> Self {
+    pub(crate) fn new(
+        Head { path, fields, .. }: Head,
+        body: StreamHandle,
+        limit: MessageLimit,
+    ) -> Self {
         let needs_leader = fields.get("hasleader").is_some_and(|value| value == "true");
         let timeout = timeout(fields.get("grpc-timeout").map(|it| &**it), Code::Internal);
         Self {
             path,
             limits: timeout.map(|timeout| CallLimits { timeout, needs_leader }),
-            messages: Messages::new(body, &fields),
+            messages: Messages::new(body, &fields, limit),
         }
     }
 
     /// Restores a call whose message was only [peeked at](Messages::peek_only).
     pub(super) fn again(path: &'static str, limits: CallLimits, body: StreamHandle) -> Self {
-        let messages = Messages::new(body, &Fields::default());
+        // The message was admitted, and may have been applied, so a lower limit must not reject it.
+        let messages = Messages::new(body, &Fields::default(), MessageLimit::HIGHEST);
         Self { path: PathAndQuery::from_static(path), limits: Ok(limits), messages }
     }
 }
@@ -209,6 +212,7 @@ pub(crate) struct Messages {
     held_bytes: usize,
     encoding: Encoding,
     has_content_length: bool,
+    limit: MessageLimit,
 }
 
 /// How the messages that are marked as compressed are encoded.
@@ -220,14 +224,21 @@ enum Encoding {
 }
 
 impl Messages {
-    fn new(body: StreamHandle, fields: &Fields) -> Self {
+    fn new(body: StreamHandle, fields: &Fields, limit: MessageLimit) -> Self {
         let encoding = match fields.get("grpc-encoding").map(|it| &**it) {
             None | Some(b"identity") => Encoding::Identity,
             Some(b"gzip") => Encoding::Gzip,
             Some(_) => Encoding::Unknown,
         };
         let has_content_length = fields.get("content-length").is_some();
-        Self { body, buffered: Buffered::default(), held_bytes: 0, encoding, has_content_length }
+        Self {
+            body,
+            buffered: Buffered::default(),
+            held_bytes: 0,
+            encoding,
+            has_content_length,
+            limit,
+        }
     }
 
     pub(super) fn stream(&self) -> &StreamHandle {
@@ -254,7 +265,7 @@ impl Messages {
             }
         }
         loop {
-            if let Some((flag, message)) = self.buffered.take(MAX_MESSAGE_BYTES)? {
+            if let Some((flag, message)) = self.buffered.take(self.limit.protobuf_bytes())? {
                 self.held_bytes = PREFIX_BYTES + message.len();
                 return if flag == 0 { Ok(message) } else { self.expand(flag, &message) }.map(Some);
             }
@@ -270,7 +281,7 @@ impl Messages {
 
     #[cold]
     fn expand(&mut self, flag: u8, compressed: &[u8]) -> Result<Bytes> {
-        let message = decompress(flag, self.encoding, compressed)?;
+        let message = decompress(flag, self.encoding, compressed, self.limit.protobuf_bytes())?;
         // Otherwise, a few bytes on the wire would hold a thousand times as much memory unnoticed.
         if !self.body.hold(message.len()) {
             return Err(CANCELLED);
@@ -292,7 +303,12 @@ impl Messages {
     }
 }
 
-fn decompress(flag: u8, encoding: Encoding, mut compressed: &[u8]) -> Result<Bytes> {
+fn decompress(
+    flag: u8,
+    encoding: Encoding,
+    mut compressed: &[u8],
+    max_bytes: usize,
+) -> Result<Bytes> {
     let failed = |why: &dyn std::fmt::Display| {
         let text = format!("grpc: failed to decompress the received message: {why}");
         Status::with_text(Code::Internal, text)
@@ -306,12 +322,11 @@ fn decompress(flag: u8, encoding: Encoding, mut compressed: &[u8]) -> Result<Byt
         _ => return Err(failed(&format_args!("its compression flag is {flag}, not 0 or 1"))),
     }
     let mut message = Vec::new();
-    let mut decoder = GzDecoder::new(&mut compressed).take(MAX_MESSAGE_BYTES as u64 + 1);
+    let mut decoder = GzDecoder::new(&mut compressed).take(max_bytes as u64 + 1);
     decoder.read_to_end(&mut message).map_err(|why| failed(&why))?;
-    if message.len() > MAX_MESSAGE_BYTES {
-        let text = format!(
-            "grpc: received message after decompression larger than max {MAX_MESSAGE_BYTES}"
-        );
+    if message.len() > max_bytes {
+        let text =
+            format!("grpc: received message after decompression larger than max {max_bytes}");
         return Err(Status::with_text(Code::ResourceExhausted, text));
     }
     if !compressed.is_empty() {
@@ -384,6 +399,8 @@ mod tests {
     use super::*;
     use crate::seeded;
 
+    const MAX_MESSAGE_BYTES: usize = MessageLimit::DEFAULT.protobuf_bytes();
+
     fn gzip(plain: &[u8]) -> Vec<u8> {
         let mut compressed = Vec::new();
         GzEncoder::new(plain, Compression::fast()).read_to_end(&mut compressed).unwrap();
@@ -396,7 +413,11 @@ mod tests {
         let mut take_all = |piece| {
             buffered.push(Bytes::copy_from_slice(piece));
             while let Some((flag, it)) = buffered.take(MAX_MESSAGE_BYTES)? {
-                found.push(if flag == 0 { it } else { decompress(flag, Encoding::Gzip, &it)? });
+                found.push(if flag == 0 {
+                    it
+                } else {
+                    decompress(flag, Encoding::Gzip, &it, MAX_MESSAGE_BYTES)?
+                });
             }
             Ok::<_, Status>(())
         };
@@ -437,7 +458,9 @@ mod tests {
     #[test]
     fn a_compressed_message_is_limited_and_needs_its_encoding() {
         let code = |flag, encoding, sent: &[u8]| {
-            decompress(flag, encoding, sent).map(|it| it.len()).map_err(|status| status.code)
+            decompress(flag, encoding, sent, MAX_MESSAGE_BYTES)
+                .map(|it| it.len())
+                .map_err(|status| status.code)
         };
         let zeros = |length| gzip(&vec![0; length]);
         assert_eq!(code(1, Encoding::Gzip, &zeros(MAX_MESSAGE_BYTES)), Ok(MAX_MESSAGE_BYTES));

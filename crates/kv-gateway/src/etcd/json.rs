@@ -29,9 +29,6 @@ use crate::body::Body;
 use crate::incoming::Incoming;
 use crate::node::Node;
 
-/// The largest body of a request: a message of 2 MiB in base64.
-const MAX_BODY_BYTES: usize = 3 << 20;
-
 /// The calls, each with its service and method.
 const PATHS: &[(&str, &str)] = &[
     ("kv/range", "etcdserverpb.KV/Range"),
@@ -105,9 +102,10 @@ impl<N: Node> Etcd<N> {
             let path = method.path.as_str();
             let metered = self.meters().start(path);
             let admitted = async {
-                let body = read_body(body).await?;
+                let limit = self.calls.message_limit();
+                let body = read_body(body, limit.json_bytes()).await?;
                 let limits = limits(headers)?;
-                let messages = parse(method, &body)?.into_iter();
+                let messages = parse(method, &body, limit)?.into_iter();
                 if limits.needs_leader && !self.calls.has_leader().await {
                     return Err(NO_LEADER);
                 }
@@ -166,11 +164,11 @@ fn respond(result: Result<Body>) -> Response<Body> {
     response
 }
 
-async fn read_body(body: Incoming) -> Result<Bytes> {
-    match Limited::new(body, MAX_BODY_BYTES).collect().await {
+async fn read_body(body: Incoming, max_bytes: usize) -> Result<Bytes> {
+    match Limited::new(body, max_bytes).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(why) if why.is::<LengthLimitError>() => {
-            let text = format!("the request body exceeds the limit of {MAX_BODY_BYTES} bytes");
+            let text = format!("the request body exceeds the limit of {max_bytes} bytes");
             Err(Status::with_text(Code::ResourceExhausted, text))
         }
         Err(why) => {

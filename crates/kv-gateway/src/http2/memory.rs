@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A connection may hold this much whatever the others do: enough for the largest request.
+/// A connection may hold this much whatever the others do: enough for a request of the default
+/// maximum size.
 const OWN_BYTES: usize = 4 << 20;
 
 /// Counts the bytes of one connection, and those of all connections together.

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_proto::admin::Membership;
+use kv_proto::levels::wanted_level;
 use kv_proto::{Header, RpcError, Setting};
 use kv_store::{Auth, Store, StoreError, snapshot};
 use log::error;
@@ -324,6 +325,7 @@ impl<H: Host> Applier<H> {
     fn publish(&mut self) {
         let store = self.state.store();
         self.shared.timeline.follow(store.cluster(), store.revision());
+        self.shared.settings.follow_level(store.cluster().feature_level);
         if !Arc::ptr_eq(&self.published_auth, store.auth()) {
             let before = std::mem::replace(&mut self.published_auth, Arc::clone(store.auth()));
             self.shared.auth.set(Arc::clone(store.auth()));
@@ -383,6 +385,7 @@ impl<H: Host> Applier<H> {
         let caches = CacheSizes::of(&values);
         store.resize_caches(caches.recent, caches.read);
         self.shared.settings.follow(&values);
+        self.notices.send(Notice::WantedLevel(wanted_level(&values)));
         self.shared.audit.set_size(value(Setting::AuditSize));
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
         let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));

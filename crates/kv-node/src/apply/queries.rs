@@ -7,7 +7,7 @@ use kv_proto::admin::{self, Health, Trace};
 use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
 use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
-use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::levels::{PROOF_LEVEL, wanted_level};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
@@ -178,7 +178,17 @@ impl<H: Host> Applier<H> {
         let (store, cluster) = (self.store(), self.store().cluster());
         health.timeline = cluster.timeline.id();
         health.feature_level = cluster.feature_level;
-        health.supported_level = FEATURE_LEVEL;
+
+        // Clients of every release warn if the cluster stays below a level that is reported here.
+        let useful_level = wanted_level(&store.settings()).max(cluster.feature_level);
+        health.supported_level = useful_level;
+        for level in health.member_levels.values_mut().flatten() {
+            // A member of a later release has its own rules.
+            if *level <= FEATURE_LEVEL {
+                *level = useful_level.min(*level);
+            }
+        }
+
         health.has_complete_state = self.completeness.is_complete();
         health.is_importing = cluster.is_importing;
         health.alarms = store.alarms().iter().map(|(kind, _)| kind).collect();

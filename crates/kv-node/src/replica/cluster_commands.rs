@@ -12,10 +12,12 @@
 //!    anything else. Other clusters get theirs together with [`TIMELINE_LEVEL`]. Only the first
 //!    name counts: [`Store`](kv_store::Store) ignores later ones.
 //! 4. A leader change can lose a command, so it is repeated until the state shows it.
+//! 5. The level rises above [`DEFAULT_LEVEL`] only while the settings need that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::{ClusterCommand, FEATURE_LEVEL, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 use raft_core::{ClusterConfig, NodeId, Time};
@@ -30,6 +32,8 @@ pub struct ClusterCommands {
     own: NodeId,
     /// The highest feature level that this node supports.
     own_level: u32,
+    /// The level at which the rise stops.
+    wanted_level: u32,
     /// The feature level of the cluster after the last applied entry.
     feature_level: u32,
     /// The feature level that each peer sent last.
@@ -65,6 +69,7 @@ impl ClusterCommands {
         Self {
             own,
             own_level: FEATURE_LEVEL,
+            wanted_level: DEFAULT_LEVEL,
             feature_level: cluster.feature_level,
             levels: BTreeMap::new(),
             confirmed: BTreeSet::new(),
@@ -91,10 +96,18 @@ impl ClusterCommands {
         self.confirmed.clear();
     }
 
+    /// Notes the feature level that the settings need.
+    pub(crate) fn want_level(&mut self, level: u32) {
+        if self.wanted_level != level {
+            self.wanted_level = level;
+            self.confirmed.clear();
+        }
+    }
+
     /// Notes that a peer is running, with the level that it sent last.
     #[inline]
     pub(crate) fn confirm(&mut self, peer: NodeId) {
-        if self.feature_level < FEATURE_LEVEL {
+        if self.feature_level < self.wanted_level {
             self.confirmed.insert(peer);
         }
     }
@@ -142,7 +155,7 @@ impl ClusterCommands {
     /// were returned before it.
     pub(crate) fn due(&mut self, now: Time, members: &ClusterConfig) -> Option<ClusterCommand> {
         // This runs in every iteration of the event loop, almost always with nothing left to do.
-        if self.begin.is_none() && self.name.is_none() && self.feature_level >= FEATURE_LEVEL {
+        if self.begin.is_none() && self.name.is_none() && self.feature_level >= self.wanted_level {
             return None;
         }
         if self.queued.is_empty() && self.proposed_at.is_none_or(|at| now >= at + PAUSE) {
@@ -196,11 +209,11 @@ impl ClusterCommands {
 
     fn level_of(&self, id: NodeId) -> u32 {
         if id == self.own {
-            return self.own_level;
+            return self.own_level.min(self.wanted_level);
         }
         // A later release may support a higher level, but the log must only hold commands that this
         // node can apply.
-        self.levels.get(&id).map_or(0, |level| FEATURE_LEVEL.min(*level))
+        self.levels.get(&id).map_or(0, |level| self.wanted_level.min(*level))
     }
 }
 
@@ -212,7 +225,7 @@ mod tests {
 
     const BEGIN: ClusterCommand =
         ClusterCommand::BeginTimeline { id: 7, revision: Revision::new(1000) };
-    const RAISE: ClusterCommand = ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL);
+    const RAISE: ClusterCommand = ClusterCommand::RaiseFeatureLevel(DEFAULT_LEVEL);
     const NAME: ClusterCommand = ClusterCommand::NameTimeline { id: 7, is_founding: false };
 
     fn node(id: u64) -> NodeId {
@@ -255,7 +268,7 @@ mod tests {
         commands.confirm(node(2));
         commands.confirm(node(3));
         assert_eq!(due(&mut commands, 0, &members), [RAISE, NAME]);
-        commands.learn_version(ClusterVersion { feature_level: FEATURE_LEVEL, timeline: Some(7) });
+        commands.learn_version(ClusterVersion { feature_level: DEFAULT_LEVEL, timeline: Some(7) });
         assert_eq!(due(&mut commands, 9, &members), [], "it is done");
         assert!(!commands.is_rising(&members, true));
     }

@@ -28,11 +28,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_proto::auth::{AUTH_LEVEL, AuthCommand, Secret};
-use kv_proto::levels::{FREEZE_LEVEL, PROOF_LEVEL};
+use kv_proto::levels::{DEFAULT_LEVEL, FREEZE_LEVEL, PROOF_LEVEL, wanted_level};
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
-    AlarmCommand, ClusterCommand, Compact, Difference, Feature, LeaseCommand, LeaseQuery,
-    LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError, Write,
+    AlarmCommand, ClusterCommand, ClusterSettings, Compact, Difference, Feature, LeaseCommand,
+    LeaseQuery, LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError,
+    SettingsChange, Write,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -126,6 +127,8 @@ pub enum Notice {
     LogRetention(LogRetention),
     /// The index after which the log stays for a continuous backup, if any.
     Archived(Option<u64>),
+    /// The feature level that the settings need.
+    WantedLevel(u32),
 }
 
 impl KvApplication {
@@ -199,6 +202,26 @@ impl KvApplication {
         };
         // Every client retries this one.
         if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
+    }
+
+    /// Delays a change of the settings until the cluster has the level that the change needs, so
+    /// that the new values are in force when the client gets its response. If a member holds the
+    /// level back, the change proceeds, and the level follows later.
+    fn raise_level_for(
+        &mut self,
+        change: &SettingsChange,
+        status: &NodeStatus,
+    ) -> Result<(), RpcError> {
+        let mut changed = ClusterSettings::default();
+        changed.apply(change);
+        let needed = wanted_level(&changed);
+        if needed <= self.feature_level.max(DEFAULT_LEVEL) {
+            return Ok(());
+        }
+
+        self.require_leadership(status)?;
+        self.commands.iter_mut().for_each(|it| it.want_level(needed));
+        self.await_level(needed, status)
     }
 
     /// Returns the next command that this leader proposes by itself, beginning with `tick`.
@@ -313,6 +336,7 @@ impl KvApplication {
             Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
                 // Not when it is applied: entries that are in the log must keep their effect.
                 change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
+                self.raise_level_for(&change, &status())?;
                 Feature::Settings
             }
             Ok(LogCommand::Cluster(ClusterCommand::Auth(_))) if self.feature_level < AUTH_LEVEL => {
@@ -508,6 +532,9 @@ impl Application for KvApplication {
             Notice::Alarm(command) => self.alarm = command,
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
             Notice::Archived(index) => self.archived = index,
+            Notice::WantedLevel(level) => {
+                self.commands.iter_mut().for_each(|it| it.want_level(level));
+            }
         }
     }
 

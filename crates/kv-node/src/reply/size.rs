@@ -1,7 +1,6 @@
 //! The memory of responses: the maximum that admission reserves, and the actual size.
 
 use kv_proto::auth::AuthCall;
-use kv_proto::transaction::MAX_STEPS;
 use kv_proto::{
     Command, Delete, KeyValue, LeaseCommand, LeaseReply, Limits, Operation, OperationReply, Put,
     Range, Rpc, RpcReply, RpcResult, Transaction, TransactionReply, Write,
@@ -76,7 +75,8 @@ pub(crate) fn of_write(write: &Write<'_>, limits: &Limits) -> usize {
             Write::Command(Command::Delete(delete)) => most.delete(delete),
             // All replies of a transaction together have the limits of one.
             Write::Transaction(transaction) => {
-                most.transaction(transaction).min(MAX_STEPS * REPLY_BYTES + most.whole_page())
+                let steps_bytes = limits.max_txn_steps() * REPLY_BYTES;
+                most.transaction(transaction).min(steps_bytes + most.whole_page())
             }
             Write::Lease(LeaseCommand::Renew { ids }) => size_of_val(ids.as_slice()),
             _ => 0,

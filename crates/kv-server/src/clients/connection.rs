@@ -13,13 +13,15 @@ use kv_node::admission::{Admitted, Forwarded, Operation, admit};
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Call, Denied, Query, Request};
 use kv_node::reply::reply_bytes;
+use kv_node::settings::SettingsInForce;
 use kv_node::watches::{Answer, WatchCall};
 use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::auth::{AuthCall, AuthReply, CertifiedUser};
 use kv_proto::response::write_events;
 use kv_proto::{
-    AdminReply, Caller, ClientHello, Header, MAX_HELLO_BYTES, OLDEST_PROTOCOL_VERSION, Part,
-    Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse, ServerHello, Welcome,
+    AdminReply, Caller, ClientHello, HEADER_BYTES, Header, Limits, MAX_HELLO_BYTES,
+    OLDEST_PROTOCOL_VERSION, Part, Principal, Rpc, RpcError, RpcReply, RpcRequest, RpcResponse,
+    ServerHello, Welcome,
 };
 use kv_store::{Auth, SharedAuth};
 use log::{debug, trace};
@@ -32,6 +34,7 @@ use super::Reply;
 use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::handshakes::Opened;
+use super::oversized::Oversized;
 use super::seats::Seat;
 use super::unread::Share;
 use super::watch_answers::{self, WatchAnswers};
@@ -85,6 +88,9 @@ pub(super) struct Connection {
     max_in_flight: u32,
     /// The negotiated version of the protocol.
     version: u16,
+    /// The largest frame body that the client accepts.
+    max_response_bytes: usize,
+    oversized: Oversized,
     stage: Stage,
     /// Reading has stopped before the end of the input, because a limit is reached.
     is_paused: bool,
@@ -152,6 +158,8 @@ impl Connection {
             in_flight: 0,
             max_in_flight: 0,
             version: OLDEST_PROTOCOL_VERSION,
+            max_response_bytes: MAX_HELLO_BYTES,
+            oversized: Oversized::default(),
             stage: Stage::New,
             is_paused: false,
             counters,
@@ -172,16 +180,21 @@ impl Connection {
     pub(super) fn read(
         &mut self,
         welcome: &Welcome,
+        settings: &SettingsInForce,
         auth: &Auth,
         incoming: &mut Incoming,
     ) -> Reading {
+        while let Some(watch) = self.oversized.next_to_cancel() {
+            incoming.watch_calls.push((self.id, watch, WatchCall::Cancel));
+        }
+
         for _ in 0..MAX_READS_IN_A_ROW {
             let may_be_http = self.is_new() && self.is_client();
             let protocol =
                 if may_be_http { protocol(self.reader.unread()) } else { Some(Protocol::Native) };
             match protocol {
                 Some(Protocol::Http(version)) => return Reading::Http(version),
-                Some(Protocol::Native) if !self.take_frames(welcome, auth, incoming) => {
+                Some(Protocol::Native) if !self.take_frames(welcome, settings, auth, incoming) => {
                     return Reading::Closed;
                 }
                 Some(Protocol::Native) | None => {}
@@ -266,7 +279,14 @@ impl Connection {
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
     /// closed.
-    fn take_frames(&mut self, welcome: &Welcome, auth: &Auth, incoming: &mut Incoming) -> bool {
+    fn take_frames(
+        &mut self,
+        welcome: &Welcome,
+        settings: &SettingsInForce,
+        auth: &Auth,
+        incoming: &mut Incoming,
+    ) -> bool {
+        let limits = settings.request_limits();
         while !self.is_saturated() {
             let is_new = self.is_new();
             let body = match self.reader.next_frame() {
@@ -276,7 +296,7 @@ impl Connection {
             };
             if is_new {
                 match ClientHello::decode(body).and_then(|hello| hello.negotiate()) {
-                    Ok(version) => self.open(version, welcome),
+                    Ok(version) => self.open(version, welcome, &limits.configured),
                     Err(error) => return self.fail(error.into()),
                 }
                 continue;
@@ -307,8 +327,12 @@ impl Connection {
                 self.was_certified |= is_valid == Some(true);
                 self.certified.take_if(|_| is_login);
             }
+
+            let size_bytes = body.len().saturating_sub(envelope_bytes(self.caller));
             let operation = Operation::Rpc(self.id as u64, request);
-            let mut admitted = admit(self.caller, operation, &welcome.limits, auth, &unix_millis);
+            let mut admitted = limits
+                .check_size(size_bytes)
+                .and_then(|()| admit(self.caller, operation, &limits.in_force, auth, &unix_millis));
             if self.certified.is_some()
                 && self.caller.principal() == Principal::Anonymous
                 && auth.is_enabled()
@@ -337,7 +361,7 @@ impl Connection {
                 }
                 Err(error) => {
                     self.counters.failed(&error);
-                    self.write(RpcResponse::Failed { id, error });
+                    self.write(RpcResponse::Failed { id, error: limits.explain(error) });
                 }
             }
         }
@@ -365,18 +389,22 @@ impl Connection {
         }
     }
 
-    fn open(&mut self, version: u16, welcome: &Welcome) {
+    fn open(&mut self, version: u16, welcome: &Welcome, configured: &Limits) {
         self.stage = Stage::Open;
         self.seat.iter_mut().for_each(Seat::settle);
         self.version = version;
-        let max_request_bytes = welcome.limits.max_request_bytes as usize;
+
+        // The settings may change while the connection is open, so each request is checked later.
         self.reader.set_max_body_bytes(match self.caller {
-            Caller::Client(..) | Caller::Local => max_request_bytes,
-            Caller::Member(_) => max_request_bytes + ENVELOPE_BYTES,
             Caller::Joining => MAX_HELLO_BYTES,
+            caller => Limits::highest().max_request_bytes as usize + envelope_bytes(caller),
         });
-        self.max_in_flight = welcome.limits.max_in_flight;
-        self.say_hello(&ServerHello::Welcome(Welcome { version, ..welcome.clone() }));
+
+        let limits = Limits { max_in_flight: welcome.limits.max_in_flight, ..*configured };
+        let welcome = Welcome { version, limits, ..welcome.clone() };
+        self.max_in_flight = limits.max_in_flight;
+        self.max_response_bytes = welcome.max_response_frame_bytes();
+        self.say_hello(&ServerHello::Welcome(welcome));
     }
 
     fn say_hello(&mut self, hello: &ServerHello) {
@@ -456,6 +484,13 @@ impl Connection {
             && let Some(answer) = self.watch_answers.as_mut().and_then(|answers| answers.next())
         {
             let Answer { id, header, reply, unfetched, .. } = answer;
+            if self.oversized.has_ended(id) {
+                if let SharedReply::Ended(_) = reply {
+                    self.oversized.forget(id);
+                }
+                continue;
+            }
+
             let is_written = matches!(&reply, SharedReply::Events { events, continues }
                 if self.write_events(id, header, events, *continues));
             if !is_written {
@@ -482,7 +517,21 @@ impl Connection {
             self.announce_timeline();
         }
         let events = events.iter().map(|event| (&**event, event.native()));
+        let start = self.unsent.len();
         write_events(&mut self.unsent, id, header, &events, continues).is_ok()
+            && self.remove_oversized_frame(start).is_none()
+    }
+
+    /// Removes the last frame, which begins at `start`, if the client cannot receive it. Returns
+    /// the size of its body in that case.
+    fn remove_oversized_frame(&mut self, start: usize) -> Option<usize> {
+        let size_bytes = self.unsent.len() - start - HEADER_BYTES;
+        if size_bytes <= self.max_response_bytes {
+            return None;
+        }
+
+        self.unsent.truncate(start);
+        Some(size_bytes)
     }
 
     /// Responds to the request for the timeline, if this node has one by now.
@@ -502,7 +551,15 @@ impl Connection {
             self.announce_timeline();
         }
         let response = response.for_version(self.version);
-        let Err(error) = response.write(&mut self.unsent) else { return };
+        let start = self.unsent.len();
+        let Err(error) = response.write(&mut self.unsent) else {
+            if let Some(size_bytes) = self.remove_oversized_frame(start) {
+                let error = self.oversized.replace(response, size_bytes, self.max_response_bytes);
+                self.write(error);
+            }
+            return;
+        };
+
         let Some(id) = response.id() else { return };
         let error = RpcError::Internal { reason: format!("cannot send the response: {error}") };
         if let Err(error) = (RpcResponse::Failed { id, error }).write(&mut self.unsent) {
@@ -590,6 +647,11 @@ impl Connection {
         }
         true
     }
+}
+
+/// Returns by how much a frame of this caller may exceed the limit of a request.
+fn envelope_bytes(caller: Caller) -> usize {
+    if matches!(caller, Caller::Member(_)) { ENVELOPE_BYTES } else { 0 }
 }
 
 /// For a certificate whose user this node does not know: it may only lag behind. So what would be

@@ -37,6 +37,7 @@ mod keepalive;
 mod listener;
 mod mailboxes;
 mod nodes;
+mod oversized;
 mod renewals;
 mod seats;
 mod slow_requests;
@@ -769,7 +770,8 @@ impl Server {
                 continue;
             }
             let before = connection.held_bytes();
-            let reading = connection.read(&self.welcome, &auth, &mut self.incoming);
+            let reading =
+                connection.read(&self.welcome, &self.bounds.settings, &auth, &mut self.incoming);
             let has_room = self.held.change(before, connection.held_bytes());
             if !has_room && reading != Reading::Closed {
                 self.close_for_requests(id);

@@ -23,6 +23,10 @@ pub struct AnnouncementOptions {
     /// Change a setting of the cluster at every start, as 'kv-cli config set' does
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',', value_parser = setting)]
     set: Vec<(Setting, u64)>,
+
+    /// The settings for which etcd's flags ask for more than the maximum
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', hide = true)]
+    capped_flags: Vec<Setting>,
 }
 
 /// The values of [`AnnouncementOptions`].
@@ -30,15 +34,18 @@ pub struct AnnouncementOptions {
 pub(crate) struct Announcement {
     pub(crate) profile: Option<MemberProfile>,
     pub(crate) settings: SettingsChange,
+    /// The settings that are lower than the operator has asked for. The metrics report them.
+    pub(crate) capped_flags: Vec<Setting>,
 }
 
 impl From<AnnouncementOptions> for Announcement {
     fn from(
-        AnnouncementOptions { name, client_urls, peer_urls, set }: AnnouncementOptions,
+        AnnouncementOptions { name, client_urls, peer_urls, set, capped_flags }: AnnouncementOptions,
     ) -> Self {
         Self {
             profile: name.map(|name| MemberProfile::new(name, peer_urls, client_urls)),
             settings: set.into_iter().map(|(setting, value)| (setting, Some(value))).collect(),
+            capped_flags,
         }
     }
 }

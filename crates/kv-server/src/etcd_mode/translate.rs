@@ -11,7 +11,7 @@ use addresses::Address;
 use flags::Size;
 use kv_node::members::Members;
 use kv_proto::Setting;
-use kv_proto::transaction::MAX_STEPS;
+use kv_proto::limits::{DEFAULT_REQUEST_BYTES, HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 use raft_storage::LogIdentity;
 
 use super::Translation;
@@ -19,9 +19,6 @@ use super::catalogue::{self, Fate};
 use super::given::Given;
 use crate::cluster::given_urls::GivenUrls;
 use crate::config::is_anywhere;
-
-/// etcd's default for `--max-request-bytes`, and the fixed limit of a node.
-const MAX_REQUEST_BYTES: u64 = 3 << 19;
 
 /// The minimum of the setting for `--max-txn-ops`. etcd has none.
 const MIN_LIMIT: u64 = 2;
@@ -224,7 +221,8 @@ impl<'a> Translator<'a> {
         if wanted < MIN_LIMIT {
             self.note(flag, &format!("is raised to its minimum, {MIN_LIMIT}"));
         } else if wanted > max {
-            self.note(flag, &format!("is lowered to its maximum, {max}"));
+            self.note(flag, &format!("is lowered to its maximum, {max}: larger requests fail"));
+            self.flag("capped-flags", setting);
         }
         self.set(flag, setting, wanted.clamp(MIN_LIMIT, max))
     }
@@ -549,11 +547,16 @@ impl<'a> Translator<'a> {
     }
 
     fn limits(&mut self) -> Result<(), String> {
-        if self.number("max-request-bytes")?.is_some_and(|bytes| bytes != MAX_REQUEST_BYTES) {
-            self.note("max-request-bytes", "has no effect: the limit is 1.5 MiB");
+        if let Some(bytes) = self.number("max-request-bytes")? {
+            let default = u64::from(DEFAULT_REQUEST_BYTES);
+            if bytes < default {
+                self.note("max-request-bytes", &format!("is raised to its minimum, {default}"));
+            }
+            let max = HIGHEST_REQUEST_BYTES.into();
+            self.limit("max-request-bytes", Setting::MaxRequestBytes, bytes.max(default), max)?;
         }
         if let Some(count) = self.number("max-txn-ops")? {
-            self.limit("max-txn-ops", Setting::MaxTxnOps, count, MAX_STEPS as u64)?;
+            self.limit("max-txn-ops", Setting::MaxTxnOps, count, HIGHEST_TXN_OPS.into())?;
         }
         Ok(())
     }
@@ -842,10 +845,11 @@ mod tests {
 
     #[test]
     fn what_etcd_starts_with_and_weakens_nothing_is_only_noted() {
-        let flags = "--max-request-bytes 10485760 --max-txn-ops 100000 --log-level=INFO";
+        let flags = "--max-request-bytes 1000 --max-txn-ops 100000 --log-level=INFO";
         let translation = with_variables(flags, &[("ETCD_ENABLE_V2", "true")]).unwrap();
         assert_eq!(translation.notes.len(), 3, "{:?}", translation.notes);
-        let wanted = [(Setting::MaxTxnOps, Some(MAX_STEPS as u64))];
+        let wanted =
+            [(Setting::MaxTxnOps, Some(16_384)), (Setting::MaxRequestBytes, Some(3 << 19))];
         assert_eq!(settings(translation).announcement.settings, wanted.into_iter().collect());
     }
 

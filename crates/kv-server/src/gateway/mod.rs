@@ -26,8 +26,7 @@ use kv_node::reply::Reply;
 use kv_node::shared::Shared;
 use kv_node::watches::{ClientId, Outlet};
 use kv_proto::{
-    Bytes, Caller, Consistency, LeaseId, Limits, Part, Principal, Rpc, RpcError, RpcRequest,
-    Setting,
+    Bytes, Caller, Consistency, LeaseId, Limits, Principal, Rpc, RpcError, RpcRequest, Setting,
 };
 use kv_store::{Need, Pins};
 use log::debug;
@@ -41,7 +40,7 @@ use crate::console::Console;
 use crate::system::unix_millis;
 
 /// The maximum size of a request besides its write: ID, timeout and write ID.
-const WRITE_OVERHEAD_BYTES: u64 = 64;
+const WRITE_OVERHEAD_BYTES: usize = 64;
 
 /// The default election timeout of etcd.
 const ETCD_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,7 +50,6 @@ const ETCD_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct GatewayEntrance {
     /// How long the node may take to respond.
     pub(crate) timeout: Duration,
-    pub(crate) limits: Limits,
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
     pub(crate) shared: Shared,
@@ -70,16 +68,17 @@ impl Node for GatewayEntrance {
     type Request = Request;
 
     fn admit(&self, caller: Caller, request: RpcRequest<'_>) -> Result<Request, RpcError> {
-        // A write may be forwarded, and the leader closes a connection with an oversized frame.
+        let limits = self.shared.settings.request_limits();
+        let explain = |error| limits.explain(error);
+
+        // A write may be forwarded, so it must fit into a request of the native protocol.
         if let Rpc::WriteOnce(_, bytes) | Rpc::Write(bytes) = request.call {
-            let size_bytes = bytes.len() as u64 + WRITE_OVERHEAD_BYTES;
-            let limit_bytes = u64::from(self.limits.max_request_bytes);
-            if size_bytes > limit_bytes {
-                return Err(RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
-            }
+            limits.check_size(bytes.len() + WRITE_OVERHEAD_BYTES).map_err(explain)?;
         }
+
         let operation = Operation::Rpc(RequestId::GATEWAY, request);
-        match admit(caller, operation, &self.limits, &self.shared.auth.get(), &unix_millis)? {
+        let auth = self.shared.auth.get();
+        match admit(caller, operation, &limits.in_force, &auth, &unix_millis).map_err(explain)? {
             Admitted::Request(request) => Ok(request),
             _ => Err(RpcError::invalid("this request needs a dedicated connection")),
         }
@@ -92,7 +91,7 @@ impl Node for GatewayEntrance {
         admit(
             caller,
             Operation::Gateway(action),
-            &self.limits,
+            &Limits::default(),
             &self.shared.auth.get(),
             &unix_millis,
         )
@@ -147,7 +146,7 @@ impl Node for GatewayEntrance {
         };
         let operation = Operation::Rpc(RequestId::GATEWAY, RpcRequest::new(id, 0, call));
         let auth = self.shared.auth.get();
-        let call = match admit(caller, operation, &self.limits, &auth, &unix_millis)? {
+        let call = match admit(caller, operation, &Limits::default(), &auth, &unix_millis)? {
             Admitted::Watch(call) => call,
             // It is denied. The gateway lets the node catch up by itself, and tries again.
             Admitted::Request(denied) => {

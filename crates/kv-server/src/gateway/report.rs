@@ -36,6 +36,7 @@ pub(crate) struct Reporter {
     pub(crate) http: Connections,
     pub(crate) watches: Watches,
     pub(crate) ports: Ports,
+    pub(crate) capped_flags: Vec<Setting>,
 }
 
 impl Reporter {
@@ -49,6 +50,7 @@ impl Reporter {
             peer_connections_refused,
             foreign_nodes: foreign_nodes.map(|(id, address)| (id.get(), address)).collect(),
             rejoined_at: last_rejoin::unix_seconds(&self.data_dir),
+            capped_flags: self.capped_flags.iter().map(|it| it.name()).collect(),
             log: LogReport {
                 size_bytes: self.log_size_bytes(),
                 syncs: durations(&self.meters.log_syncs),

@@ -21,7 +21,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Starts a thread that ends when it is done, or when the sender of `stop` is dropped. With
 /// `keeps_urls`, the peer URLs that the cluster has recorded outrank those in the flags.
 pub(super) fn start(
-    (Announcement { mut profile, settings }, keeps_urls): (Announcement, bool),
+    (Announcement { mut profile, settings, .. }, keeps_urls): (Announcement, bool),
     (id, calls): (u64, NodeCalls),
     stop: Receiver<()>,
     await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
@@ -39,12 +39,15 @@ pub(super) fn start(
             profile.peer_urls = recorded.peer_urls;
         }
         let profile = profile.map(|profile| ClusterCommand::Describe(id, Box::new(profile)));
-        let mut commands: Vec<_> = profile.into_iter().chain(settings).collect();
+        let mut commands: Vec<_> = settings.into_iter().chain(profile).collect();
         let (mut pause, serves_since, mut is_ready) = (PAUSES[0], Instant::now(), false);
         loop {
-            if let Err(why) = propose(&mut commands, &calls) {
-                debug!("cannot announce this node's name and settings yet: {why}");
-            }
+            // A leader of an earlier release may reject either command, and accept the other.
+            commands.retain(|command| {
+                propose(command, &calls)
+                    .inspect_err(|why| debug!("cannot announce a name or settings yet: {why}"))
+                    .is_err()
+            });
             let is_due = commands.is_empty() || serves_since.elapsed() > ANNOUNCE_TIMEOUT;
             // After this read, the node has applied what it has proposed.
             if !is_ready && is_due && await_quorum().is_some() {
@@ -61,13 +64,8 @@ pub(super) fn start(
     std::thread::Builder::new().name("announce".into()).spawn(run).map(drop)
 }
 
-/// Removes the commands that were applied.
-fn propose(commands: &mut Vec<ClusterCommand>, calls: &NodeCalls) -> Result<(), ConnectionError> {
-    while let Some(command) = commands.last() {
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
-        calls.call_leader(&[], &Rpc::Write(&bytes), calls.timeout)?;
-        commands.pop();
-    }
-    Ok(())
+fn propose(command: &ClusterCommand, calls: &NodeCalls) -> Result<(), ConnectionError> {
+    let mut bytes = Vec::new();
+    command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
+    calls.call_leader(&[], &Rpc::Write(&bytes), calls.timeout).map(drop)
 }

@@ -177,7 +177,7 @@ impl Server {
                 timeline: shared.timeline.clone(),
                 tls,
             },
-            welcome(identity, Limits::default()),
+            welcome(identity),
             settings.timing.client_delay,
             bounds.clone(),
             senders.clients.clone(),
@@ -237,6 +237,7 @@ impl Server {
             http,
             watches: watches.clone(),
             ports: protection,
+            capped_flags: settings.announcement.capped_flags.clone(),
         };
         let node = shared.clone();
         let parts = GatewayParts { inboxes, reporter, shared, pins, steps, report_requests };
@@ -381,22 +382,21 @@ impl GatewayParts {
             clients.replies(),
             report_requests,
         )?;
-        let (timeout, limits) = (request_timeout(&settings.timing), Limits::default());
+        let timeout = request_timeout(&settings.timing);
         // A read at a member takes a round of heartbeats.
         let member_timeout = Duration::from_secs(1) + 2 * settings.timing.heartbeat_interval;
         let calls = calls.clone();
         let console = Arc::new(Console {
             auth: shared.auth.clone(),
             audit: shared.audit.clone(),
-            members: Members::new(calls.clone(), welcome(identity, limits), member_timeout),
+            members: Members::new(calls.clone(), welcome(identity), member_timeout),
             events: events.clone(),
             timeout,
             is_paced: settings.timing.is_paced,
             demo: settings.demo.clone().map(|(control, _)| control),
             calls_in_flight: 0.into(),
         });
-        let entrance =
-            GatewayEntrance { timeout, limits, events, calls, shared, parts, console, pins };
+        let entrance = GatewayEntrance { timeout, events, calls, shared, parts, console, pins };
         Gateway::start(inboxes, entrance, gateway_settings(settings, identity.cluster_id))
     }
 }
@@ -406,7 +406,9 @@ fn send_failures(replies: &Replies, failed: Vec<(RequestId, RpcError)>) {
     replies.send(failed.into_iter().map(reply).collect());
 }
 
-fn welcome(Header { cluster_id, node_id, .. }: Header, limits: Limits) -> Welcome {
+/// Each connection replaces the sizes in the limits by those of the current settings.
+fn welcome(Header { cluster_id, node_id, .. }: Header) -> Welcome {
+    let limits = Limits::default();
     let server = kv_node::VERSION.to_owned();
     Welcome { version: PROTOCOL_VERSION, cluster_id, node_id, limits, server }
 }

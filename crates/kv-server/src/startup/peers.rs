@@ -20,6 +20,21 @@ pub(crate) fn directory(settings: &Settings, log: &Log<FileDisk>) -> Directory {
     Directory { id, path, rejoins: false }
 }
 
+/// Returns limits that fit the largest request. Admission keeps such a request out of the log
+/// while a member has the lower limits of an earlier release.
+pub(super) fn core_limits() -> raft_core::Limits {
+    raft_core::Limits { max_proposal_bytes: 12 << 20, ..raft_core::Limits::default() }
+}
+
+fn network_limits() -> raft_net_tcp::Limits {
+    let max_bytes = 2 * core_limits().max_proposal_bytes;
+    raft_net_tcp::Limits {
+        max_frame_bytes: max_bytes,
+        max_queued_bytes: max_bytes,
+        ..raft_net_tcp::Limits::default()
+    }
+}
+
 pub(crate) fn network_config(
     settings: &Settings,
     cluster_id: u64,
@@ -30,6 +45,7 @@ pub(crate) fn network_config(
     let mut config = raft_net_tcp::Config::new(own, cluster_id, settings.raft_bind, peers);
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
+    config.limits = network_limits();
     config.timing = raft_node::network_timing(settings.timing.heartbeat_interval);
     config.network_delay = settings.timing.network_delay;
     config.snapshots.max_bytes_per_second = settings.snapshot_rate;
@@ -105,13 +121,14 @@ mod tests {
     /// would never catch up.
     #[test]
     fn limits_of_core_network_and_clients_agree() {
-        let core = raft_core::Limits::default();
-        let network = raft_net_tcp::Limits::default();
+        let core = super::core_limits();
+        let network = super::network_limits();
         let noop = Entry { at: raft_core::Position::ORIGIN, payload: raft_core::Payload::Noop };
         assert!(core.max_append_bytes / noop.size_bytes() <= MAX_ENTRIES_PER_MESSAGE);
-        let request = Limits::default().max_request_bytes as usize;
+        let request = Limits::highest().max_request_bytes as usize;
         assert!(request + noop.size_bytes() <= core.max_proposal_bytes);
         let largest = core.max_append_bytes.max(core.max_proposal_bytes);
         assert!(2 * largest <= network.max_frame_bytes);
+        assert!(core.max_inflight_bytes + largest <= network.max_queued_bytes);
     }
 }

@@ -53,6 +53,7 @@ pub(crate) fn raft_config(settings: &Settings) -> Config {
     let mut config = Config::new(NodeId::new(settings.node_id));
     settings.timing.apply_to(&mut config);
     config.seed = seed(config.id);
+    config.limits = super::peers::core_limits();
     config
 }
 

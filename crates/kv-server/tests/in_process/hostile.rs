@@ -53,7 +53,7 @@ fn a_frame_of_4_gib_is_refused_with_the_limit() {
     else {
         panic!("another answer");
     };
-    let limit_bytes = u64::from(Limits::default().max_request_bytes);
+    let limit_bytes = u64::from(Limits::highest().max_request_bytes);
     let size_bytes = u64::from(u32::MAX);
     assert_eq!(error, RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes });
     stranger.assert_closed("it went on");

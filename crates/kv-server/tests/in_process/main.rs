@@ -13,6 +13,7 @@ mod hostile;
 mod http;
 #[cfg(target_os = "linux")]
 mod keepalive;
+mod large_requests;
 mod limits;
 mod lobby;
 mod membership;

@@ -19,10 +19,10 @@ mod lease;
 mod memory;
 mod transaction;
 
-use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::levels::{LARGE_REQUESTS_LEVEL, PROOF_LEVEL};
 use kv_proto::{
-    Command, LeaseCommand, LogCommand, LogCommandError, Part, Principal, RpcError, RpcReply, Write,
-    WriteId,
+    Command, LeaseCommand, Limits, LogCommand, LogCommandError, Part, Principal, RpcError,
+    RpcReply, Write, WriteId,
 };
 
 use crate::error::{Failure, StoreError};
@@ -33,6 +33,18 @@ pub use lease::LeaseCounts;
 pub(crate) use transaction::first_key_of_transaction;
 
 impl Store {
+    /// Returns the limits of a command at the current feature level. `max-request-bytes` plays no
+    /// part, so lowering that setting affects neither an admitted write nor a stored value.
+    #[inline]
+    fn command_limits(&self) -> Limits {
+        if self.cluster.feature_level < LARGE_REQUESTS_LEVEL {
+            return self.limits;
+        }
+
+        let Limits { max_value_bytes, max_request_bytes, .. } = Limits::highest();
+        Limits { max_value_bytes, max_request_bytes, ..self.limits }
+    }
+
     /// Executes a command, or changes nothing and returns the reason. `admitted` gets the identity
     /// of a write whose outcome is to be kept.
     pub(crate) fn execute(
@@ -42,7 +54,8 @@ impl Store {
     ) -> Result<RpcReply, Failure> {
         let hint = self.ahead.next();
         let (principal, unwrapped) = Principal::split(command);
-        let limit_bytes = self.limits.max_request_bytes;
+        let limits = self.command_limits();
+        let limit_bytes = limits.max_request_bytes;
         if unwrapped.len() > limit_bytes as usize {
             return Err(too_large(Part::Request, unwrapped.len(), limit_bytes).into());
         }
@@ -76,8 +89,8 @@ impl Store {
             }
         };
         match admitted {
-            Some(_) => write.validate(&self.limits.with_long_values())?,
-            None => write.validate(&self.limits)?,
+            Some(_) => write.validate(&limits.with_long_values())?,
+            None => write.validate(&limits)?,
         }
         let imports = match &write {
             Write::Import(_) => true,

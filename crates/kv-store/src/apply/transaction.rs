@@ -46,7 +46,7 @@ impl Store {
         &self,
         transaction: &Transaction<'_>,
     ) -> Result<TransactionReply, RpcError> {
-        transaction.validate(&self.limits)?;
+        transaction.validate(&self.command_limits())?;
         transaction.check_operations(self.settings().limit(Setting::MaxTxnOps))?;
         Plan::new(self, None).run(transaction).map_err(Failure::of_read)
     }
@@ -147,7 +147,7 @@ impl<'s, 't> Plan<'s, 't> {
             large: Vec::new(),
             next_sub: 0,
             hint,
-            budget: Budget::of(&store.limits),
+            budget: Budget::of(&store.command_limits()),
         }
     }
 

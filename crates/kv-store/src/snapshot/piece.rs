@@ -13,7 +13,7 @@ pub(crate) const FORMAT: u16 = 1;
 /// size.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
-/// The most bytes of records in a chunk. Far more than the largest request.
+/// The most bytes of records in a chunk. Enough for a full chunk and the largest record.
 const MAX_CHUNK_BYTES: usize = 15 << 20;
 
 pub const MAX_PIECE_BYTES: usize = 16 << 20;

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use kv_proto::Setting;
+use kv_proto::levels::DEFAULT_LEVEL;
 use kv_proto::write_id::MAX_VALID_MILLIS;
-use kv_proto::{FEATURE_LEVEL, Setting};
 
 use super::asked::What;
 use super::clients::Fate;
@@ -33,7 +34,7 @@ impl World {
     /// Waits for what a leader does without a request.
     fn check_upkeep(&mut self) -> Checked {
         self.wait_for("the feature level rises after an upgrade", MINUTE, |world| {
-            world.ledger.copy().cluster().feature_level == FEATURE_LEVEL
+            world.ledger.copy().cluster().feature_level == DEFAULT_LEVEL
         })?;
         self.wait_for("an enabled cluster has a key for tokens", MINUTE, |world| {
             let auth = world.ledger.copy().auth();

@@ -21,6 +21,7 @@
 mod features;
 mod ledger;
 mod nodes;
+mod raised_limits;
 mod rejections;
 pub(crate) mod secure;
 pub(crate) mod secure_upgrade;

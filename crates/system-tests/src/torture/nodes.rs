@@ -64,6 +64,16 @@ pub(super) fn wait_until_caught_up(cluster: &Cluster, node: usize) {
     });
 }
 
+pub(super) fn transfer_leadership(cluster: &Cluster, node: usize) -> Result<(), Failure> {
+    if cluster.leader() != node {
+        let transfer = cluster.client().transfer_leadership(Some(node as u64));
+        transfer.context(|| format!("cannot make n{node} the leader"))?;
+    }
+
+    wait_until("the new leader", || cluster.leader() == node);
+    Ok(())
+}
+
 /// Returns whether a node has ever logged that the cluster has reached this feature level.
 pub(super) fn has_reached(cluster: &Cluster, node: usize, level: u32) -> bool {
     cluster.log(node).contains(&format!("has feature level {level}"))

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::FEATURE_LEVEL;
+use kv_client::kv_proto::levels::DEFAULT_LEVEL;
 use kv_testkit::{Cluster, TIMEOUT};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::Programs;
@@ -76,7 +76,7 @@ impl Run<'_> {
         for node in self.cluster.numbers() {
             nodes::replace(self.cluster, node, server);
         }
-        nodes::wait_for_level(self.cluster, FEATURE_LEVEL);
+        nodes::wait_for_level(self.cluster, DEFAULT_LEVEL);
         self.done("all nodes are upgraded")?;
 
         for (step, next) in [("accept", "dial"), ("dial", "ready")] {

@@ -6,20 +6,21 @@
 //! `features`, and the writes of `rejections`. What the released version does not know is rejected
 //! until the last node is upgraded.
 //!
-//! If the current feature level is above that of the release, it must rise after the last node and
+//! If the default feature level is above that of the release, it must rise after the last node and
 //! no earlier. From then on, the release must refuse to start with the data, with a clear message.
-//! If the levels are equal, the way back stays open: a node returns to the release at the very end.
+//! If the levels are equal, the way back stays open: a node returns to the release after the
+//! upgrade. Only `raised_limits` then closes the way back.
 
 use std::path::Path;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use kv_client::kv_proto::FEATURE_LEVEL;
-use kv_testkit::{Cluster, TIMEOUT, programs, wait_until};
+use kv_client::kv_proto::levels::DEFAULT_LEVEL;
+use kv_testkit::{Cluster, TIMEOUT, programs};
 use xtask::failure::{Context, Failure};
 use xtask::workspace::succeed;
 
-use super::{Torture, WRITES_BETWEEN_EVENTS, features, nodes, rejections};
+use super::{Torture, WRITES_BETWEEN_EVENTS, features, nodes, raised_limits, rejections};
 use crate::released::{RELEASES, Release};
 
 /// Releases with this feature level or a later one keep their state in segment files. `kv-server
@@ -58,10 +59,10 @@ pub(crate) fn run(release: &Release, old: &Path, new: &Path) -> Result<(), Failu
     nodes::run_scenario(cluster, |cluster| {
         Torture::start(cluster).upgrade(release.feature_level, old, new)?;
         grow(cluster, new)?;
-        if release.feature_level < FEATURE_LEVEL {
-            check_too_old(cluster, old)?;
+        if release.feature_level == DEFAULT_LEVEL {
+            raised_limits::check(cluster, old, new)?;
         }
-        Ok(())
+        check_too_old(cluster, old)
     })
 }
 
@@ -83,7 +84,7 @@ impl Torture<'_> {
             self.upgrade_node(id, new)?;
             if old_level > 0 {
                 for (leader, version) in [(id, "an upgraded"), (last, "a released")] {
-                    self.transfer_leadership(leader)?;
+                    nodes::transfer_leadership(self.cluster, leader)?;
                     self.check_requests(old_level).context(|| format!("under {version} leader"))?;
                 }
                 println!("under a leader of each version, requests at every node are correct");
@@ -99,20 +100,20 @@ impl Torture<'_> {
             println!("with n{last} left, new features are rejected by name or do no harm");
         }
 
-        for level in (old_level..FEATURE_LEVEL).map(|below| below + 1) {
+        for level in (old_level..DEFAULT_LEVEL).map(|below| below + 1) {
             if (1..=3).any(|id| nodes::has_reached(self.cluster, id, level)) {
                 return Err(Failure::new("the feature level rose before all nodes support it"));
             }
         }
 
         self.upgrade_node(last, new)?;
-        nodes::wait_for_level(self.cluster, FEATURE_LEVEL);
+        nodes::wait_for_level(self.cluster, DEFAULT_LEVEL);
         // Entries after the one that raised the level must have the same effect on all nodes, too.
         self.while_writing(|_| Ok(()))?;
-        self.check_requests(FEATURE_LEVEL)?;
-        println!("all features of level {FEATURE_LEVEL} work; {}: all there", self.tally());
+        self.check_requests(DEFAULT_LEVEL)?;
+        println!("all features of level {DEFAULT_LEVEL} work; {}: all there", self.tally());
 
-        if old_level == FEATURE_LEVEL {
+        if old_level == DEFAULT_LEVEL {
             self.roll_back(first, old_level, old, new)?;
         }
         Ok(())
@@ -161,17 +162,6 @@ impl Torture<'_> {
         self.ledgers = writers.stop()?;
         self.check_promises()?;
         nodes::compare_states(self.cluster)
-    }
-
-    fn transfer_leadership(&self, node: usize) -> Result<(), Failure> {
-        let id = node as u64;
-        if self.cluster.leader() != node {
-            let transfer = self.cluster.client().transfer_leadership(Some(id));
-            transfer.context(|| format!("cannot make n{node} the leader"))?;
-        }
-
-        wait_until("the new leader", || self.cluster.leader() == node);
-        Ok(())
     }
 
     /// Sends every kind of request to every node of a cluster at this feature level.

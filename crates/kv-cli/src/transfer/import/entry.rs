@@ -2,10 +2,12 @@
 
 use std::os::unix::ffi::OsStrExt;
 
+use kv_client::Client;
 use kv_client::kv_proto::{Command, LeaseChange, LeaseCommand, LeaseId, Limits, Put};
 
 use crate::args::import::ImportArgs;
 use crate::escape;
+use crate::failure::Failure;
 
 /// A valid put, with `--prefix` applied.
 #[derive(Debug)]
@@ -29,7 +31,7 @@ impl Entry {
     ) -> Result<Self, String> {
         let key = [args.prefix.as_deref().unwrap_or_default().as_bytes(), key].concat();
         let entry = Self { line, key, value, lease: None, ttl_millis: None };
-        let limits = Limits::default().with_long_values();
+        let limits = Limits::highest();
         Command::Put(entry.put()).validate(&limits).map_err(|error| entry.invalid(&error))?;
         Ok(entry)
     }
@@ -59,5 +61,29 @@ impl Entry {
     /// again, and a lock that is imported where it is still held stays with its holder.
     pub(super) fn grant(&self) -> Option<LeaseCommand> {
         Some(LeaseCommand::Grant { id: Some(self.lease?), ttl_millis: self.ttl_millis? })
+    }
+}
+
+/// Checks entries against the limits of the cluster. It asks the cluster only about an entry above
+/// the default limits, so a dry run usually needs no cluster.
+pub(super) struct SizeCheck<'a> {
+    client: &'a mut Client,
+    limits: Limits,
+}
+
+impl<'a> SizeCheck<'a> {
+    pub(super) fn new(client: &'a mut Client) -> Self {
+        Self { client, limits: Limits::default().with_long_values() }
+    }
+
+    pub(super) fn check(&mut self, entry: &Entry) -> Result<(), Failure> {
+        let put = Command::Put(entry.put());
+        if put.validate(&self.limits).is_ok() {
+            return Ok(());
+        }
+
+        let [_, settings] = self.client.settings()?.reply;
+        self.limits = Limits::of(&settings).with_long_values();
+        put.validate(&self.limits).map_err(|error| Failure::Usage(entry.invalid(&error)))
     }
 }

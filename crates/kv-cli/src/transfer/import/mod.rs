@@ -55,7 +55,7 @@ pub(crate) fn run(
     let Some(path) = &args.file else {
         return migrate::run(&args.takeover, client, format, input, out);
     };
-    let source = Source::open(path, args, input)?;
+    let source = Source::open(path, args, input, client)?;
     if args.dry_run {
         return preview(source, args, format, out);
     }

@@ -6,7 +6,9 @@ use std::io::{self, BufRead, BufReader, Seek};
 use std::iter;
 use std::path::Path;
 
-use super::entry::Entry;
+use kv_client::Client;
+
+use super::entry::{Entry, SizeCheck};
 use super::records::{Origin, Records};
 use super::{env, json, text, yaml};
 use crate::args::import::{FileFormat, ImportArgs};
@@ -43,25 +45,31 @@ impl Summary {
 
 impl Source {
     /// Opens the input, and checks as much of it as is possible before the first write.
-    pub(super) fn open(path: &Path, args: &ImportArgs, input: Input) -> Result<Self, Failure> {
+    pub(super) fn open(
+        path: &Path,
+        args: &ImportArgs,
+        input: Input,
+        client: &mut Client,
+    ) -> Result<Self, Failure> {
         let unchanged =
             |failure| Failure::Partial(Box::new(failure), "nothing was imported".into());
+        let mut sizes = SizeCheck::new(client);
         if path.as_os_str() == "-" {
             input.expect_free("the file", "kv-cli import - < FILE")?;
             let mut reader = BufReader::new(io::stdin());
             Kind::Export.expect(path, reader.fill_buf().map_err(Failure::Input)?)?;
-            return Self::read(reader, path, args).map_err(unchanged);
+            return Self::read(reader, path, args, &mut sizes).map_err(unchanged);
         }
         let failed = |error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
         let mut file = File::open(path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
         let mut reader = BufReader::new(file.try_clone().map_err(failed)?);
         Kind::Export.expect(path, reader.fill_buf().map_err(failed)?)?;
-        let source = Self::read(reader, path, args).map_err(unchanged)?;
+        let source = Self::read(reader, path, args, &mut sizes).map_err(unchanged)?;
         if source.is_document() || !metadata.is_file() {
             return Ok(source);
         }
-        source.for_each(args, |_, _| Ok(())).map_err(unchanged)?;
+        source.for_each(args, |entry, _| sizes.check(&entry)).map_err(unchanged)?;
         file.rewind().map_err(failed)?;
         let lines = Box::new(Lines::new(BufReader::new(file)));
         Ok(Self::Lines { lines, size_bytes: metadata.len() })
@@ -71,6 +79,7 @@ impl Source {
         reader: impl BufRead + 'static,
         path: &Path,
         args: &ImportArgs,
+        sizes: &mut SizeCheck<'_>,
     ) -> Result<Self, Failure> {
         let mut lines = Lines::new(reader);
         let may_be_records = args.format.is_none_or(|format| Origin::named(format).is_some());
@@ -96,7 +105,9 @@ impl Source {
         }
         let mut warnings = Vec::new();
         let entries = document(&text::document(lines)?, path, args, &mut warnings);
-        Ok(Self::Document { entries: entries.map_err(Failure::Usage)?, warnings })
+        let entries = entries.map_err(Failure::Usage)?;
+        entries.iter().try_for_each(|entry| sizes.check(entry))?;
+        Ok(Self::Document { entries, warnings })
     }
 
     pub(super) fn is_document(&self) -> bool {
@@ -246,7 +257,11 @@ mod tests {
         let args = Command::parse_from(["import", "-"]).args;
         let reader = BufReader::with_capacity(buffer_bytes, io::Cursor::new(file.to_vec()));
         let mut pairs = Vec::new();
-        let read = Source::read(reader, Path::new("-"), &args).and_then(|source| {
+        // Small entries need no request.
+        let mut client =
+            Client::new(["127.0.0.1:1"], kv_client::Options::default()).expect("valid");
+        let sizes = &mut SizeCheck::new(&mut client);
+        let read = Source::read(reader, Path::new("-"), &args, sizes).and_then(|source| {
             source.for_each(&args, |entry, _| {
                 pairs.push([entry.key, entry.value]);
                 Ok(())

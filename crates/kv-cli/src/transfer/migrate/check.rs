@@ -15,29 +15,27 @@ const REQUEST_OVERHEAD_BYTES: usize = 64;
 const SHOWN_KEYS: usize = 10;
 
 /// Fails with the names of the keys that cannot be imported.
-pub(super) fn sizes(pairs: &[Pair]) -> Result<(), Failure> {
+pub(super) fn sizes(pairs: &[Pair], limits: &Limits) -> Result<(), Failure> {
     let mut buffer = Vec::new();
-    let problem = |pair: &Pair| Some((pair.key.clone(), problem(pair, &mut buffer)?));
+    let problem = |pair: &Pair| Some((pair.key.clone(), problem(pair, limits, &mut buffer)?));
     let problems: Vec<_> = pairs.iter().filter_map(problem).collect();
     if problems.is_empty() {
         return Ok(());
     }
     Err(Failure::Usage(format!(
-        "{} of etcd's keys cannot be imported; delete or shorten them in etcd, and run the command \
-         again:{}",
+        "{} of etcd's keys cannot be imported; delete or shorten them in etcd, or allow values \
+         of up to 10MiB with 'kv-cli config set max-request-bytes', and run the command again:{}",
         problems.len(),
         list(&problems)
     )))
 }
 
-fn problem(pair: &Pair, buffer: &mut Vec<u8>) -> Option<String> {
-    // The size limits are constants of a release, not settings.
-    let limits = Limits::default();
+fn problem(pair: &Pair, limits: &Limits, buffer: &mut Vec<u8>) -> Option<String> {
     let revision = Revision::new(pair.modified);
     let change = ImportedChange::new(revision, 0, &pair.key, Some(pair.imported()));
     let import = Import::new([change], revision);
     buffer.clear();
-    if let Err(error) = import.validate(&limits).and_then(|()| import.encode(buffer)) {
+    if let Err(error) = import.validate(limits).and_then(|()| import.encode(buffer)) {
         return Some(RpcError::from(error).to_string());
     }
     let excess =

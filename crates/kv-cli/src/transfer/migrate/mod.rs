@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::Client;
 use kv_client::kv_proto::{
-    Import, ImportedChange, LeaseCommand, LeaseId, Range, Revision, Setting, lease,
+    Import, ImportedChange, LeaseCommand, LeaseId, Limits, Range, Revision, Setting, lease,
 };
 use serde::Serialize;
 
@@ -329,7 +329,8 @@ impl<'a> Takeover<'a> {
             })?
         };
         let (Some(()), Some(())) = (is_read, is_listed) else { return Ok(None) };
-        check::sizes(&pairs)?;
+        let [_, settings] = self.client.settings()?.reply;
+        check::sizes(&pairs, &Limits::of(&settings))?;
         self.prepare(&pairs, source)?;
         // The order of changes within a revision is not known; that of their keys is as good.
         pairs.sort_by(|one, other| (one.modified, &one.key).cmp(&(other.modified, &other.key)));

@@ -11,9 +11,12 @@ use kv_node::members::Members;
 use kv_node::snapshots::write_members;
 use kv_proto::auth::AuthCommand;
 use kv_proto::lease::MAX_TTL_MILLIS;
+use kv_proto::levels::{LARGE_REQUESTS_LEVEL, wanted_level};
+use kv_proto::limits::DEFAULT_REQUEST_BYTES;
 use kv_proto::{
-    AlarmCommand, ClusterCommand, FEATURE_LEVEL, Import, ImportedChange, ImportedPut, LeaseCommand,
-    LeaseId, Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, Write,
+    AlarmCommand, ClusterCommand, Import, ImportedChange, ImportedPut, LeaseCommand, LeaseId,
+    Limits, MemberCommand, MemberProfile, NewMember, Range, Revision, RpcError, SettingsChange,
+    Write,
 };
 use kv_store::{Position, Store, StoreError};
 use log::error;
@@ -32,6 +35,8 @@ pub(crate) struct Conversion<'a> {
     pub(crate) timeline: u64,
     /// Each with its Raft address.
     pub(crate) members: &'a [(Member, Address)],
+    /// What the node's flags set.
+    pub(crate) settings: &'a SettingsChange,
 }
 
 impl Conversion<'_> {
@@ -62,7 +67,7 @@ impl Conversion<'_> {
 
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
     pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
-        let Self { wal, timeline, members } = *self;
+        let Self { wal, timeline, members, settings } = *self;
         let voters = members.iter().filter(|(member, _)| is_founder(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
 
@@ -76,11 +81,21 @@ impl Conversion<'_> {
             }
         });
 
-        let mut state = State { store };
-        state.cluster(&ClusterCommand::RaiseFeatureLevel(FEATURE_LEVEL))?;
+        let mut state = State { store, has_large_values: false };
+        // The node announces its settings only once it serves, which is too late for the clients
+        // that are waiting to reconnect.
+        if settings.values().next().is_some() {
+            state.cluster(&ClusterCommand::Settings(settings.clone()))?;
+        }
+        let level = wanted_level(&state.store.settings());
+        state.cluster(&ClusterCommand::RaiseFeatureLevel(level))?;
+
         // Unlike a founding, this leaves the cluster id that clients see as it was.
         state.cluster(&ClusterCommand::NameTimeline { id: timeline, is_founding: false })?;
         state.copy_keys(database)?;
+        if state.has_large_values {
+            state.cluster(&ClusterCommand::RaiseFeatureLevel(LARGE_REQUESTS_LEVEL))?;
+        }
         state.copy_leases(database)?;
         state.copy_members(members, &listed)?;
         // Behind the leases, because an alarm would reject them.
@@ -114,6 +129,8 @@ impl From<ReadError> for OfflineError {
 
 struct State {
     store: Store,
+    /// Whether a value exceeds the default limit. etcd may have had a higher limit in the past.
+    has_large_values: bool,
 }
 
 /// The changes of one revision, by their keys: the place of each within it, and its value.
@@ -174,7 +191,7 @@ impl State {
         changes: &Changes,
         compacted: u64,
     ) -> Result<(), OfflineError> {
-        let (revision, limits) = (Revision::new(revision), Limits::default());
+        let revision = Revision::new(revision);
         if revision < self.store.revision() {
             return Err(ReadError::Damaged("its revisions are out of order").into());
         }
@@ -187,7 +204,7 @@ impl State {
                 .as_ref()
                 .map(|it| ImportedPut::new(it.created, it.version, it.lease, &it.value));
             let change = ImportedChange::new(revision, *sub, key, put);
-            Import::new([change], revision).validate(&limits).map_err(|why| {
+            Import::new([change], revision).validate(&Limits::highest()).map_err(|why| {
                 OfflineError::Refused(format!(
                     "the key \"{}\" at revision {revision} is not supported ({}): delete it with \
                      etcd, and compact",
@@ -195,6 +212,8 @@ impl State {
                     RpcError::from(why)
                 ))
             })?;
+            self.has_large_values |=
+                put.is_some_and(|it| it.value.len() > DEFAULT_REQUEST_BYTES as usize);
             import.changes.push(change);
         }
         import.changes.sort_by_key(|change| change.sub);

@@ -49,7 +49,8 @@ impl Procedure for Convert {
             let address = addresses(&member.peer_urls).next().unwrap();
             members.push((member, address));
         }
-        Conversion { wal, timeline: 1, members: &members }.run(&mut database, dir)?;
+        let settings = &kv_proto::SettingsChange::default();
+        Conversion { wal, timeline: 1, members: &members, settings }.run(&mut database, dir)?;
         Ok(())
     }
 

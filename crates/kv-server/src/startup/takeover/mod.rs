@@ -116,7 +116,12 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
     } else {
         info!("converting etcd's database, which is the most recent one");
         let timeline = choice::timeline(&offer, raft_node::seed(NodeId::new(own.id)));
-        let conversion = Conversion { wal, timeline, members: &meeting.members };
+        let conversion = Conversion {
+            wal,
+            timeline,
+            members: &meeting.members,
+            settings: &settings.announcement.settings,
+        };
         (conversion.run(&mut database, dir).map_err(|why| why.to_string())?, true)
     };
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kv_testkit::faults::SmallDisk;
 use kv_testkit::http::get;
-use kv_testkit::wait_for;
+use kv_testkit::{programs, run, wait_for};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING, unpack};
 use crate::migration::takeover::{has_placeholder, value};
@@ -291,4 +291,17 @@ fn a_restore_takes_effect_with_a_majority_also_on_one_machine_after_the_other() 
     spawn_restored(&mut etcd, 'c');
     etcd.wait_until_serving("c");
     assert_eq!(state(&etcd, 'c'), "new");
+}
+
+#[test]
+fn a_limit_above_the_maximum_is_capped_from_the_first_request_on_and_is_reported() {
+    let mut etcd = AsEtcd::new();
+    restore(&etcd, 'a', "alone");
+    etcd.start("a", "a", &["--max-request-bytes=104857600", "--max-txn-ops=16384"]);
+    etcd.kv('a').put("large", vec![7; 10 << 20]).unwrap();
+
+    etcd.wait_for_log('a', "--max-request-bytes is lowered to its maximum, 10485760");
+    let (_, findings, _) = run(programs::cli(&[etcd.client_address('a')]).arg("doctor"));
+    assert!(findings.contains("--max-request-bytes exceeds the maximum"), "{findings}");
+    assert!(!findings.contains("max-txn-ops"), "{findings}");
 }

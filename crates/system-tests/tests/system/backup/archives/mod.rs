@@ -2,6 +2,7 @@
 
 mod clocks;
 mod damage;
+mod large_values;
 mod logins;
 mod memory;
 mod moments;

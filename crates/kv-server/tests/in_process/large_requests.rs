@@ -1,0 +1,177 @@
+//! Requests above the default limits, which `max-request-bytes` and `max-txn-ops` allow.
+
+use kv_gateway::etcd::messages::{PutRequest, PutResponse};
+use kv_proto::{
+    ClientHello, Command, Compare, Outcome, Put, Range, Rpc, RpcReply, RpcRequest, RpcResponse,
+    RpcResult, Setting, Transaction, Watch, WatchEnd, WatchReply,
+};
+use kv_testkit::etcd::{PUT, connect, failure};
+use kv_testkit::grpc::Failure;
+use kv_testkit::http::{console_call, post};
+use kv_testkit::native::RawClient;
+use kv_testkit::{Cluster, TIMEOUT, wait_until};
+use serde_json::json;
+
+const DEFAULT: u64 = 3 << 19;
+const LARGEST: usize = 10 << 20;
+
+fn level(cluster: &Cluster, node: usize) -> u32 {
+    let health = cluster.client().health(&cluster.client_address(node)).unwrap();
+    health.reply.unwrap().feature_level
+}
+
+/// Changes a setting, and waits until `node` follows the change.
+fn set(cluster: &Cluster, node: usize, setting: Setting, value: u64) {
+    cluster.set(setting, value);
+    cluster.client_of(node).get(b"any").unwrap();
+}
+
+fn grpc_put(cluster: &Cluster, node: usize, value_bytes: usize) -> Result<PutResponse, Failure> {
+    let value = vec![b'v'; value_bytes].into();
+    let put = PutRequest { key: "key".into(), value, prev_kv: true, ..PutRequest::default() };
+    connect(cluster, node).call(PUT, &put)
+}
+
+#[test]
+fn the_largest_value_passes_a_follower_and_stays_readable_under_a_lower_limit() {
+    let cluster = Cluster::in_process(3);
+    let follower = cluster.leader() % 3 + 1;
+    let kv = cluster.kv();
+    let value = vec![7; LARGEST];
+    kv.put("key", &value).unwrap_err();
+
+    // The client keeps the connection that it has opened under the default limit.
+    set(&cluster, follower, Setting::MaxRequestBytes, LARGEST as u64);
+    let first = kv.put("key", &value).unwrap();
+    assert!(grpc_put(&cluster, follower, LARGEST).unwrap().prev_kv.unwrap().value == value);
+    let too_large = failure(3, "etcdserver: request is too large");
+    assert_eq!(grpc_put(&cluster, follower, LARGEST + 1).unwrap_err(), too_large);
+
+    set(&cluster, follower, Setting::MaxRequestBytes, DEFAULT);
+    assert_eq!(grpc_put(&cluster, follower, 1_800_000).unwrap_err(), too_large);
+    kv.put("key", &value).unwrap_err();
+
+    let kv = cluster.kv();
+    assert_eq!(kv.get("key").unwrap().unwrap().value.len(), LARGEST);
+    kv.transaction(&Transaction::new([], [Range::key("key").into()])).unwrap();
+
+    let mut watch =
+        kv.watch(Watch::key("key").from_revision(first.next()).with_previous()).unwrap();
+    let event = watch.next_within(TIMEOUT).unwrap().unwrap();
+    assert_eq!([event.kv.value.len(), event.prev.unwrap().value.len()], [LARGEST; 2]);
+}
+
+#[test]
+fn a_transaction_may_fill_its_comparisons_and_both_branches() {
+    let cluster = Cluster::in_process(1);
+    cluster.set(Setting::MaxTxnOps, 1365);
+    assert_eq!(level(&cluster, 1), 6, "a rollback is still possible");
+    cluster.set(Setting::MaxTxnOps, 16_384);
+    assert_eq!(level(&cluster, 1), 7);
+
+    let keys: Vec<_> = (0..16_384).map(|number| format!("key/{number}").into_bytes()).collect();
+    let mut transaction = Transaction::default();
+    for key in &keys {
+        transaction.compare.push(Compare::missing(key));
+        transaction.then.push(Put::new(key, b"v").into());
+        transaction.otherwise.push(Range::key(key.clone()).into());
+    }
+
+    let kv = cluster.kv();
+    assert!(kv.transaction(&transaction).unwrap().reply.succeeded);
+    assert_eq!(kv.count("key/").unwrap(), 16_384);
+}
+
+#[test]
+fn json_and_the_console_follow_the_limit() {
+    let cluster = Cluster::in_process(1);
+    let address = cluster.client_address(1);
+    cluster.set(Setting::MaxRequestBytes, 4 << 20);
+
+    // 3 MiB in base64.
+    let value = "dnZ2".repeat(1 << 20);
+    let put = json!({ "key": "YQ==", "value": value });
+    assert_eq!(post(&address, "/v3/kv/put", &put.to_string()).0, 200);
+
+    let save = json!({ "key": "Yg==", "value": value, "expected": "0" });
+    assert_eq!(console_call(&address, None, "save", &save).0, 200);
+    let (_, shown) = console_call(&address, None, "get", &json!({ "key": "Yg==" }));
+    assert!(shown["pair"]["value"] == value);
+}
+
+#[test]
+fn the_default_limits_hold_until_every_member_has_confirmed_the_level() {
+    let mut cluster = Cluster::in_process(3);
+    cluster.wait_for_features();
+    let leader = cluster.leader();
+    let stopped = leader % 3 + 1;
+    cluster.stop(stopped);
+
+    set(&cluster, leader, Setting::MaxRequestBytes, 4 << 20);
+    let native = cluster.client().put(b"key", &vec![0; 3 << 20]).unwrap_err().to_string();
+    let grpc = grpc_put(&cluster, leader, 3 << 20).unwrap_err().to_string();
+    for error in [native, grpc] {
+        assert!(error.contains("a member is down or runs an older release"), "{error}");
+    }
+
+    cluster.restart(stopped);
+    wait_until("the level", || cluster.numbers().all(|node| level(&cluster, node) == 7));
+    grpc_put(&cluster, leader, 3 << 20).unwrap();
+}
+
+/// A connection with protocol version 7.
+struct ReleasedClient(RawClient);
+
+impl ReleasedClient {
+    fn connect(address: &str) -> Self {
+        let mut hello = ClientHello::default();
+        hello.max_version = 7;
+        let mut frame = Vec::new();
+        hello.write(&mut frame).unwrap();
+
+        let mut client = RawClient::connect(address);
+        client.send(&frame);
+        client.receive().unwrap();
+        Self(client)
+    }
+
+    fn call(&mut self, id: u64, call: Rpc<'_>) -> RpcResult {
+        let mut frame = Vec::new();
+        RpcRequest::new(id, 30_000, call).write(&mut frame).unwrap();
+        self.0.send(&frame);
+        self.receive(id)
+    }
+
+    fn receive(&mut self, id: u64) -> RpcResult {
+        let frame = self.0.receive().unwrap();
+        assert!(frame.len() <= 5 << 20, "the client would close its connection");
+
+        let response = RpcResponse::decode(&frame).unwrap();
+        assert_eq!(response.id(), Some(id));
+        response.into_result()
+    }
+}
+
+#[test]
+fn a_released_client_gets_an_error_for_a_value_that_it_cannot_receive() {
+    let cluster = Cluster::in_process(1);
+    let mut released = ReleasedClient::connect(&cluster.client_address(1));
+    cluster.set(Setting::MaxRequestBytes, LARGEST as u64);
+    let revision = cluster.kv().put("key", vec![7; 6 << 20]).unwrap();
+
+    let error = released.call(1, Rpc::Range(Range::key("key"))).unwrap_err();
+    assert!(error.to_string().contains("upgrade the client") && !error.is_temporary(), "{error}");
+
+    let mut put = Vec::new();
+    Command::Put(Put { prev: true, ..Put::new(b"key", b"small") }).encode(&mut put).unwrap();
+    let error = released.call(2, Rpc::Write(&put)).unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown, "the write was applied");
+
+    released.call(3, Rpc::Watch(Watch::key("key").from_revision(revision))).unwrap();
+    let (_, reply) = released.receive(3).unwrap();
+    assert!(matches!(reply, RpcReply::Watch(WatchReply::Ended(WatchEnd::Failed(_)))), "{reply:?}");
+
+    // The event of the small value must not follow the gap.
+    released.call(4, Rpc::Watch(Watch::key("key").from_revision(revision.next()))).unwrap();
+    released.receive(4).unwrap();
+}
