@@ -24,6 +24,8 @@ var (
 	largeValues  = space{"d/", 24, []int{4 << 10, 70_000, 600_000, 1_200_000}}
 	// So many that the sweep of their deletion outlasts several requests.
 	longSweep = space{"e/", 50_000, []int{1}}
+	// Values that need a raised limit, some of them larger than a page.
+	hugeValues = space{"f/", 4, []int{100, 1_800_000, 5_000_000}}
 )
 
 func (s space) name(number int) string { return fmt.Sprintf("%s%05d", s.prefix, number) }
@@ -40,6 +42,7 @@ const sharedLease = 7
 type generator struct {
 	*rand.Rand
 	space
+	limits
 	revision, compacted int64
 }
 
@@ -156,7 +159,7 @@ func (g *generator) transaction(nests bool) (text string) {
 func (g *generator) request() (method, text string) {
 	switch g.IntN(12) {
 	case 0, 1, 2:
-		return "KV.Put", g.put(requestBytes)
+		return "KV.Put", g.put(g.requestBytes())
 	case 3, 4, 5:
 		return "KV.Range", g.read()
 	case 6:
@@ -178,8 +181,8 @@ func (g *generator) fills(first, end int, lease int) (transactions []string) {
 			offset = i
 		}
 		put := fmt.Sprintf("success{request_put{key:%q %slease:%d}} ",
-			g.name(first+offset), g.value(requestBytes), lease)
-		if operations == maxTxnOps || text.Len()+len(put) > requestBytes {
+			g.name(first+offset), g.value(g.requestBytes()), lease)
+		if operations == g.maxTxnOps || text.Len()+len(put) > g.requestBytes() {
 			transactions = append(transactions, text.String())
 			text.Reset()
 			operations = 0

@@ -24,13 +24,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const (
-	defaultSeeds = "1"
-	// Both servers allow this many operations, so that few transactions fill a space.
-	maxTxnOps = 2000
-	// A request of this size is below the limit of both servers.
-	requestBytes = 1_400_000
+const defaultSeeds = "1"
+
+// limits are the values of --max-txn-ops and --max-request-bytes on both servers.
+type limits struct{ maxTxnOps, maxRequestBytes int }
+
+var (
+	// The most operations without feature level 7, so that few transactions fill a space.
+	usualLimits  = limits{1365, 3 << 19}
+	raisedLimits = limits{16_384, 10 << 20}
 )
+
+// requestBytes returns a size that is safely below the limit.
+func (l limits) requestBytes() int { return l.maxRequestBytes - 170_000 }
 
 func TestSeededHistoriesHaveTheResponsesAndEventsOfEtcd(t *testing.T) {
 	seeds := cmp.Or(os.Getenv("HISTORY_SEEDS"), defaultSeeds)
@@ -45,11 +51,22 @@ func TestSeededHistoriesHaveTheResponsesAndEventsOfEtcd(t *testing.T) {
 			t.Parallel()
 			counts := tally{}
 			for seed := first; seed <= last; seed++ {
-				t.Run(fmt.Sprint(seed), func(t *testing.T) { startHistory(t, seed, role, counts).run() })
+				t.Run(fmt.Sprint(seed), func(t *testing.T) { startHistory(t, seed, role, usualLimits, counts).run() })
 			}
 			counts.report(t)
 		})
 	}
+}
+
+func TestAHistoryWithRaisedLimitsHasTheResponsesAndEventsOfEtcd(t *testing.T) {
+	t.Parallel()
+	h := startHistory(t, 1, "follower", raisedLimits, tally{})
+	h.play([]round{
+		{"the limits", hugeValues, h.playLimits},
+		{"huge values", hugeValues, h.playRandom},
+		{"many keys", manyKeys, h.playRandom},
+		{"the end", fewKeys, h.playLast},
+	})
 }
 
 type history struct {
@@ -70,34 +87,37 @@ type history struct {
 	coverage
 }
 
-func startHistory(t *testing.T, seed uint64, role string, counts tally) *history {
+func startHistory(t *testing.T, seed uint64, role string, limits limits, counts tally) *history {
 	h := &history{T: t, seed: seed, role: role, cacheBytes: []int{8 << 20, 1 << 20}[seed%2]}
-	h.generator = &generator{Rand: rand.New(rand.NewPCG(seed, 0)), revision: 1}
+	h.generator = &generator{Rand: rand.New(rand.NewPCG(seed, 0)), limits: limits, revision: 1}
 	h.coverage = coverage{tally: counts, replayed: 1, writtenAt: map[int64]int{}, deletedAt: map[int64]int64{}}
 	// An election would leave the outcome of a write unknown, so a busy machine must hold none.
-	h.nodes = startCluster(t, 3, "--set", fmt.Sprint("max-txn-ops=", maxTxnOps),
+	h.nodes = startCluster(t, 3, "--set",
+		fmt.Sprintf("max-txn-ops=%d,max-request-bytes=%d", h.maxTxnOps, h.maxRequestBytes),
 		"--heartbeat-interval=100ms", "--election-timeout-min=2s", "--election-timeout-max=4s",
 		"--cache-size", fmt.Sprintf("%dMiB", h.cacheBytes>>20))
 	h.ours = newSide(t, "ours", h.nodes[0])
 	// etcd abandons a request after 5 s and two election timeouts. On a busy machine, its largest
 	// deletion takes longer than the default of 7 s.
-	etcd := startEtcd(t, t.TempDir(), "--max-txn-ops", fmt.Sprint(maxTxnOps), "--election-timeout=10000")
+	etcd := startEtcd(t, t.TempDir(), "--max-txn-ops", fmt.Sprint(h.maxTxnOps),
+		"--max-request-bytes", fmt.Sprint(h.maxRequestBytes), "--election-timeout=10000")
 	// etcd rejects the pings of this client once it is idle.
 	etcd.Close()
 	h.etcd = newSide(t, "etcd", etcd)
-	longest := strings.Repeat(`compare{key:"a"}`, maxTxnOps)
+	longest := strings.Repeat(`compare{key:"a"}`, h.maxTxnOps)
 	waitFor(t, "max-txn-ops", func() bool {
 		return h.ours.send(t, "KV.Txn", parse("KV.Txn", longest)).receive().err == nil
 	})
 	return h
 }
 
+type round struct {
+	name  string
+	space space
+	play  func()
+}
+
 func (h *history) run() {
-	type round struct {
-		name  string
-		space space
-		play  func()
-	}
 	// Every history has all rounds, so that any seed crosses every threshold.
 	rounds := []round{
 		{"few keys", fewKeys, h.playDense},
@@ -119,7 +139,10 @@ func (h *history) run() {
 	h.Shuffle(len(rounds), func(i, j int) { rounds[i], rounds[j] = rounds[j], rounds[i] })
 	// The first values are old by the end.
 	rounds = append([]round{{"the first values", largeValues, h.playFirst}}, rounds...)
-	rounds = append(rounds, round{"the end", fewKeys, h.playLast})
+	h.play(append(rounds, round{"the end", fewKeys, h.playLast}))
+}
+
+func (h *history) play(rounds []round) {
 	for i, round := range rounds {
 		h.round, h.space = fmt.Sprintf("round %d (%s)", i, round.name), round.space
 		h.takeRole()
@@ -183,6 +206,28 @@ func (h *history) playFirst() {
 	h.fill(0, h.keys, 0)
 }
 
+// playLimits sends requests on both sides of each limit.
+func (h *history) playLimits() {
+	h.watchFrom(h.all() + "prev_kv:true")
+	put := func(bytes int) error {
+		return h.do("KV.Put", fmt.Sprintf("key:%q prev_kv:true value:%q", h.name(0), strings.Repeat("v", bytes))).err
+	}
+	require.NoError(h, put(h.maxRequestBytes-100))
+	require.NoError(h, put(h.maxRequestBytes-101))
+	require.Error(h, put(h.maxRequestBytes+1))
+	require.Error(h, put(h.maxRequestBytes+1<<20))
+
+	var full strings.Builder
+	for i := range h.maxTxnOps {
+		key := fmt.Sprintf("key:%q", longSweep.name(i))
+		fmt.Fprintf(&full, "compare{%[1]s} success{request_put{%[1]s}} failure{request_range{%[1]s}} ", key)
+	}
+	// The first transaction creates the keys, and the second one reads them.
+	require.NoError(h, h.do("KV.Txn", full.String()).err)
+	require.NoError(h, h.do("KV.Txn", full.String()).err)
+	require.Error(h, h.do("KV.Txn", full.String()+`compare{key:"a"}`).err)
+}
+
 func (h *history) playLast() {
 	const everything = `key:"\0" range_end:"\0" `
 	h.watchFrom(everything + "prev_kv:true")
@@ -229,7 +274,7 @@ func (h *history) playLists() {
 			first += limit
 		}
 		h.do("KV.Range", page)
-		h.do("KV.Put", h.put(requestBytes))
+		h.do("KV.Put", h.put(h.requestBytes()))
 		h.do("KV.DeleteRange", h.key())
 	}
 
@@ -249,7 +294,7 @@ func (h *history) afterDeletion(first, end int) {
 	deleted := h.revision
 	last := fmt.Sprintf("key:%q ", h.name(end-1-h.IntN(10)))
 	requests := [][2]string{
-		{"KV.Put", last + "prev_kv:true " + h.value(requestBytes)},
+		{"KV.Put", last + "prev_kv:true " + h.value(h.requestBytes())},
 		{"KV.Range", h.all() + h.limit()},
 		{"KV.Range", last + h.at(deleted-1)},
 		{"KV.Txn", "compare{" + h.between(first, end) + "target:CREATE} " +
@@ -294,7 +339,7 @@ func (h *history) playRevocation() {
 	h.do("Lease.LeaseGrant", grant)
 	h.fill(0, h.keys, lease)
 	for range 10 {
-		h.do("KV.Put", h.put(requestBytes))
+		h.do("KV.Put", h.put(h.requestBytes()))
 	}
 	h.watchFrom(h.all() + h.sometimes("prev_kv:true"))
 	h.revoke(lease)

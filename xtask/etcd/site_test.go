@@ -92,7 +92,7 @@ func (s *site) connect(certificate, user string, endpoints ...string) *clientv3.
 		CertFile: s.file(certificate), KeyFile: s.file("key"), TrustedCAFile: s.file("ca"),
 	}
 	config := clientv3.Config{Endpoints: endpoints, Username: user, Password: user,
-		TLS: must(files.ClientConfig()), Logger: zap.NewNop()}
+		TLS: must(files.ClientConfig()), Logger: zap.NewNop(), MaxCallSendMsgSize: 16 << 20}
 	client := must(clientv3.New(config))
 	s.Cleanup(func() { client.Close() })
 	return client

@@ -171,3 +171,22 @@ func TestTakeoverKeepsTheNoSpaceAlarm(t *testing.T) {
 	s.retry(all[2], "alarm", "disarm")
 	s.expect(data, all...)
 }
+
+func TestTakeoverOfAnEtcdWithRaisedLimits(t *testing.T) {
+	s, ctx := newSite(t, "3.7"), t.Context()
+	usual := s.common
+	// With its short timeouts, etcd would hold an election during the write.
+	s.common = append(s.common, "--max-request-bytes=10485760", "--election-timeout=5000")
+	all := s.found("a", "b", "c")
+	value := strings.Repeat("v", 10<<20-100)
+	must(all[0].client.Put(ctx, "large", value))
+	s.stop(all...)
+
+	// The stored value does not depend on the flag.
+	s.common = usual
+	s.takeOver(all...)
+	for _, m := range all {
+		read := must(m.client.Txn(ctx).Then(clientv3.OpGet("large")).Commit())
+		require.True(t, string(read.Responses[0].GetResponseRange().Kvs[0].Value) == value)
+	}
+}
