@@ -39,9 +39,8 @@ pub(crate) struct Announcement {
 }
 
 impl From<AnnouncementOptions> for Announcement {
-    fn from(
-        AnnouncementOptions { name, client_urls, peer_urls, set, capped_flags }: AnnouncementOptions,
-    ) -> Self {
+    fn from(options: AnnouncementOptions) -> Self {
+        let AnnouncementOptions { name, client_urls, peer_urls, set, capped_flags } = options;
         Self {
             profile: name.map(|name| MemberProfile::new(name, peer_urls, client_urls)),
             settings: set.into_iter().map(|(setting, value)| (setting, Some(value))).collect(),
