@@ -10,7 +10,7 @@ use std::iter::once;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
-use kv_node::apply::OperationCounts;
+use kv_node::operation_counts::OperationCounts;
 use kv_node::watches::WatchReport;
 use kv_proto::admin::Alarm;
 use prometheus_client::collector::Collector;

@@ -43,6 +43,7 @@ pub mod known_timeline;
 pub mod maintenance;
 pub mod members;
 pub mod memory;
+pub mod operation_counts;
 pub mod peers;
 pub mod reads;
 pub mod repair;

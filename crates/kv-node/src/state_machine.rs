@@ -8,9 +8,9 @@ use kv_proto::{
 use kv_store::{AHEAD, Need, Position, Store, StoreError};
 use raft_core::{Entries, Entry, Index, Payload};
 
-use crate::apply::OperationCounts;
 use crate::audit::{AuditLog, EntryRecorder};
 use crate::maintenance::DigestHistory;
+use crate::operation_counts::OperationCounts;
 use crate::replica::{self, Denied, RequestId};
 use crate::reply::Reply;
 use crate::snapshots::write_members;

@@ -174,7 +174,7 @@ pub struct Inspection<'a> {
     pub is_complete: bool,
     /// The durations of the commits of the state file.
     pub commits: &'a Histogram,
-    pub operations: crate::apply::OperationCounts,
+    pub operations: crate::operation_counts::OperationCounts,
     /// How far back the history reaches, at least.
     pub history: std::time::Duration,
     /// The memory limit of this node, if it must announce that to the cluster.

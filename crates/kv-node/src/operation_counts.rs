@@ -15,7 +15,21 @@ pub struct OperationCounts {
 }
 
 impl OperationCounts {
-    pub(super) fn note_apply(&mut self, took: Duration) {
+    pub(crate) fn note_apply(&mut self, took: Duration) {
         self.slow_applies += u64::from(took > SLOW_APPLY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_apply_above_100_ms_counts_as_slow() {
+        let mut counts = OperationCounts::default();
+        for millis in [0, 100, 101, 5000] {
+            counts.note_apply(Duration::from_millis(millis));
+        }
+        assert_eq!(counts.slow_applies, 2);
     }
 }
