@@ -396,6 +396,7 @@ mod tests {
             answer_timeout: never,
             election_timeout: never,
             head_timeout: never,
+            max_concurrent_streams: None,
         };
         let node = Arc::new(Syncing(Notify::new()));
         let etcd = Etcd::new(Arc::clone(&node), settings);
