@@ -16,7 +16,7 @@ pub const CALM_TIMING: [(&str, &str); 3] = [
 ];
 
 /// Flags for one node that grants leases of one second. The minimum TTL depends on the election
-/// timeout, and is two seconds with [`CALM_TIMING`].
+/// timeout, and is three seconds with [`CALM_TIMING`].
 pub const SHORT_TIMING: [&str; 3] =
     ["--heartbeat-interval=50ms", "--election-timeout-min=150ms", "--election-timeout-max=300ms"];
 

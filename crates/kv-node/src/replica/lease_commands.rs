@@ -3,6 +3,8 @@
 //! All replicas apply a command alike, so it contains whatever a node would decide by itself: the
 //! id of a lease whose client chose none, and the minimum TTL.
 
+use std::time::Duration;
+
 use kv_proto::{LeaseCommand, LeaseId};
 use raft_core::Config;
 
@@ -18,14 +20,19 @@ pub(super) struct LeaseCommands {
 impl LeaseCommands {
     /// Creates the settings. `seed` is random, and different on every start of a node.
     pub(super) fn new(timing: &Config, seed: u64) -> Self {
-        // As in etcd: one and a half election timeouts, counted in whole heartbeats. A longer
-        // election expires no lease, because only a leader advances the clock.
+        // The store's clock stops during an election, but a holder's clock does not. The holder
+        // gives up a lease that it cannot renew in time.
+        let needed = timing.election_timeout_max * 3 / 2;
+        Self { min_ttl_millis: rounded_ttl_millis(needed), random: seed }
+    }
+
+    /// Uses etcd's minimum TTL: 1.5 times the shortest election timeout, in whole heartbeats.
+    pub(super) fn use_etcd_minimum(&mut self, timing: &Config) {
         let heartbeat = timing.heartbeat_interval;
         let heartbeats = timing.election_timeout_min.as_nanos() / heartbeat.as_nanos().max(1);
         let needed = heartbeat.saturating_mul((heartbeats * 3 / 2).try_into().unwrap_or(u32::MAX));
 
-        let seconds = needed.as_secs() + u64::from(needed.subsec_nanos() > 0);
-        Self { min_ttl_millis: 1000 * seconds.max(1), random: seed }
+        self.min_ttl_millis = rounded_ttl_millis(needed);
     }
 
     /// Completes a grant. Leaves other commands as they are.
@@ -47,20 +54,24 @@ impl LeaseCommands {
     }
 }
 
+/// Rounds a TTL up to whole seconds, which are the unit of etcd's API.
+fn rounded_ttl_millis(ttl: Duration) -> u64 {
+    let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
+    1000 * seconds.max(1)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use raft_core::NodeId;
 
     use super::*;
 
-    fn with_timing(heartbeat_millis: u64, election_millis: u64) -> LeaseCommands {
+    fn timing(heartbeat_millis: u64, election_millis: u64) -> Config {
         let mut timing = Config::new(NodeId::new(1));
         timing.heartbeat_interval = Duration::from_millis(heartbeat_millis);
         timing.election_timeout_min = Duration::from_millis(election_millis);
         timing.election_timeout_max = 2 * timing.election_timeout_min;
-        LeaseCommands::new(&timing, 7)
+        timing
     }
 
     fn granted(commands: &mut LeaseCommands, id: Option<u64>, ttl_millis: u64) -> (u64, u64) {
@@ -73,16 +84,19 @@ mod tests {
     }
 
     #[test]
-    fn the_minimum_ttl_is_that_of_etcd() {
+    fn the_minimum_ttl_can_be_that_of_etcd() {
         for (heartbeat, election, ttl) in [(100, 1000, 2000), (500, 5000, 8000), (400, 2100, 3000)]
         {
-            assert_eq!(granted(&mut with_timing(heartbeat, election), None, 1).1, ttl);
+            let timing = timing(heartbeat, election);
+            let mut commands = LeaseCommands::new(&timing, 7);
+            commands.use_etcd_minimum(&timing);
+            assert_eq!(granted(&mut commands, None, 1).1, ttl);
         }
     }
 
     #[test]
     fn a_grant_gets_an_id_and_the_minimum_ttl() {
-        let mut commands = with_timing(100, 3000);
+        let mut commands = LeaseCommands::new(&timing(100, 1500), 7);
         assert_eq!(granted(&mut commands, Some(9), 60_000), (9, 60_000));
         let (first, ttl_millis) = granted(&mut commands, None, 1);
         assert_eq!(ttl_millis, 5000, "4.5 s, rounded up");

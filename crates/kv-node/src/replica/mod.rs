@@ -173,6 +173,13 @@ impl KvApplication {
         self
     }
 
+    /// Grants leases as short as etcd does. Must follow [`with_timing`](Self::with_timing).
+    #[must_use]
+    pub fn with_etcd_minimum_ttl(mut self, timing: &Config) -> Self {
+        self.leases.use_etcd_minimum(timing);
+        self
+    }
+
     /// Lets the node propose commands of its own when it leads.
     #[must_use]
     pub fn commanding(mut self, commands: ClusterCommands) -> Self {

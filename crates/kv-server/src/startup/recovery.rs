@@ -101,10 +101,13 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     let begin = begin_timeline(settings, &store);
     let commands = ClusterCommands::new(own, store.cluster(), begin);
     let records = Arc::clone(store.member_records());
-    let application = KvApplication::new(own, addresses)
+    let mut application = KvApplication::new(own, addresses)
         .with_state(records, store.cluster().feature_level)
         .with_timing(&config, seed(own))
         .commanding(commands);
+    if settings.has_etcd_layout() {
+        application = application.with_etcd_minimum_ttl(&config);
+    }
 
     let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
     // The slow presets exist to watch elections, so they keep the initial election timeout.

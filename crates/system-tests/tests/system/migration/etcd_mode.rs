@@ -12,9 +12,9 @@ use kv_gateway::etcd::messages::{
 use kv_proto::admin::Alarm;
 use kv_proto::{Compact, RpcError, Setting};
 use kv_testkit::grpc::Client;
-use kv_testkit::http::get;
+use kv_testkit::http::{get, post};
 use kv_testkit::programs::server;
-use kv_testkit::{TIMEOUT, rejected, run, wait_for, wait_for_ok};
+use kv_testkit::{Cluster, TIMEOUT, rejected, run, wait_for, wait_for_ok};
 
 use crate::migration::fixtures::{AsEtcd, EXISTING};
 
@@ -39,6 +39,19 @@ fn a_copy_with_another_initial_cluster_never_calls_the_original() {
     for port in ports.map(Result::unwrap) {
         port.set_nonblocking(true).unwrap();
         assert_eq!(port.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+}
+
+#[test]
+fn only_etcds_flags_select_etcds_minimum_ttl() {
+    // Both nodes have an election timeout of 1 to 2 seconds.
+    let native = Cluster::start(1);
+    let mut etcd = AsEtcd::new();
+    etcd.start("a", "a", &[]);
+
+    for (address, seconds) in [(native.client_address(1), 3), (etcd.client_address('a'), 2)] {
+        let (_, granted) = post(&address, "/v3/lease/grant", r#"{"TTL":1}"#);
+        assert!(granted.contains(&format!(r#""TTL":"{seconds}""#)), "{granted}");
     }
 }
 
