@@ -152,13 +152,14 @@ impl<N: Node> Routes<N> {
 
     /// Answers a request on the port that has only the metrics and the health checks.
     pub(crate) async fn answer_monitoring(&self, request: &Request<()>) -> Response<Body> {
-        if request.method() == Method::OPTIONS {
-            return response(StatusCode::OK, TEXT, "");
-        }
-
         let path = request.uri().path();
         let parameters = request.uri().query().unwrap_or("");
         if !matches!(path.split('/').nth(1), Some("metrics" | "health" | "livez" | "readyz")) {
+            // HAProxy's default check is `OPTIONS /`.
+            if request.method() == Method::OPTIONS {
+                return response(StatusCode::OK, TEXT, "");
+            }
+
             let why = "not found: this port serves /metrics, /health, /livez and /readyz\n";
             return response(StatusCode::NOT_FOUND, TEXT, why);
         }

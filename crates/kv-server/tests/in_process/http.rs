@@ -77,6 +77,17 @@ fn a_node_without_a_majority_is_alive_and_not_ready() {
     wait_until("the cluster to be ready again", || get(&address, "/readyz").0 == 200);
 }
 
+#[test]
+fn the_metrics_port_runs_the_check_that_an_options_request_names() {
+    let probes = free_address();
+    let _cluster = Cluster::in_process_with(1, &["--metrics-bind", &probes]);
+
+    wait_until("OPTIONS to report the linearizable read", || {
+        let (_, _, body) = request(&probes, "OPTIONS /readyz?verbose", "Host: a", "");
+        body.contains("[+]linearizable_read ok")
+    });
+}
+
 /// The bytes of a request may arrive one by one, and those of the native protocol as well.
 #[test]
 fn the_first_bytes_tell_the_protocols_apart_however_they_arrive() {
