@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::thread;
+use std::time::Duration;
 
 use kv_gateway::etcd::messages::WatchRequestRequestUnion::CreateRequest;
 use kv_gateway::etcd::messages::{PutRequest, PutResponse, RangeResponse, WatchCreateRequest};
@@ -91,7 +92,12 @@ fn paused_watchers_of_a_huge_revision_hold_little_memory_and_lose_nothing() {
     assert!(grown_mib < 150, "{grown_mib} MiB");
     let listed = served.range(&range("other", "other0"));
     assert_eq!(listed.kvs.len(), 2, "they block no large read");
-    let rest = paused.remove(0).lines().map(Result::unwrap).take_while(|it| !it.contains("bGFzdA"));
+
+    // The node closes a connection after a pause of a minute, which the first watchers can reach on
+    // a busy machine. The last watcher pauses just long enough for the node to drop its piece.
+    let resumed = paused.pop().unwrap();
+    thread::sleep(Duration::from_secs(2));
+    let rest = resumed.lines().map(Result::unwrap).take_while(|it| !it.contains("bGFzdA"));
     assert_eq!(rest.map(|it| it.matches("prev_kv").count()).sum::<usize>(), HUGE_KEYS);
 }
 
