@@ -256,11 +256,17 @@ fn route(
 ) -> Result<Admitted, RpcError> {
     let Context { principal, source, limits, auth, .. } = *context;
     let RpcRequest { id, timeout_millis, call, .. } = request;
-    let mut most_reply_bytes = reply_size::of_call(&call, limits);
+
+    // One connection of a member carries the requests of many clients. A reservation of 10 MiB for
+    // each response would let only seven of those requests run concurrently.
+    let is_member = matches!(context.caller, Caller::Member(_));
+    let reply_limits = if is_member { Limits::default() } else { *limits };
+
+    let mut most_reply_bytes = reply_size::of_call(&call, &reply_limits);
     let mut most_copied_bytes = 0;
     let mut write = |id, bytes| {
         let write = Write::decode(bytes)?;
-        most_reply_bytes = reply_size::of_write(&write, limits);
+        most_reply_bytes = reply_size::of_write(&write, &reply_limits);
         most_copied_bytes = copying_puts(&write).saturating_mul(limits.max_value_bytes);
         write_call(context, id, &write, bytes)
     };

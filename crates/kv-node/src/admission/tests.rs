@@ -31,6 +31,26 @@ fn encoded(command: &ClusterCommand) -> Vec<u8> {
 }
 
 #[test]
+fn raised_limits_do_not_reduce_the_concurrency_of_forwarded_writes() {
+    let mut put = Vec::new();
+    Command::Put(Put { prev: true, ..Put::new(b"k", b"v") }).encode(&mut put).unwrap();
+    let body = Rpc::Write(&put).to_body().unwrap();
+    let forwarded = || Rpc::Forward(Forward::new(&body));
+
+    let reserved_bytes = |caller, call, limits: Limits| {
+        let operation = Operation::Rpc(1, RpcRequest::new(1, 1000, call));
+        match admit(caller, operation, &limits, &Auth::default(), &|| 0) {
+            Ok(Admitted::Request(request)) => request.waiter.most_reply_bytes,
+            _ => panic!("the write was not admitted"),
+        }
+    };
+
+    let usual_bytes = reserved_bytes(MEMBER, forwarded(), Limits::default());
+    assert_eq!(reserved_bytes(MEMBER, forwarded(), Limits::highest()), usual_bytes);
+    assert!(reserved_bytes(CLIENT, Rpc::Write(&put), Limits::highest()) > 10 << 20);
+}
+
+#[test]
 fn each_caller_has_exactly_its_rights() {
     let mut put = Vec::new();
     Command::Put(Put::new(b"k", b"v")).encode(&mut put).unwrap();
