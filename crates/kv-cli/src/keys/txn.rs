@@ -495,8 +495,10 @@ mod tests {
                 "{error}"
             );
         }
+
+        // A single line reaches the limit on words before the limit on operations.
         let error = parse(&"then get k ".repeat(49_153)).expect_err("too many on one line");
-        assert!(error.contains("more than 49152"), "{error}");
+        assert!(error.contains("more than 100000 words: split it"), "{error}");
     }
 
     #[test]
