@@ -183,7 +183,7 @@ pub struct EtcdOptions {
     pub(crate) compaction_interval: Option<Duration>,
 
     /// Tell HTTP/2 clients to queue their calls beyond this number on one connection
-    #[arg(long, value_name = "N", value_parser = flags::whole(1..=u32::MAX), hide = true)]
+    #[arg(long, value_name = "N", value_parser = whole(1..=u32::MAX), hide = true)]
     pub(crate) max_concurrent_streams: Option<u32>,
 
     /// Report the progress of idle watches of etcd's API this often

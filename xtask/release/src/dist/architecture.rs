@@ -113,6 +113,6 @@ mod tests {
         let binary = env::current_exe().unwrap();
         let accepting = Architecture::ALL.into_iter().filter(|it| it.check(&binary).is_ok());
 
-        assert_eq!(Vec::from_iter(accepting), [Architecture::of_host().unwrap()]);
+        assert_eq!(accepting.collect::<Vec<_>>(), [Architecture::of_host().unwrap()]);
     }
 }
