@@ -10,6 +10,7 @@ use kv_proto::RpcResponse;
 use kv_proto::auth::CertifiedUser;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use wire::transport::Transport;
+use wire_tls::ServerTls;
 
 use crate::dispatch::{MAX_THREADS, Responses, thread_of};
 use crate::drain::AfterDrain;
@@ -52,7 +53,7 @@ pub(crate) struct Inbox {
 #[derive(Debug)]
 pub(crate) enum Event {
     Accepted(Accepted),
-    MetricsPort(TcpListener),
+    MetricsPort(TcpListener, Option<ServerTls>),
     /// The last thread to finish its drain drops the last clone.
     Drain(Arc<AfterDrain>),
     Stop,
@@ -135,8 +136,8 @@ impl Connections {
     }
 
     /// Serves only the metrics and the health checks on `listener`.
-    pub fn serve_metrics(&self, listener: TcpListener) {
-        self.threads[0].send(Event::MetricsPort(listener));
+    pub fn serve_metrics(&self, listener: TcpListener, tls: Option<ServerTls>) {
+        self.threads[0].send(Event::MetricsPort(listener, tls));
     }
 
     /// Answers requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is dropped

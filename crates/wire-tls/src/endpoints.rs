@@ -128,7 +128,17 @@ impl ServerTls {
     ///
     /// If the system has no random numbers.
     pub fn accept(&self, socket: Arc<TcpStream>) -> io::Result<Handshake> {
-        Handshake::of_server(&self.0, socket)
+        Handshake::of_server(&self.0, socket, &self.0.options.alpn_protocols)
+    }
+
+    /// Like [`accept`](Self::accept), but negotiates no application protocol. A second port can
+    /// thus share the certificates without promising the same protocols.
+    ///
+    /// # Errors
+    ///
+    /// If the system has no random numbers.
+    pub fn accept_without_alpn(&self, socket: Arc<TcpStream>) -> io::Result<Handshake> {
+        Handshake::of_server(&self.0, socket, &[])
     }
 
     /// Returns true if every client needs a certificate.

@@ -63,7 +63,11 @@ impl Handshake {
         Ok(Self { context, socket, session, verifier, identity, received_bytes: 0 })
     }
 
-    pub(crate) fn of_server(context: &Arc<Context>, socket: Arc<TcpStream>) -> io::Result<Self> {
+    pub(crate) fn of_server(
+        context: &Arc<Context>,
+        socket: Arc<TcpStream>,
+        alpn_protocols: &[Vec<u8>],
+    ) -> io::Result<Self> {
         let current = context.current();
         let (verifier, identity) = (verifier(context, current.trust), current.identity);
         let own = SingleCertAndKey::from(identity.clone().ok_or(ErrorKind::NotFound)?);
@@ -72,7 +76,7 @@ impl Handshake {
             .map_err(io::Error::other)?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(own));
-        config.alpn_protocols.clone_from(&context.options.alpn_protocols);
+        config.alpn_protocols = alpn_protocols.to_vec();
         (config.session_storage, config.send_tls13_tickets) =
             (Arc::new(NoServerSessionStorage {}), 0);
         let session = ServerConnection::new(Arc::new(config)).map_err(io::Error::other)?;

@@ -72,7 +72,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft-node",
         ],
     ),
-    ("kv-gateway", &["kv-proto", "kv-node", "wire", "pacing", "etcd-file", "etcd-messages"]),
+    (
+        "kv-gateway",
+        &["kv-proto", "kv-node", "wire", "wire-tls", "pacing", "etcd-file", "etcd-messages"],
+    ),
     (
         "kv-server",
         &[
@@ -127,6 +130,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "durable-fs",
             "flags",
             "pacing",
+            "platform",
         ],
     ),
     // No part of the product may depend on it: see its documentation.

@@ -126,10 +126,11 @@ async fn serve<N: Node>(
                     drop(hold);
                 });
             }
-            Some(Event::MetricsPort(listener)) => {
+            Some(Event::MetricsPort(listener, tls)) => {
                 let routes = routes.for_caller(Caller::Local);
                 tokio::spawn(async move {
-                    if let Err(why) = metrics_port::serve(listener, routes, head_timeout).await {
+                    let served = metrics_port::serve(listener, tls, routes, head_timeout);
+                    if let Err(why) = served.await {
                         error!("cannot serve the port for metrics: {why}");
                     }
                 });

@@ -64,6 +64,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub metrics_bind: Vec<Address>,
 
+    /// Like --metrics-bind, but with the TLS of the client port. Translates `https://` in etcd's
+    /// --listen-metrics-urls
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', hide = true)]
+    pub metrics_tls_bind: Vec<Address>,
+
     /// Allow web pages from these origins, such as `https://admin.example`, to use the JSON API
     /// (CORS). Other origins are rejected
     #[arg(long, value_name = "URL,...")]
@@ -103,6 +108,10 @@ pub struct NodeOptions {
     /// site. The node leads only until it has sent them entries that they lack
     #[arg(long)]
     pub never_lead: bool,
+
+    /// For 'kv-backup serve': expire no lease, and exit when standard input closes
+    #[arg(long, hide = true, conflicts_with_all = ["cluster", "join"])]
+    pub throwaway: bool,
 
     /// Join an existing cluster through any of these Raft addresses, waiting until one responds.
     /// Without TLS and authentication, client addresses work too. The cluster assigns this node an

@@ -61,6 +61,8 @@ pub struct Settings {
     pub client_address: Address,
     /// The addresses at which to serve only metrics and health checks.
     pub metrics_bind: Vec<SocketAddr>,
+    /// More such addresses, which have the TLS of the client port.
+    pub(crate) metrics_tls_bind: Vec<SocketAddr>,
     /// What the node tells its cluster.
     pub(crate) announcement: Announcement,
     /// The behaviour that etcd's tools and installers expect.
@@ -86,6 +88,8 @@ pub struct Settings {
     pub(crate) may_rejoin: bool,
     /// This node leaves leadership to the other voters.
     pub never_leads: bool,
+    /// This node shows a past moment, so its leases do not expire.
+    pub(crate) is_throwaway: bool,
     /// How much of the log is kept for slow nodes.
     pub log_retention: LogRetention,
     pub log_segment_bytes: u64,
@@ -247,6 +251,9 @@ impl Settings {
             let resolved = client_binds.iter().find_map(ClientBind::tcp)?;
             LoopbackName::find(Port::Client, &client_bind, *resolved)
         });
+        let resolve_metrics = |addresses: &[Address]| -> Result<Vec<_>, _> {
+            addresses.iter().map(|address| resolve("--metrics-bind", address)).collect()
+        };
 
         Ok(Self {
             node_id,
@@ -254,8 +261,8 @@ impl Settings {
             client_binds,
             loopback_name,
             client_address,
-            metrics_bind: (options.metrics_bind.iter().map(|it| resolve("--metrics-bind", it)))
-                .collect::<Result<_, _>>()?,
+            metrics_bind: resolve_metrics(&options.metrics_bind)?,
+            metrics_tls_bind: resolve_metrics(&options.metrics_tls_bind)?,
             announcement: options.announcement.into(),
             etcd: options.etcd,
             tls: options.tls.load().map_err(SettingsError)?,
@@ -286,6 +293,7 @@ impl Settings {
             rejoins: options.rejoin,
             may_rejoin: options.auto_rejoin || options.rejoin,
             never_leads: options.never_lead,
+            is_throwaway: options.throwaway,
             log_retention: LogRetention {
                 entries: options.log.log_keep_entries,
                 bytes: options.log.log_keep_size.0,

@@ -198,6 +198,16 @@ impl<'a> Translator<'a> {
         urls
     }
 
+    /// Returns the [listeners](Self::listeners) of `flag`, and the other URLs to which the same TLS
+    /// flags apply: etcd serves its metrics with the certificate of its client URLs.
+    fn sharing_certificate(&self, flag: &str) -> Vec<&'a str> {
+        let mut urls = self.listeners(flag);
+        if flag == "listen-client-urls" {
+            urls.extend(items(self.given.get("listen-metrics-urls").unwrap_or_default()));
+        }
+        urls
+    }
+
     /// Fails if a URL needs a certificate, and the flags with this prefix give none.
     fn check_certificate(&self, prefix: &str, urls: &[&str]) -> Result<(), String> {
         let has_certificate = self.given.get(&format!("{prefix}cert-file")).is_some()
@@ -235,13 +245,15 @@ impl<'a> Translator<'a> {
 
     fn clients(&mut self) -> Result<(), String> {
         let listeners = self.listeners("listen-client-urls");
-        self.check_certificate("", &listeners)?;
+        let sharing = self.sharing_certificate("listen-client-urls");
+        self.check_certificate("", &sharing)?;
+
         let parse = |flag, urls: &[&str]| {
             let ports = urls.iter().filter(|url| !is_socket(url));
             ports.map(|url| Url::parse(flag, url)).collect::<Result<Vec<_>, _>>()
         };
         let ports = parse("listen-client-urls", &listeners)?;
-        self.bind_all("client-bind", &ports, listeners.iter().any(|url| has_tls(url)));
+        self.bind_all("client-bind", &ports, sharing.into_iter().any(has_tls));
         for socket in listeners.iter().filter(|url| is_socket(url)) {
             self.flag("client-bind", socket);
         }
@@ -256,15 +268,11 @@ impl<'a> Translator<'a> {
             self.flag("client-advertise", &url.address);
         }
         self.flag("client-urls", joined(advertised));
-        let probes = self.urls("listen-metrics-urls")?;
-        if let Some(url) = probes.iter().find(|url| url.is_tls) {
-            return Err(format!(
-                "--listen-metrics-urls has {}, but that port has no TLS: write http://, or read \
-                 /metrics from a client URL",
-                url.text
-            ));
-        }
-        self.bind_all("metrics-bind", &probes, false);
+
+        let metrics = self.urls("listen-metrics-urls")?;
+        let (encrypted, plain): (Vec<_>, Vec<_>) = metrics.into_iter().partition(|url| url.is_tls);
+        self.bind_all("metrics-bind", &plain, false);
+        self.bind_all("metrics-tls-bind", &encrypted, false);
 
         let origins = items(self.given.get("cors").unwrap_or_default());
         let (wildcards, origins): (Vec<_>, Vec<_>) = origins.partition(|it| it.contains('*'));
@@ -458,7 +466,7 @@ impl<'a> Translator<'a> {
             let (name, Some(value)) = (flag.name, self.given.get(flag.name)) else { continue };
             match flag.fate {
                 Fate::Translated => {}
-                Fate::Tls(urls) if self.listeners(urls).into_iter().any(has_tls) => {
+                Fate::Tls(urls) if self.sharing_certificate(urls).into_iter().any(has_tls) => {
                     self.flag(name, value);
                 }
                 Fate::Tls(_) | Fate::Rejected(_) if matches!(value, "false" | "off" | "*") => {}
@@ -685,6 +693,17 @@ mod tests {
     }
 
     #[test]
+    fn metrics_may_have_tls_while_clients_have_none() {
+        let flags = "--auto-tls --listen-metrics-urls https://127.0.0.1:1,http://127.0.0.1:2";
+        let words = words(flags);
+
+        assert!(words.contains("--auto-tls"), "{words}");
+        assert!(words.contains("--metrics-tls-bind=127.0.0.1:1"), "{words}");
+        assert!(words.contains("--metrics-bind=127.0.0.1:2"), "{words}");
+        assert!(words.contains("--client-bind=http://127.0.0.1:2379"), "{words}");
+    }
+
+    #[test]
     fn each_client_url_keeps_its_scheme() {
         let urls =
             "https://10.0.0.1:1,http://localhost:1,unix://s:1,https://[::1]:2,http://[::1]:2";
@@ -881,6 +900,7 @@ mod tests {
             ("--listen-peer-urls unix://a:1", "only clients"),
             ("--listen-client-urls a:1", "expected http://"),
             ("--listen-client-urls https://a:1", "--cert-file"),
+            ("--listen-metrics-urls https://a:1", "--cert-file"),
             ("--peer-auto-tls --listen-peer-urls https://a:1,http://b:1", "different schemes"),
             ("--initial-cluster a=http://a:1", "--name default is not in"),
             ("--initial-cluster-state existing", "list the other members"),

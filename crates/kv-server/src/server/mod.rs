@@ -134,6 +134,7 @@ impl Server {
         // thread behind.
         let listeners = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
         let probes = lobby.share_probes(&settings.metrics_bind)?;
+        let tls_probes = lobby.share_probes(&settings.metrics_tls_bind)?;
         let Recovery { cluster_id, log, store, thread, mut replica, clock, own_address } =
             recover(settings)?;
         let (tls, protection, agent) = secure_ports(settings, &store)?;
@@ -146,7 +147,12 @@ impl Server {
         let to_loop = events.clone();
         let (http, inboxes) = kv_gateway::connections(settings.client_threads);
         for listener in probes {
-            http.serve_metrics(listener);
+            http.serve_metrics(listener, None);
+        }
+        // Without a certificate, these ports are closed rather than served in plaintext.
+        for listener in tls_probes {
+            let Some(tls) = &tls else { break };
+            http.serve_metrics(listener, Some(tls.server.clone()));
         }
         let defaults = memory_defaults(settings.memory_bytes);
         let in_force = SettingsInForce::new(&settings.flags.or(&defaults));

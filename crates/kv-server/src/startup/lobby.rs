@@ -97,7 +97,14 @@ impl Lobby {
         let host = settings.client_address.host();
         let tls = settings.tls.client_port(&settings.data_dir, host).ok()?;
         let listen = |bind: &ClientBind| Some((bind.clone(), Listener::bind(bind).ok()?));
-        let (binds, listeners) = settings.client_binds.iter().filter_map(listen).unzip();
+        let (binds, mut listeners): (_, Vec<_>) =
+            settings.client_binds.iter().filter_map(listen).unzip();
+
+        // These metrics ports need the same certificate, so they cannot open any earlier.
+        for address in &settings.metrics_tls_bind {
+            listeners.extend(listen_to_probes(*address).map(Listener::from));
+        }
+
         Some((binds, Acceptor::start(listeners, tls, &self.notice).ok()??))
     }
 

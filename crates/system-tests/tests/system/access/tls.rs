@@ -75,13 +75,17 @@ impl Files {
         cluster
     }
 
-    fn config(&self, name: &str) -> Config {
+    fn options(&self, name: &str) -> Options {
         let [cert, key] = ["crt", "key"].map(|end| self.pki.path(&format!("{name}.{end}")));
         let mut options = Options::default();
         options.identity = Some(KeyFiles::new(cert, key));
         options.trusted_ca_file = Some(self.pki.path("ca.crt"));
+        options
+    }
+
+    fn config(&self, name: &str) -> Config {
         let mut config = Config::default().with_timeout(TIMEOUT);
-        config.tls = Some(ClientTls::load(options).unwrap());
+        config.tls = Some(ClientTls::load(self.options(name)).unwrap());
         config
     }
 }
@@ -255,6 +259,31 @@ fn rejected_clients_learn_why_and_a_revoked_one_is_disconnected() {
     let metrics = wait_for("four rejections", || Some(get(&probes, "/metrics").1).filter(has_all));
     assert!(metrics.contains("kv_tls_expiry_timestamp_seconds{port=\"raft\"}"), "{metrics}");
     assert_eq!([get(&probes, "/livez").0, get(&probes, "/v3/kv/range").0], [200, 404]);
+}
+
+#[test]
+fn a_metrics_port_with_tls_checks_certificates_and_has_no_api() {
+    let files = Files::new();
+    let address = free_address();
+    let _cluster = files.start(1, &["--metrics-tls-bind", &address]);
+
+    // A port that took part in ALPN would reject this offer, and agree to HTTP/2 for Prometheus.
+    let mut options = files.options("alice");
+    options.alpn_protocols = vec![b"unknown".to_vec()];
+    let mut trusted = Config::default();
+    trusted.tls = Some(ClientTls::load(options).unwrap());
+    assert!(https(&address, &trusted, "/metrics", "").contains("kv_raft_has_leader 1"));
+    assert!(https(&address, &trusted, "/v3/kv/range", "{}").contains("404 Not Found"));
+
+    let plaintext: Arc<dyn Transport> = Arc::new(TcpStream::connect(&address).unwrap());
+    let untrusted = open(&address, &files.config("peer"));
+    for stream in [plaintext, untrusted] {
+        // The node may close the connection at any point of this exchange.
+        let mut response = Vec::new();
+        let _ = (&*stream).write_all(b"GET /metrics HTTP/1.0\r\n\r\n");
+        let _ = (&*stream).read_to_end(&mut response);
+        assert!(!response.starts_with(b"HTTP"));
+    }
 }
 
 #[test]
