@@ -8,7 +8,7 @@
 //! What this does not do: it cannot tell the branches of nested transactions whose first answer
 //! was lost. The client then learns that the outcome is unknown.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use kv_proto::span::Span;
 use kv_proto::{
@@ -119,7 +119,7 @@ async fn complete<N: Node>(
         None => None,
     };
     let before = revision_before(&header, is_change);
-    let mut history = Replay { calls, before, after: header.revision, written: Vec::new() };
+    let mut history = Replay { calls, before, after: header.revision, written: Written::default() };
     // The write is applied, so no failure may read as a refusal.
     let mut reply =
         history.transaction(&asked, &outline).await.map_err(|_| RpcError::LeadershipLost)?;
@@ -175,7 +175,31 @@ struct Replay<'a, N: Node> {
     after: Revision,
     /// The keys of the puts and deletes so far. No key changes twice, so these are as at `after`,
     /// and all others as at `before`.
-    written: Vec<Span<'a>>,
+    written: Written<'a>,
+}
+
+/// A set of keys. Single keys are hashed, because a transaction may write thousands of them.
+#[derive(Default)]
+struct Written<'a> {
+    keys: HashSet<&'a [u8]>,
+    ranges: Vec<Span<'a>>,
+}
+
+impl<'a> Written<'a> {
+    fn insert(&mut self, span: Span<'a>) {
+        match span {
+            Span::One(key) => _ = self.keys.insert(key),
+            range => self.ranges.push(range),
+        }
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        self.keys.contains(key) || self.ranges.iter().any(|range| range.contains(key))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.ranges.is_empty()
+    }
 }
 
 impl<'a, N: Node> Replay<'a, N> {
@@ -222,7 +246,7 @@ impl<'a, N: Node> Replay<'a, N> {
         let mut range = Range::new(delete.key.to_vec(), delete.range_end.to_vec());
         range.options.keys_only = !delete.prev;
         let pairs = self.unwritten(range).await?;
-        self.written.push(Span::parse(delete.key, delete.range_end)?);
+        self.written.insert(Span::parse(delete.key, delete.range_end)?);
         let deleted = pairs.len() as u64;
         Ok(DeleteReply { deleted, prev: if delete.prev { pairs } else { Vec::new() } })
     }
@@ -279,7 +303,7 @@ impl<'a, N: Node> Replay<'a, N> {
     /// Returns the pairs as they are after the operations so far, in no order.
     async fn current(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
         let mut pairs = self.read_at(self.after, range.clone().into()).await?.kvs;
-        pairs.retain(|pair| self.is_written(pair));
+        pairs.retain(|pair| self.written.contains(&pair.key));
         pairs.extend(self.unwritten(range).await?);
         Ok(pairs)
     }
@@ -287,12 +311,8 @@ impl<'a, N: Node> Replay<'a, N> {
     /// Returns the pairs that no operation has changed so far.
     async fn unwritten(&self, range: Range) -> Result<Vec<KeyValue>, RpcError> {
         let mut pairs = self.read_at(self.before, range.into()).await?.kvs;
-        pairs.retain(|pair| !self.is_written(pair));
+        pairs.retain(|pair| !self.written.contains(&pair.key));
         Ok(pairs)
-    }
-
-    fn is_written(&self, pair: &KeyValue) -> bool {
-        self.written.iter().any(|span| span.contains(&pair.key))
     }
 
     async fn read_at(&self, revision: Revision, mut query: Query) -> Result<RangeReply, RpcError> {
