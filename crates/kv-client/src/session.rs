@@ -195,7 +195,7 @@ impl Session {
     }
 
     fn encode(&self, write: &Write<'_>, limits: Limits) -> Result<Vec<u8>, Error> {
-        let limits = if self.has_long_values { limits.with_long_values() } else { limits };
+        let limits = if self.has_long_values { limits.for_long_writes() } else { limits };
         self.namespace.encode(write, &limits).map_err(Error::Server)
     }
 

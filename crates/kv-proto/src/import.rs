@@ -217,7 +217,7 @@ impl<'a> Import<'a> {
                 )));
             }
             let Some(put) = change.put else { continue };
-            limits.with_long_values().check_value(put.value)?;
+            limits.for_long_writes().check_value(put.value)?;
             let created = put.create_revision;
             // A key that was created at another revision was put at least twice.
             let is_first = created == change.revision;

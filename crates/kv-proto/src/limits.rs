@@ -120,11 +120,15 @@ impl Limits {
     /// request, as in etcd. Other writes may reach a replica that would reject such a value.
     #[must_use]
     pub fn with_long_values(&self) -> Self {
-        // Raised limits allow long values in every write.
-        if self.are_raised() {
-            return *self;
-        }
         Self { max_value_bytes: self.max_request_bytes, ..*self }
+    }
+
+    /// As [`with_long_values`](Self::with_long_values), for the limits [of a cluster](Self::of).
+    /// Raised limits stay unchanged: they allow long values in every write, and a value must not
+    /// fill the allowance for the encoding.
+    #[must_use]
+    pub fn for_long_writes(&self) -> Self {
+        if self.are_raised() { *self } else { self.with_long_values() }
     }
 
     /// Checks a key to store, or the first key of a range.

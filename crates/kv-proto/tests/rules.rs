@@ -176,3 +176,15 @@ fn outcomes_and_exit_codes_agree_with_the_table() {
     let timeout = Error::Timeout { waited_millis: 5, outcome: Outcome::NotApplied };
     assert_eq!(ExitCode::of(&timeout).code(), 4);
 }
+
+#[test]
+fn long_values_fill_a_request_of_any_size() {
+    let custom = Limits { max_request_bytes: 4 << 20, ..limits() };
+    assert_eq!(custom.with_long_values().max_value_bytes, 4 << 20);
+}
+
+#[test]
+fn long_writes_stay_within_the_configured_size() {
+    assert_eq!(limits().for_long_writes().max_value_bytes, 3 << 19);
+    assert_eq!(Limits::highest().for_long_writes().max_value_bytes, 10 << 20);
+}

@@ -416,7 +416,7 @@ fn write_call(
     bytes: &[u8],
 ) -> Result<Call, RpcError> {
     let limits = context.limits;
-    write.validate(&if id.is_some() { limits.with_long_values() } else { *limits })?;
+    write.validate(&if id.is_some() { limits.for_long_writes() } else { *limits })?;
     match write {
         // Without changes, there is nothing to replicate.
         Write::Transaction(transaction) if transaction.is_read_only() => {

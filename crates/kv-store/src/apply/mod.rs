@@ -89,7 +89,7 @@ impl Store {
             }
         };
         match admitted {
-            Some(_) => write.validate(&limits.with_long_values())?,
+            Some(_) => write.validate(&limits.for_long_writes())?,
             None => write.validate(&limits)?,
         }
         let imports = match &write {

@@ -73,7 +73,7 @@ pub(super) struct SizeCheck<'a> {
 
 impl<'a> SizeCheck<'a> {
     pub(super) fn new(client: &'a mut Client) -> Self {
-        Self { client, limits: Limits::default().with_long_values() }
+        Self { client, limits: Limits::default().for_long_writes() }
     }
 
     pub(super) fn check(&mut self, entry: &Entry) -> Result<(), Failure> {
@@ -83,7 +83,7 @@ impl<'a> SizeCheck<'a> {
         }
 
         let [_, settings] = self.client.settings()?.reply;
-        self.limits = Limits::of(&settings).with_long_values();
+        self.limits = Limits::of(&settings).for_long_writes();
         put.validate(&self.limits).map_err(|error| Failure::Usage(entry.invalid(&error)))
     }
 }
