@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use flags::{Size, bare_duration_warning, bare_size_warning, duration, whole};
+use flags::{Size, bare_duration_warning, bare_size_warning, duration};
 use flags::{UNLIMITED, setting_text};
 use kv_client::Client;
 use kv_client::kv_proto::settings::Unit;
@@ -100,7 +100,8 @@ fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
         Unit::Bytes => {
             (text.parse().map(|Size(bytes)| bytes), bare_size_warning(setting.name(), text))
         }
-        _ => (whole(0..=u64::MAX)(text), None),
+        // The cluster checks the range, which differs from setting to setting.
+        _ => (text.parse().map_err(|_| "expected a whole number".to_owned()), None),
     };
     if let Some(warning) = warning {
         log::warn!("{warning}");
