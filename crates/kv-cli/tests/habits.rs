@@ -108,6 +108,8 @@ fn a_diff_shows_the_lines_that_changed_in_a_recent_time() {
     desk.expect("kv diff --from 2 --lines", lines);
     // The cluster is younger than that.
     assert_eq!(desk.sh("kv diff --since 1h").out, desk.sh("kv diff --from 1 --lines").out);
+    assert_eq!(desk.sh("kv diff --since 'yesterday 9:05'").out, desk.sh("kv diff --since 1h").out);
+    desk.fails("kv undo c --since '2999-01-01 9:05'", 2, "in the future");
     desk.expect("kv undo c --prefix --since 1h", "back at revision 1: 0 restored, 1 deleted\n");
 }
 

@@ -3,7 +3,8 @@
 //!
 //! [`ConnectArgs`] has the flags. It completes them from a saved [`context`], the variables of
 //! `etcdctl` or a directory of credentials. [`password`] reads passwords, and [`logins`] keeps the
-//! tokens of `kv-cli login`. Every error is a sentence with its remedy.
+//! tokens of `kv-cli login`. [`time`] parses the times that both tools accept. Every error is a
+//! sentence with its remedy.
 //!
 //! This crate is internal: its API may change in any release.
 
@@ -14,6 +15,7 @@ mod etcdctl;
 pub mod logins;
 pub mod password;
 mod state_file;
+pub mod time;
 pub mod tls;
 
 use std::env;

@@ -2,13 +2,12 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flags::whole;
-use kv_connect::duration;
 
 use crate::args::selection::Selection;
+use crate::args::since::Since;
 
 /// Arguments of `audit`.
 #[derive(Debug, Args)]
@@ -20,9 +19,9 @@ pub(crate) struct AuditArgs {
     /// Show only the records of this user
     #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
-    /// Show only the records of the last DURATION, such as 10m or 7d
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) since: Option<Duration>,
+    /// Show only the records since TIME, such as 7d (ago), 14:05 or 'yesterday 14:05'
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
+    pub(crate) since: Option<Since>,
     /// Show at most the newest N records
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = whole(1..=u32::MAX))]
     pub(crate) limit: u32,

@@ -18,6 +18,7 @@ use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
 use crate::args::revisions::Revisions;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
+use crate::args::since::Since;
 use crate::args::{groups, habits, hints};
 use crate::failure::Failure;
 use crate::output::Format;
@@ -423,14 +424,6 @@ pub(crate) enum Required {
     Members,
 }
 
-/// Parses `--since`. A bare number is more likely a revision than milliseconds.
-fn time_ago(text: &str) -> Result<Duration, String> {
-    if text.parse::<u64>().is_ok() {
-        return Err("expected a duration with its unit, such as 10m".into());
-    }
-    duration(text)
-}
-
 /// `--prefix` for a command whose argument is always one: other commands need it, so people add it.
 #[derive(Debug, Args)]
 struct AlwaysPrefix {
@@ -450,9 +443,10 @@ pub(crate) struct DiffArgs {
     #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX))]
     #[arg(required_unless_present = "since")]
     pub(crate) from: Option<u64>,
-    /// Compare with the state of DURATION ago, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "from")]
-    pub(crate) since: Option<Duration>,
+    /// Compare with the state at TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
+    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    #[arg(conflicts_with = "from")]
+    pub(crate) since: Option<Since>,
     /// Compare values of several lines line by line [default: with --since, or on a terminal]
     #[arg(long)]
     pub(crate) lines: bool,
@@ -471,9 +465,10 @@ pub(crate) struct UndoArgs {
     /// revert only those revisions
     #[arg(long, alias = "rev", value_name = "N")]
     pub(crate) revision: Option<Revisions>,
-    /// Restore the value that KEY had DURATION ago, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = time_ago, conflicts_with = "revision")]
-    pub(crate) since: Option<Duration>,
+    /// Restore the value that KEY had at TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
+    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    #[arg(conflicts_with = "revision")]
+    pub(crate) since: Option<Since>,
     /// Treat KEY as a prefix: revert the latest revision that has changed any such key
     #[arg(long)]
     pub(crate) prefix: bool,

@@ -12,6 +12,7 @@ pub(crate) mod import;
 pub(crate) mod invocation;
 pub(crate) mod revisions;
 pub(crate) mod selection;
+pub(crate) mod since;
 pub(crate) mod top;
 
 use std::sync::LazyLock;

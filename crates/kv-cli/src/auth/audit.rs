@@ -7,13 +7,13 @@ use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
-use std::time::SystemTime;
 
 use kv_client::Client;
 use kv_client::kv_proto::Event;
 use kv_client::kv_proto::audit::{AuditFilter, AuditPage, AuditRecord};
 
 use crate::args::auth::AuditArgs;
+use crate::args::since::Since;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::events::Author;
@@ -62,12 +62,11 @@ fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {
     let key = args.key.as_deref().map(OsStrExt::as_bytes);
     let key = key.or_else(|| args.selection.is_of_many().then_some(b""));
     let range = key.map(|key| args.selection.range(key)).transpose()?;
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let since = now.saturating_sub(args.since.unwrap_or(now));
+    let since = args.since.inspect(|since| since.warn_if_misleading());
     Ok(AuditFilter::Records {
         keys: range.map(|range| (range.key, range.range_end)),
         user: args.by.clone(),
-        since_unix_millis: since.as_millis().try_into().unwrap_or(u64::MAX),
+        since_unix_millis: since.map_or(0, Since::unix_millis),
     })
 }
 

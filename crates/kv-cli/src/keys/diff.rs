@@ -52,8 +52,8 @@ pub(crate) fn diff(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let from = match args.since {
-        Some(ago) => {
-            let revision = retained::revision_ago(ago, client)?;
+        Some(since) => {
+            let revision = retained::revision_at(since, client)?;
             if revision < retained::oldest(kv, &Range::prefix(args.prefix.as_bytes()))? {
                 let why = "the history of that time has been compacted: name a later time, or a \
                            revision from 'kv-cli history'";

@@ -1,11 +1,11 @@
 //! The retained history of the store, and how far back it reaches.
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use kv_client::kv_proto::{self, Event, Range, Revision, Watch, WatchOptions};
 use kv_client::{Client, Error, Kv};
 
+use crate::args::since::Since;
 use crate::failure::Failure;
 use crate::interrupt;
 
@@ -47,11 +47,14 @@ pub(super) fn scan(
 }
 
 /// Returns the revision of `--since`. It may be compacted.
-pub(crate) fn revision_ago(ago: Duration, client: &mut Client) -> Result<Revision, Failure> {
+pub(crate) fn revision_at(since: Since, client: &mut Client) -> Result<Revision, Failure> {
+    since.warn_if_misleading();
+
     let nodes = client.cluster_status()?.nodes;
     let addresses =
         nodes.iter().filter(|it| it.status.is_ok()).flat_map(|it| &it.member.client_address);
-    let known: Vec<_> = addresses.filter_map(|it| client.revision_ago(it, ago).ok()?).collect();
+    let known: Vec<_> =
+        addresses.filter_map(|it| client.revision_ago(it, since.elapsed()).ok()?).collect();
     // A minority may have been paused or cut off at that time, and would date old writes as new.
     known.iter().max().copied().filter(|_| known.len() > nodes.len() / 2).ok_or_else(|| {
         Failure::Usage(

@@ -216,7 +216,7 @@ impl Session {
 
     fn undo(&mut self, args: UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
         let (kv, key) = (self.kv()?, args.key.as_bytes());
-        let since = args.since.map(|ago| retained::revision_ago(ago, &mut self.client));
+        let since = args.since.map(|since| retained::revision_at(since, &mut self.client));
         let chosen = since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision);
         let style = (self.format, &self.invocation);
         if args.prefix {

@@ -1,0 +1,85 @@
+//! [`Since`]: the value of `--since`, which is a duration or a time.
+
+use std::time::Duration;
+
+use kv_connect::duration;
+use kv_connect::time::{Zone, now_millis};
+
+use crate::output;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Since {
+    Ago(Duration),
+    /// A duration in the form `01:30:00`. Version 0.2.0 accepts it, so it is no time of day.
+    AgoWithColons(Duration),
+    At {
+        unix_millis: u64,
+    },
+}
+
+impl Since {
+    /// A bare number means milliseconds.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match duration(text) {
+            Ok(ago) if text.contains(':') => return Ok(Self::AgoWithColons(ago)),
+            Ok(ago) => return Ok(Self::Ago(ago)),
+            Err(why) if flags::duration(text).is_ok() => return Err(why),
+            Err(_) => {}
+        }
+
+        let now = now_millis();
+        let zone = Zone::of_system().map_err(|why| why.to_string())?;
+        let unix_millis = zone.parse(text, now).map_err(|why| why.to_string())?;
+        if unix_millis > now {
+            return Err(format!("{} is in the future: check the date", zone.text(unix_millis)));
+        }
+        Ok(Self::At { unix_millis })
+    }
+
+    /// For commands that also take revisions, where a bare number is more likely one of those.
+    pub(crate) fn parse_with_unit(text: &str) -> Result<Self, String> {
+        if text.parse::<u64>().is_ok() {
+            return Err("expected a duration with its unit, such as 10m, or a time".into());
+        }
+        Self::parse(text)
+    }
+
+    /// Returns how long ago the moment is now.
+    pub(crate) fn elapsed(self) -> Duration {
+        match self {
+            Self::Ago(ago) | Self::AgoWithColons(ago) => ago,
+            Self::At { unix_millis } => {
+                Duration::from_millis(now_millis().saturating_sub(unix_millis))
+            }
+        }
+    }
+
+    pub(crate) fn unix_millis(self) -> u64 {
+        match self {
+            Self::Ago(ago) | Self::AgoWithColons(ago) => {
+                now_millis().saturating_sub(ago.as_millis().try_into().unwrap_or(u64::MAX))
+            }
+            Self::At { unix_millis } => unix_millis,
+        }
+    }
+
+    pub(crate) fn warn_if_misleading(self) {
+        if matches!(self, Self::AgoWithColons(_)) {
+            output::warn(
+                "--since HH:MM:SS is a duration: for a time of day, write 'today HH:MM:SS'",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_keep_their_meaning_beside_times() {
+        assert_eq!(Since::parse("500"), Ok(Since::Ago(Duration::from_millis(500))));
+        assert_eq!(Since::parse("01:30:00"), Ok(Since::AgoWithColons(Duration::from_mins(90))));
+        assert_eq!(Since::parse("1970-01-01 0:01 UTC"), Ok(Since::At { unix_millis: 60_000 }));
+    }
+}
