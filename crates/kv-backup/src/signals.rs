@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
 use crate::failure::Failure;
@@ -27,6 +27,16 @@ pub(crate) fn catch() -> Result<(), Failure> {
         })
     };
     catch().map_err(|why| Failure::unavailable(format!("cannot handle signals: {why}")))
+}
+
+/// Also stops when the terminal closes, unless `nohup` has started the process.
+pub(crate) fn catch_hangup() -> Result<(), Failure> {
+    if platform::ignores_hangup() {
+        return Ok(());
+    }
+
+    let caught = flag::register_usize(SIGHUP, Arc::clone(&SIGNAL), SIGHUP.unsigned_abs() as usize);
+    caught.map(drop).map_err(|why| Failure::unavailable(format!("cannot handle SIGHUP: {why}")))
 }
 
 pub(crate) fn is_stopping() -> bool {

@@ -3,10 +3,10 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::env;
 use std::fmt::Display;
-use std::io::stdout;
+use std::io::{self, stdout};
 use std::panic::PanicHookInfo;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
 use std::thread;
 
 use addresses::Address;
@@ -160,7 +160,7 @@ fn offline(command: Command) -> ExitCode {
         Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
         Command::Restore(options) => offline::restore::run(*options, out),
         Command::Recover(options) => {
-            offline::recover::run(&options, &mut std::io::stdin().lock(), out)
+            offline::recover::run(&options, &mut io::stdin().lock(), out)
         }
     };
 
@@ -211,6 +211,10 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
 
 /// Serves until a signal asks to stop.
 fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> {
+    if options.throwaway {
+        exit_with_parent()?;
+    }
+
     let arrived = kv_server::arrive(options)?;
     let settings = &arrived.settings.clone();
     let server = Server::start_arrived(arrived)?;
@@ -223,6 +227,16 @@ fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> 
     let outcome = server.wait();
     signals.finish();
     outcome.map_err(|error| error.to_string().into())
+}
+
+/// Exits the process when standard input closes, which happens even if the parent is killed.
+fn exit_with_parent() -> io::Result<()> {
+    let watch = || {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        // The data is thrown away, so there is nothing to shut down gracefully.
+        process::exit(0)
+    };
+    thread::Builder::new().name("parent".into()).spawn(watch).map(drop)
 }
 
 /// Prints the addresses of the node to standard output.

@@ -296,6 +296,25 @@ fn users_and_granters_survive_a_snapshot_and_a_backup_has_no_token_key() {
 }
 
 #[test]
+fn a_locked_snapshot_has_authentication_before_any_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |name: &str| Store::open(&dir.path().join(name), &Options::default()).unwrap();
+    let mut store = open("original");
+    store.begin_cluster().unwrap();
+
+    let mut snapshot = store.snapshot().unwrap();
+    snapshot.lock_users().unwrap();
+    let mut restore = Restore::begin(&dir.path().join("copy")).unwrap();
+    while let Some(piece) = snapshot.next_piece().unwrap() {
+        restore.take(&piece).unwrap();
+    }
+    restore.finish().unwrap().put_in_place().unwrap();
+
+    assert!(open("copy").auth().is_enabled());
+    assert!(!store.auth().is_enabled());
+}
+
+#[test]
 fn a_browser_shows_exactly_the_keys_that_may_be_read_one_by_one() {
     let mut dice = Dice(7);
     for _ in 0..200 {

@@ -180,6 +180,13 @@ impl KvApplication {
         self
     }
 
+    /// Expires no lease while this node leads. Must follow [`with_timing`](Self::with_timing).
+    #[must_use]
+    pub fn with_stopped_clock(mut self) -> Self {
+        self.ticks.stop();
+        self
+    }
+
     /// Lets the node propose commands of its own when it leads.
     #[must_use]
     pub fn commanding(mut self, commands: ClusterCommands) -> Self {

@@ -95,6 +95,11 @@ impl Ticks {
         }
     }
 
+    /// Counts no time from now on.
+    pub(super) fn stop(&mut self) {
+        self.longest_gap = Duration::ZERO;
+    }
+
     /// Notes the clock of the store after the last applied entry.
     pub(super) fn learn(&mut self, clock: Clock) {
         if let Some((tick, now)) = self.in_flight.zip(self.last_iteration) {

@@ -108,6 +108,9 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
     if settings.has_etcd_layout() {
         application = application.with_etcd_minimum_ttl(&config);
     }
+    if settings.is_throwaway {
+        application = application.with_stopped_clock();
+    }
 
     let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
     // The slow presets exist to watch elections, so they keep the initial election timeout.

@@ -6,6 +6,9 @@ use kv_proto::auth::{AuthCommand, AuthError, Permission, ROOT, Right, Secret};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
+/// No password has this hash. A user without any hash could not be given a new password.
+const LOCKED_HASH: &str = "locked";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) is_enabled: bool,
@@ -111,6 +114,20 @@ impl Table {
             C::ProvideTokenKey(_) | C::Keyring(_) => {}
         }
         Ok(())
+    }
+
+    /// See [`Snapshot::lock_users`](crate::snapshot::Snapshot::lock_users).
+    pub(crate) fn lock(&mut self) -> Result<(), AuthError> {
+        if !self.users.contains_key(ROOT) {
+            self.change(&AuthCommand::AddUser { name: ROOT.into(), hash: None })?;
+        }
+        self.change(&AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() })?;
+
+        for user in self.users.values_mut() {
+            user.set_hash(&LOCKED_HASH.into());
+        }
+        self.changes += 1;
+        self.change(&AuthCommand::Enable)
     }
 
     fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {

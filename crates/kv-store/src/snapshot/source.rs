@@ -162,6 +162,18 @@ impl Snapshot {
         redaction::remove_secrets(&mut self.state.tables);
     }
 
+    /// Enables authentication, and invalidates every password. A node that starts from the snapshot
+    /// admits only client certificates, from its first request on. Call this before the first piece
+    /// is made.
+    pub fn lock_users(&mut self) -> Result<(), StoreError> {
+        let table = Table::decode(self.state.tables.get(AUTH));
+        let mut table = table.ok_or_else(|| self.damaged("its users cannot be read"))?;
+
+        table.lock().map_err(|why| self.damaged(&why.to_string()))?;
+        self.state.tables.set(AUTH, table.encode());
+        Ok(())
+    }
+
     /// The progress, as the part that is done and the total. Only for people: the unit has no
     /// meaning.
     pub fn progress(&self) -> (u64, u64) {
