@@ -28,7 +28,7 @@ enum Handler {
 }
 
 /// The name, handler and summary of each command.
-const COMMANDS: [(&str, Handler, &str); 21] = [
+const COMMANDS: [(&str, Handler, &str); 22] = [
     ("demo", BuiltIn(demo::run), "Run a temporary cluster with a web console and a prompt"),
     ("cluster", Tool("xtask-cluster"), "Run a local cluster that keeps its data"),
     ("check", BuiltIn(check::run), "Check formatting, lints, tidy and tests after an edit"),
@@ -49,6 +49,7 @@ const COMMANDS: [(&str, Handler, &str); 21] = [
     ("systemd", Tool("xtask-release"), "Install, upgrade and recover under a real systemd"),
     ("vm", Tool("xtask-release"), "Test power cuts, cgroup v2 and Docker in a virtual machine"),
     ("kubeadm", Tool("xtask-release"), "Let a real kubeadm build a control plane"),
+    ("namespace", Tool("xtask-release"), "Recover a deleted Kubernetes namespace"),
     ("bench", Tool("xtask-bench"), "Benchmark a three-node cluster, or a single component"),
 ];
 

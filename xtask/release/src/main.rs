@@ -8,6 +8,7 @@ mod dist;
 mod install;
 mod kubeadm;
 mod machines;
+mod namespace;
 
 use std::process::ExitCode;
 
@@ -28,6 +29,8 @@ enum Task {
     Vm(machines::vm::Options),
     /// Let a real kubeadm build a control plane (needs kubeadm, kubectl, kube-apiserver, etcdutl)
     Kubeadm(kubeadm::Options),
+    /// Recover a deleted namespace (needs kube-apiserver, kube-controller-manager, kubectl, jq)
+    Namespace(namespace::Options),
 
     // The rest are steps of `cargo xtask ci --release`.
     Deny {
@@ -45,6 +48,7 @@ fn main() -> ExitCode {
         Task::Systemd(options) => machines::systemd::run(&options),
         Task::Vm(options) => machines::vm::run(&options),
         Task::Kubeadm(options) => kubeadm::run(&options),
+        Task::Namespace(options) => namespace::run(&options),
         Task::Deny { checks } => deny(&checks),
         Task::Packages => deploy::run_briefly(),
         Task::CargoPackage => install::package_libraries(),

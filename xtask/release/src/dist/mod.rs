@@ -252,6 +252,7 @@ fn fill_prefix(target: &Target, binaries: &Path, prefix: &Path) -> Result<(), Fa
 
     for (source, dir) in [
         ("packaging/quorate-prepare", "bin"),
+        ("packaging/quorate-recover-namespace", "bin"),
         ("packaging/kv-server.service", "lib/systemd/system"),
         ("packaging/kv-server-retry.timer", "lib/systemd/system"),
         ("packaging/kv-server.toml", "share/quorate"),
