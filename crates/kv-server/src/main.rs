@@ -159,9 +159,7 @@ fn offline(command: Command) -> ExitCode {
         Command::Resolve(options) => offline::resolve::run(&options, out),
         Command::Downgrade { dir } => offline::downgrade::run(&dir, out),
         Command::Restore(options) => offline::restore::run(*options, out),
-        Command::Recover(options) => {
-            offline::recover::run(&options, &mut io::stdin().lock(), out)
-        }
+        Command::Recover(options) => offline::recover::run(&options, &mut io::stdin().lock(), out),
     };
 
     match done {
