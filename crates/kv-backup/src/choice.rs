@@ -1,11 +1,11 @@
-//! Decides which span a restore uses. Pure. When several fit, or none, it asks instead of guessing.
+//! Decides which span a restore uses. When several fit, or none, it asks instead of guessing.
 
 use std::fmt::Write;
 
 use crate::archive::format::{Manifest, Moment, SeriesId};
 use crate::archive::span::Span;
 use crate::failure::Failure;
-use crate::time::Zone;
+use crate::time::{Zone, now_millis};
 
 /// What the user has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,25 @@ pub(crate) const OMIT_TARGET: &str = ": omit --at and --revision to restore that
 
 pub(crate) type Candidate<'a> = (SeriesId, &'a Span);
 
+/// Parses the value of a flag such as `--at`.
+pub(crate) fn parse_time(flag: &str, text: &str, zone: &Zone) -> Result<u64, Failure> {
+    zone.parse(text, now_millis())
+        .map_err(|why| Failure::usage(format!("invalid value {text:?} for {flag}: {why}")))
+}
+
 impl Target {
+    pub(crate) fn from_flags(
+        at: Option<&str>,
+        revision: Option<u64>,
+        zone: &Zone,
+    ) -> Result<Self, Failure> {
+        match (at, revision) {
+            (Some(text), _) => parse_time("--at", text, zone).map(Self::At),
+            (None, Some(revision)) => Ok(Self::Revision(revision)),
+            (None, None) => Ok(Self::Newest),
+        }
+    }
+
     /// Returns true if the state at `moment` is not after the target.
     pub(crate) fn includes(self, moment: Moment) -> bool {
         match self {
@@ -39,9 +57,9 @@ impl Target {
         }
     }
 
-    /// Returns the full backups that lead to it, the best first.
-    pub(crate) fn bases(self, span: &Span) -> impl Iterator<Item = Manifest> {
-        span.fulls.iter().rev().copied().filter(move |full| self.includes(full.moment))
+    /// Returns the newest full backup that leads to the target.
+    pub(crate) fn base(self, span: &Span) -> Option<Manifest> {
+        span.fulls.iter().copied().rfind(|full| self.includes(full.moment))
     }
 
     /// Returns the parts of a span that it can be in. Gaps have revisions, but no times.

@@ -4,16 +4,28 @@ use std::fmt;
 use std::io;
 
 use kv_client::kv_proto::ExitCode;
+use kv_client::kv_proto::log_feed::ProblemCause;
+
+use crate::archive::format::Name;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: ExitCode,
     pub(crate) text: String,
+    /// What an archiver reports to the cluster.
+    pub(crate) cause: ProblemCause,
+    /// The object whose absence is the failure. A concurrent pruning may explain that absence.
+    pub(crate) missing: Option<Name>,
 }
 
 impl Failure {
     pub(crate) fn new(code: ExitCode, text: impl Into<String>) -> Self {
-        Self { code, text: text.into() }
+        let cause = match code {
+            ExitCode::NotPermitted => ProblemCause::Denied,
+            ExitCode::ComparisonFailed => ProblemCause::Damaged,
+            _ => ProblemCause::Other,
+        };
+        Self { code, text: text.into(), cause, missing: None }
     }
 
     pub(crate) fn usage(text: impl Into<String>) -> Self {
@@ -33,6 +45,10 @@ impl Failure {
     /// The same operation may succeed later.
     pub(crate) fn unavailable(text: impl Into<String>) -> Self {
         Self::new(ExitCode::Unavailable, text)
+    }
+
+    pub(crate) fn because(self, cause: ProblemCause) -> Self {
+        Self { cause, ..self }
     }
 
     pub(crate) fn is_damage(&self) -> bool {

@@ -12,12 +12,17 @@ use crate::archive::series::Series;
 use crate::archive::span::Span;
 use crate::args::ListArgs;
 use crate::failure::{Failure, written};
+use crate::progress::{Progress, READING_INDEX};
 use crate::time::{Zone, rfc_3339};
 
 pub(crate) fn run(args: &ListArgs, out: &mut impl Write) -> Result<(), Failure> {
     let zone = Zone::of_system()?;
     let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
+
+    let progress = Progress::new(READING_INDEX);
     let all = Series::load_all(&archive)?;
+    drop(progress);
+
     written(if args.json { print_json(&all, out) } else { print(&all, &zone, out) })?;
     for problem in all.iter().flat_map(|it| &it.problems) {
         warn!("{problem}");

@@ -1,57 +1,133 @@
 //! [`Progress`] of long work: a line that is overwritten on a terminal, and log lines elsewhere.
+//!
+//! A thread prints the line, so the line also appears while the work waits for the storage.
 
+use std::fmt;
 use std::io::{self, IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use kv_doctor::size_text;
 use log::info;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The first step of every command that reads an archive.
+pub(crate) const READING_INDEX: &str = "reading the archive's index";
 
 #[derive(Debug)]
 pub(crate) struct Progress {
-    what: String,
-    is_on_terminal: bool,
-    is_shown: bool,
-    shown_at: Instant,
+    line: Arc<Mutex<Line>>,
+    finish: Sender<()>,
+    /// `None` if no thread could be started. The work then continues silently.
+    printer: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct Line {
+    step: String,
+    amount: Option<Amount>,
+    is_drawn: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Amount {
+    Fraction { done: u64, total: u64 },
+    Bytes(u64),
 }
 
 impl Progress {
-    pub(crate) fn new(what: impl Into<String>) -> Self {
-        let mut progress = Self::logged(what);
-        progress.is_on_terminal = io::stderr().is_terminal();
-        progress
+    pub(crate) fn new(step: impl Into<String>) -> Self {
+        if io::stderr().is_terminal() {
+            Self::start(step.into(), TERMINAL_INTERVAL, TERMINAL_INTERVAL, Line::draw)
+        } else {
+            Self::start(step.into(), FIRST_LOG_DELAY, LOG_INTERVAL, |line| info!("{line}"))
+        }
     }
 
-    /// For work during which other threads write to the log.
-    pub(crate) fn logged(what: impl Into<String>) -> Self {
-        Self { what: what.into(), is_on_terminal: false, is_shown: false, shown_at: Instant::now() }
+    /// For the background work of a service, which nobody waits for.
+    pub(crate) fn logged(step: impl Into<String>) -> Self {
+        Self::start(step.into(), LOG_INTERVAL, LOG_INTERVAL, |line| info!("{line}"))
+    }
+
+    fn start(step: String, mut delay: Duration, interval: Duration, print: fn(&mut Line)) -> Self {
+        let line = Arc::new(Mutex::new(Line { step, amount: None, is_drawn: false }));
+        let (finish, finished) = bounded(1);
+
+        let shared = Arc::clone(&line);
+        let printer = thread::Builder::new().spawn(move || {
+            while finished.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
+                print(&mut lock(&shared));
+                delay = interval;
+            }
+        });
+        Self { line, finish, printer: printer.ok() }
+    }
+
+    pub(crate) fn begin(&mut self, step: impl Into<String>) {
+        let mut line = lock(&self.line);
+        line.step = step.into();
+        line.amount = None;
     }
 
     pub(crate) fn show(&mut self, done: u64, total: u64) {
-        let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
-        self.show_text(|| format!("{percent} %"));
+        lock(&self.line).amount = Some(Amount::Fraction { done, total });
     }
 
-    pub(crate) fn show_text(&mut self, text: impl FnOnce() -> String) {
-        let interval = if self.is_on_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
-        if self.shown_at.elapsed() < interval {
-            return;
-        }
-        self.shown_at = Instant::now();
-        if self.is_on_terminal {
-            self.is_shown = true;
-            let _ = write!(io::stderr(), "\r{}: {}\x1b[K", self.what, text());
-        } else {
-            info!("{}: {}", self.what, text());
-        }
+    pub(crate) fn show_bytes(&mut self, bytes: u64) {
+        lock(&self.line).amount = Some(Amount::Bytes(bytes));
+    }
+
+    /// Keeps the line off the terminal while `print` writes there.
+    pub(crate) fn suspend<T>(&mut self, print: impl FnOnce() -> T) -> T {
+        let mut line = lock(&self.line);
+        line.erase();
+        print()
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.is_shown {
-            let _ = write!(io::stderr(), "\r\x1b[K");
+        let _ = self.finish.send(());
+        if let Some(printer) = self.printer.take() {
+            let _ = printer.join();
+        }
+        lock(&self.line).erase();
+    }
+}
+
+fn lock(line: &Mutex<Line>) -> MutexGuard<'_, Line> {
+    line.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Line {
+    /// Leaves the cursor in the first column, so that a warning overwrites the line.
+    fn draw(&mut self) {
+        self.is_drawn = true;
+        let _ = write!(io::stderr(), "{self}\x1b[K\r");
+    }
+
+    fn erase(&mut self) {
+        if std::mem::take(&mut self.is_drawn) {
+            let _ = write!(io::stderr(), "\x1b[K");
+        }
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.step)?;
+        match self.amount {
+            None => Ok(()),
+            Some(Amount::Bytes(bytes)) => write!(f, ": {}", size_text(bytes)),
+            Some(Amount::Fraction { done, total }) => {
+                let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
+                write!(f, ": {percent} %")
+            }
         }
     }
 }

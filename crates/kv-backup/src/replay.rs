@@ -54,6 +54,7 @@ impl Replay {
         full: Manifest,
         last_segment: u64,
         work_dir: &Path,
+        progress: &mut Progress,
     ) -> Result<Self, Failure> {
         let dir = TempDir::with_prefix_in("kv-backup-", work_dir).map_err(|why| {
             let dir = work_dir.display();
@@ -69,7 +70,7 @@ impl Replay {
             error => Failure::damage(format!("{name} is damaged: {error}")),
         };
         let mut restore = Restore::begin(dir.path()).map_err(failed)?;
-        let mut progress = Progress::new(format!("loading full backup {}", full.number));
+        progress.begin(format!("loading full backup {}", full.number));
         for (done, part) in (1..).zip(archive.parts(series, full)) {
             let mut pieces = &*part?;
             while let Some(piece) =
@@ -79,7 +80,8 @@ impl Replay {
             }
             progress.show(done, full.parts);
         }
-        progress.show_text(|| "indexing".into());
+
+        progress.begin(format!("indexing full backup {}", full.number));
         restore.finish().map_err(failed)?.put_in_place().map_err(|it| local(&it))?;
         let options = Options { scrub_bytes_per_second: 0, reserve_bytes: 0, ..Options::default() };
         let mut store = Store::open(dir.path(), &options).map_err(|it| local(&it))?;
@@ -123,19 +125,20 @@ impl Replay {
     }
 
     /// Applies entries until the segments end, or `stops` returns true. That gets the state that
-    /// the next entry belongs to, and the replay so far. `progress` is called now and then.
+    /// the next entry belongs to, and the replay so far. `observe` is called after each entry, and
+    /// after each comparison with a digest.
     pub(crate) fn advance(
         &mut self,
         stops: impl Fn(Moment, &Self) -> bool,
-        mut progress: impl FnMut(&Self),
+        mut observe: impl FnMut(&Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         while let Some(batch) = self.next_batch()? {
-            if !self.apply(&batch, &stops)? {
+            if !self.apply(&batch, &stops, &mut observe)? {
                 self.batch = Some(batch);
                 break;
             }
             self.check_disk()?;
-            progress(self);
+            observe(self)?;
         }
         Ok(())
     }
@@ -176,6 +179,7 @@ impl Replay {
         &mut self,
         batch: &Batch,
         stops: impl Fn(Moment, &Self) -> bool,
+        mut observe: impl FnMut(&Self) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
         let name = self.series.segment(self.segment);
         let damaged = |what: String| Failure::damage(format!("{name} {what}"));
@@ -207,7 +211,9 @@ impl Replay {
             };
             applied.map_err(|it| local(&it))?;
             self.millis = self.millis.max(batch.goal.millis);
+            observe(self)?;
         }
+
         let (index, digest) = self.store.digest();
         if index == batch.goal.index && !self.store.is_cut_short() {
             if (digest, self.store.revision().get()) != (batch.digest, batch.goal.revision) {

@@ -32,6 +32,11 @@ pub(crate) struct SeriesId {
 }
 
 impl SeriesId {
+    /// Returns true if the name begins with the value of `--series`, or if there is no value.
+    pub(crate) fn matches(self, prefix: Option<&str>) -> bool {
+        self.to_string().starts_with(prefix.unwrap_or_default().trim())
+    }
+
     pub(crate) fn log(self) -> String {
         format!("{self}/log")
     }
@@ -80,6 +85,13 @@ pub(crate) enum Name {
 }
 
 impl Name {
+    /// Parses a complete name, which begins with its series.
+    pub(crate) fn of_path(path: &str) -> Option<Self> {
+        let (_series, rest) = path.split_once('/')?;
+        let (dir, name) = rest.split_once('/')?;
+        Self::parse(dir, name)
+    }
+
     pub(crate) fn parse(dir: &str, name: &str) -> Option<Self> {
         let number = |text: &str, digits| {
             let is_valid = text.len() == digits && text.bytes().all(|it| it.is_ascii_digit());
@@ -126,6 +138,9 @@ pub(crate) struct Moment {
     /// The last applied log entry.
     pub(crate) index: u64,
 }
+
+/// A longer time between two states is a [`Gap`], if the log has grown in that time.
+pub(crate) const MAX_BLIND_MILLIS: u64 = 10_000;
 
 /// A time in which the state has changed while no archiver was watching. Its revisions can be
 /// restored, but their times are unknown.

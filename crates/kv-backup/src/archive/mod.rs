@@ -6,6 +6,7 @@
 //!
 //! [`format`](mod@format) has the names and bytes, [`storage`] and [`encryption`] are the layers
 //! below, [`series`] finds what a series has, and [`span`] which moments follow from that.
+//! [`pruned`] tells a reader what an archiver has deleted meanwhile.
 //!
 //! Invariants:
 //! 1. No object is ever changed.
@@ -20,9 +21,14 @@
 
 pub(crate) mod encryption;
 pub(crate) mod format;
+mod ownership;
+pub(crate) mod pruned;
+#[cfg(test)]
+pub(crate) mod sample;
 pub(crate) mod series;
 pub(crate) mod span;
 pub(crate) mod storage;
+mod storage_error;
 
 use std::collections::VecDeque;
 use std::thread;
@@ -35,7 +41,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use self::encryption::Keys;
 use self::format::{
-    Batch, Header, MAX_HEADER_BYTES, Manifest, SeriesId, header_line, split_header,
+    Batch, Header, MAX_HEADER_BYTES, Manifest, Name, SeriesId, header_line, split_header,
 };
 use self::storage::Storage;
 use crate::failure::Failure;
@@ -106,6 +112,11 @@ impl Archive {
         bytes.map(|bytes| Ok(split_header(name, &bytes)?.0)).transpose()
     }
 
+    pub(crate) fn manifest(&self, series: SeriesId, number: u64) -> Result<Manifest, Failure> {
+        let name = series.manifest(number);
+        Ok(self.header(&name)?.ok_or_else(|| missing(&name))?.content)
+    }
+
     /// Reads and checks an object. Returns the rest, and whether it is encrypted.
     pub(crate) fn check(&self, name: &str) -> Result<(Vec<u8>, bool), Failure> {
         let mut bytes = patiently(|| self.storage.get(name, None))?.ok_or_else(|| missing(name))?;
@@ -171,7 +182,7 @@ pub(crate) fn part_names(series: SeriesId, full: Manifest) -> impl Iterator<Item
 }
 
 pub(crate) fn missing(name: &str) -> Failure {
-    Failure::damage(format!("{name} is missing"))
+    Failure { missing: Name::of_path(name), ..Failure::damage(format!("{name} is missing")) }
 }
 
 /// Retries a request for a while, so that a short outage does not undo long work.

@@ -6,9 +6,11 @@ use std::ops::RangeInclusive;
 use serde::de::DeserializeOwned;
 
 use super::format::{Gap, Header, Manifest, Moment, Name, SegmentHeader, SeriesId, segment_name};
+use super::pruned::Pruned;
 use super::span::{Run, Span, spans};
 use super::storage::Listed;
 use super::{Archive, missing};
+use crate::choice::Target;
 use crate::failure::Failure;
 
 /// The number of a marker that says that all of a series was pruned.
@@ -20,6 +22,10 @@ pub(crate) enum Scope {
     All,
     /// The newest full backup and the segments after it. That takes a few requests at any age.
     Newest,
+    /// What a restore of the target needs: `Newest`, the oldest full backup, and the full backups
+    /// and gaps near the target. Older segments are assumed to exist, and a replay notices if they
+    /// do not. So the number of requests grows only with the logarithm of the age.
+    Around(Target),
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +47,8 @@ pub(crate) struct Series {
     pub(crate) tip: Option<(u64, SegmentHeader)>,
     /// The header of the last segment that is readable.
     pub(crate) last_readable: Option<SegmentHeader>,
-    /// The moments that the log continues without a proof, the oldest first. Needs [`Scope::All`].
+    /// The moments that the log continues without a proof, the oldest first.
+    /// Empty for [`Scope::Newest`].
     pub(crate) unproven: Vec<Moment>,
     /// The fingerprint of its recipients.
     pub(crate) key: Option<u32>,
@@ -56,11 +63,16 @@ impl Series {
     /// Loads all series that have objects, by timelines in the order of their times. Fails if there
     /// is none.
     pub(crate) fn load_all(archive: &Archive) -> Result<Vec<Self>, Failure> {
+        Self::load_each(archive, Scope::All)
+    }
+
+    /// As [`load_all`](Self::load_all), but loads only `scope` of each series that looks intact.
+    pub(crate) fn load_each(archive: &Archive, scope: Scope) -> Result<Vec<Self>, Failure> {
         let mut all = Vec::new();
         for id in archive.series()?.0 {
-            let mut series = Self::load(archive, id, Scope::All)?;
-            // An archiver may have pruned what was listed a moment before.
-            if !series.problems.is_empty() {
+            let mut series = Self::load(archive, id, scope)?;
+            // Only the complete listing shows which moments the damage has spared.
+            if !series.problems.is_empty() && scope != Scope::All {
                 series = Self::load(archive, id, Scope::All)?;
             }
             all.extend(Some(series).filter(|it| !it.is_empty()));
@@ -82,10 +94,9 @@ impl Series {
         all: &'a [Self],
         prefix: Option<&str>,
     ) -> Result<Vec<&'a Self>, Failure> {
-        let prefix = prefix.unwrap_or_default().trim();
-        let selected: Vec<_> =
-            all.iter().filter(|it| it.id.to_string().starts_with(prefix)).collect();
+        let selected: Vec<_> = all.iter().filter(|it| it.id.matches(prefix)).collect();
         if selected.is_empty() {
+            let prefix = prefix.unwrap_or_default().trim();
             let text = format!("no series begins with {prefix:?}: see 'kv-backup list'");
             return Err(Failure::not_found(text));
         }
@@ -93,7 +104,37 @@ impl Series {
     }
 
     pub(crate) fn load(archive: &Archive, id: SeriesId, scope: Scope) -> Result<Self, Failure> {
-        let mut series = Self {
+        let mut series = Self::new(id);
+        series.load_index(archive, scope)?;
+        if series.first_full != ALL_PRUNED {
+            series.load_log(archive, scope)?;
+        }
+        Ok(series)
+    }
+
+    /// Loads [`Scope::Around`] the target as if the series had no markers.
+    pub(crate) fn load_with_leftovers(
+        archive: &Archive,
+        id: SeriesId,
+        target: Target,
+    ) -> Result<Self, Failure> {
+        let mut series = Self::new(id);
+        for (name, _) in series.list(archive, &id.index(), None)? {
+            if let Name::Manifest(number) = name {
+                series.listed_fulls.insert(number);
+            }
+        }
+
+        if let Some((&first, &last)) = series.listed_fulls.first().zip(series.listed_fulls.last()) {
+            series.first_full = first;
+            series.add_full(archive, last)?;
+            series.load_log(archive, Scope::Around(target))?;
+        }
+        Ok(series)
+    }
+
+    fn new(id: SeriesId) -> Self {
+        Self {
             id,
             first_full: 1,
             last_full: 0,
@@ -108,12 +149,7 @@ impl Series {
             spans: Vec::new(),
             problems: Vec::new(),
             strangers: Vec::new(),
-        };
-        series.load_index(archive, scope)?;
-        if series.first_full != ALL_PRUNED {
-            series.load_log(archive, scope)?;
         }
-        Ok(series)
     }
 
     /// Returns the time of the newest thing in it, restorable or not.
@@ -202,19 +238,20 @@ impl Series {
         Ok(())
     }
 
-    fn add_full(&mut self, archive: &Archive, number: u64) -> Result<(), Failure> {
-        if let Some(manifest) = self.header::<Manifest>(archive, &self.id.manifest(number))? {
-            let place = self.fulls.partition_point(|it| it.number < number);
-            self.fulls.insert(place, manifest.content);
-        }
-        Ok(())
+    fn add_full(&mut self, archive: &Archive, number: u64) -> Result<Option<Manifest>, Failure> {
+        let header = self.header::<Manifest>(archive, &self.id.manifest(number))?;
+        let Some(full) = header.map(|it| it.content) else { return Ok(None) };
+
+        let place = self.fulls.partition_point(|it| it.number < number);
+        self.fulls.insert(place, full);
+        Ok(Some(full))
     }
 
     fn load_log(&mut self, archive: &Archive, scope: Scope) -> Result<(), Failure> {
         // Without the oldest manifest, it is unknown where the log begins.
         let has_oldest = self.fulls.first().is_some_and(|it| it.number == self.first_full);
         let from = self.fulls.iter().map(|it| it.segment).min();
-        let from = from.filter(|_| has_oldest || scope == Scope::Newest);
+        let from = from.filter(|_| has_oldest || scope != Scope::All);
         let after = from.map(|first| segment_name(first.saturating_sub(1)));
         for (name, object) in self.list(archive, &self.id.log(), after.as_deref())? {
             if let Name::Segment(number) = name {
@@ -245,18 +282,129 @@ impl Series {
         if self.is_empty() && !archive.storage.list(&self.id.fulls(), None)?.is_empty() {
             self.problems.push(missing(&self.id.log()));
         }
+
+        if let (Scope::Around(target), Some(run)) = (scope, runs.first_mut()) {
+            self.extend_back(archive, run, target)?;
+        }
+        if scope != Scope::Newest {
+            self.load_unproven(archive, &runs)?;
+            self.forget_pruned(archive)?;
+        }
         self.spans = spans(&self.fulls, &runs);
-        if scope == Scope::All { self.load_unproven(archive) } else { Ok(()) }
+        Ok(())
+    }
+
+    /// Extends the newest run to the oldest full backup, without listing the segments in between.
+    fn extend_back(
+        &mut self,
+        archive: &Archive,
+        run: &mut Run,
+        target: Target,
+    ) -> Result<(), Failure> {
+        let Some(&newest) = self.fulls.first() else { return Ok(()) };
+        if newest.number > self.first_full {
+            self.add_full(archive, self.first_full)?;
+        }
+
+        // The oldest full backup may just have been pruned. The search then finds a later one.
+        let oldest = self.fulls.first().filter(|it| it.number == self.first_full);
+        run.segments = oldest.map_or(1, |it| it.segment)..=*run.segments.end();
+        if oldest.is_some_and(|it| !target.includes(it.moment)) {
+            return Ok(());
+        }
+
+        if !target.includes(newest.moment) {
+            self.search_fulls(archive, newest.number, target)?;
+        }
+        self.load_gaps_after(archive, run, target)
+    }
+
+    /// Reads the two manifests on either side of the target, by a binary search below `after`.
+    fn search_fulls(
+        &mut self,
+        archive: &Archive,
+        mut after: u64,
+        target: Target,
+    ) -> Result<(), Failure> {
+        let mut before = self.first_full;
+        while before + 1 < after {
+            let middle = before.midpoint(after);
+            if self.add_full(archive, middle)?.is_none_or(|it| target.includes(it.moment)) {
+                before = middle;
+            } else {
+                after = middle;
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the chain of gaps back to the target, from a segment shortly after the target.
+    fn load_gaps_after(
+        &mut self,
+        archive: &Archive,
+        run: &mut Run,
+        target: Target,
+    ) -> Result<(), Failure> {
+        let mut next = run.end.last_gap;
+        for full in self.fulls.clone().iter().filter(|it| !target.includes(it.moment)) {
+            let header = self.header::<SegmentHeader>(archive, &self.id.segment(full.segment))?;
+            if let Some(header) = header.filter(|it| target.is_reached_by(it.content.newest)) {
+                next = header.content.last_gap;
+                break;
+            }
+        }
+
+        while let Some(gap) = next.take().filter(|it| !target.includes(it.to)) {
+            run.gaps.insert(0, gap);
+            if gap.segment > *run.segments.start() {
+                let before = self.id.segment(gap.segment - 1);
+                let header = self.header::<SegmentHeader>(archive, &before)?;
+                let previous = header.and_then(|it| it.content.last_gap);
+                next = previous.filter(|it| it.segment < gap.segment);
+            }
+        }
+        Ok(())
     }
 
     /// Each header names the last unproven segment, and the header before that one the previous.
-    fn load_unproven(&mut self, archive: &Archive) -> Result<(), Failure> {
+    fn load_unproven(&mut self, archive: &Archive, runs: &[Run]) -> Result<(), Failure> {
         let mut next = self.last_readable.map_or(0, |it| it.unproven);
-        while let Some((&before, _)) = self.segments.range(..next).next_back() {
-            next = before;
-            if let Some(header) = self.header::<SegmentHeader>(archive, &self.id.segment(before))? {
-                self.unproven.insert(0, header.content.newest);
-                next = header.content.unproven.min(before);
+        while let Some(run) = runs.iter().rfind(|it| *it.segments.start() < next) {
+            next = (next - 1).min(*run.segments.end());
+            match self.header::<SegmentHeader>(archive, &self.id.segment(next))? {
+                Some(header) => {
+                    self.unproven.insert(0, header.content.newest);
+                    next = header.content.unproven.min(next);
+                }
+                None if self.segments.contains_key(&next) => {}
+                // Without a listing, any number of the segments before this one may be missing too.
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops what an archiver has pruned since the index was listed.
+    fn forget_pruned(&mut self, archive: &Archive) -> Result<(), Failure> {
+        if self.problems.iter().all(|it| it.missing.is_none()) {
+            return Ok(());
+        }
+
+        let pruned = Pruned::read(archive, self.id)?;
+        self.problems.retain(|it| !pruned.explains(it));
+        self.fulls.retain(|it| !pruned.covers(Name::Manifest(it.number)));
+        self.listed_fulls.retain(|it| !pruned.covers(Name::Manifest(*it)));
+        self.segments.retain(|it, _| !pruned.covers(Name::Segment(*it)));
+
+        match pruned {
+            Pruned::Nothing => {}
+            Pruned::Everything => self.first_full = ALL_PRUNED,
+            Pruned::Before(first) => {
+                self.first_full = first.number;
+                self.last_full = self.last_full.max(first.number);
+                if self.fulls.first() != Some(&first) {
+                    self.fulls.insert(0, first);
+                }
             }
         }
         Ok(())
@@ -291,7 +439,9 @@ impl Series {
                         0 => String::new(),
                         others => format!(", and so are the {others} after it"),
                     };
-                    self.problems.push(Failure::damage(format!("{}{others}", missing(&name))));
+                    // A pruning explains the hole only if it explains the hole's last segment.
+                    let text = format!("{}{others}", missing(&name));
+                    self.problems.push(Failure { text, ..missing(&self.id.segment(end - 1)) });
                     number = end - 1;
                 }
                 number += 1;
@@ -369,5 +519,63 @@ impl Series {
             }
         }
         Ok(known)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::sample::{ID, Sample};
+    use crate::choice::choose;
+    use crate::time::Zone;
+
+    /// Returns the full backup that a restore begins with, or its error.
+    fn base(series: &Series, target: Target) -> Result<u64, Failure> {
+        let candidates: Vec<_> = series.spans.iter().map(|span| (ID, span)).collect();
+        let (_, span) = choose(&candidates, target, &Zone::utc())?;
+        Ok(target.base(span).unwrap().number)
+    }
+
+    #[test]
+    fn a_search_decides_as_the_complete_index_does() {
+        let sample = Sample::with_fulls(9);
+        let complete = Series::load(&sample.archive, ID, Scope::All).unwrap();
+        assert_eq!(complete.unproven.len(), 2);
+
+        let targets = (25..295).flat_map(|it| [Target::At(it * 1000), Target::Revision(it)]);
+        for target in targets.chain([Target::Newest]) {
+            let searched = Series::load(&sample.archive, ID, Scope::Around(target)).unwrap();
+            assert_eq!(base(&searched, target), base(&complete, target), "{target:?}");
+            assert_eq!(searched.unproven, complete.unproven);
+            assert_eq!(searched.problems, []);
+        }
+    }
+
+    #[test]
+    fn a_search_reads_little_of_an_old_archive() {
+        let sample = Sample::with_fulls(256);
+        for target in [Target::Newest, Target::At(45_000), Target::Revision(4000), Target::At(0)] {
+            let series = &Series::load_each(&sample.archive, Scope::Around(target)).unwrap()[0];
+            assert!(series.fulls.len() <= 2 + 8, "{target:?}");
+            assert!(series.spans[0].ranges().len() <= 3, "{target:?}");
+            assert_eq!(series.segments.len(), 3);
+        }
+    }
+
+    #[test]
+    fn a_pruning_after_the_listing_of_the_index_is_no_damage() {
+        let target = Target::Revision(165);
+        for scope in [Scope::All, Scope::Around(target)] {
+            let sample = Sample::with_fulls(9);
+            let mut series = Series::new(ID);
+            series.load_index(&sample.archive, scope).unwrap();
+            sample.prune_before(4);
+            series.load_log(&sample.archive, scope).unwrap();
+
+            assert_eq!(series.problems, []);
+            assert_eq!(series.spans.len(), 1);
+            assert_eq!(series.spans[0].start.revision, 122);
+            assert_eq!(base(&series, target), Ok(5));
+        }
     }
 }

@@ -76,7 +76,7 @@ fn any_object_that_is_damaged_missing_or_foreign_is_reported_and_never_restored(
     }
     assert!(failures >= 8 && fallbacks >= 4, "{failures} failures, {fallbacks} fallbacks");
 
-    let stranger = format!("{}.bak", segments[1]);
+    let stranger = format!("{}.bak", segments[segments.len() - 1]);
     fs::write(archive.path(&stranger), "").unwrap();
     let (code, out, _) = run(&mut archive.command("verify", &[]));
     assert!(code == Some(3) && out.contains(&format!("{stranger} is foreign")), "{out}");
