@@ -1,7 +1,7 @@
 //! The command line. The options that name a cluster are those of `kv-cli`.
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -14,7 +14,10 @@ use kv_connect::{COMMON, ConnectArgs, Fallbacks};
 
 use crate::archive::encryption::Keys;
 use crate::archive::storage::Location;
+use crate::changes::ChangesArgs;
 use crate::failure::{Failure, written};
+use crate::retention::Keep;
+use crate::serve::ServeArgs;
 use crate::time::duration_with_unit;
 
 /// One line per paragraph: clap wraps it to the width of the terminal.
@@ -48,13 +51,17 @@ pub(crate) struct Args {
 pub(crate) enum Action {
     /// Take a full backup, then archive every write within seconds, until stopped
     Run(RunArgs),
-    /// Write a backup file of any archived moment; needs no cluster
+    /// Write a backup file, or some keys, of any archived moment; needs no cluster
     Restore(RestoreArgs),
+    /// List the archived puts and deletions under a prefix, with revision and time
+    Changes(ChangesArgs),
+    /// Open an archived moment as a throwaway node, for kv-cli, etcdctl and the console
+    Serve(ServeArgs),
     /// Show the moments that can be restored
     List(ListArgs),
     /// Replay the archive, and compare the result with the cluster's digests
     Verify(VerifyArgs),
-    /// Delete old backups now, as when the storage is full; the last good one stays
+    /// Delete old backups now, and confirm a shorter --keep; the last good backup stays
     Prune(PruneArgs),
     /// Create an age key for encrypted archives, and print its recipient
     Keygen {
@@ -77,9 +84,10 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with = "recipient")]
     pub(crate) plaintext: bool,
 
-    /// Delete what is needed only for moments older than this, such as 7d [default: keep all]
-    #[arg(long, value_name = "DURATION", env = "KV_BACKUP_KEEP", value_parser = duration_with_unit)]
-    pub(crate) keep: Option<Duration>,
+    /// Delete what is needed only for moments older than this, such as 7d or 1month. Less than half
+    /// of the archive's retention must be confirmed with 'prune' [default: keep all]
+    #[arg(long, value_name = "DURATION", env = "KV_BACKUP_KEEP", value_parser = Keep::parse)]
+    keep: Option<Keep>,
 
     /// Upload new writes this often
     #[arg(long, value_name = "DURATION", env = "KV_BACKUP_INTERVAL", default_value = "2s")]
@@ -93,8 +101,8 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
-    pub(crate) fn keep_millis(&self) -> Option<u64> {
-        self.keep.map(|keep| keep.as_millis().try_into().unwrap_or(u64::MAX))
+    pub(crate) fn keep(&self) -> Keep {
+        self.keep.unwrap_or(Keep::Everything)
     }
 }
 
@@ -103,9 +111,9 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) location: Location,
 
-    /// The file to write
+    /// The file to write; without it, --format jsonl writes to standard output
     #[arg(short, long, value_name = "FILE")]
-    pub(crate) output: PathBuf,
+    pub(crate) output: Option<PathBuf>,
 
     /// The moment, such as '2026-12-26 14:05' (local time), 2026-12-26T13:05:00Z or '10m ago'
     /// [default: the newest]
@@ -119,6 +127,10 @@ pub(crate) struct RestoreArgs {
     /// The kind of file
     #[arg(long, value_enum, default_value = "quorate")]
     pub(crate) format: FileFormat,
+
+    /// With --format jsonl, write only the keys that begin like this
+    #[arg(long)]
+    pub(crate) prefix: Option<OsString>,
 
     /// Overwrite the file if it exists
     #[arg(long)]
@@ -138,6 +150,8 @@ pub(crate) enum FileFormat {
     Quorate,
     /// A snapshot for 'etcdutl snapshot restore'
     Etcd,
+    /// Keys and values for 'kv-cli import'
+    Jsonl,
 }
 
 #[derive(Debug, clap::Args)]
@@ -150,7 +164,8 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) series: Option<String>,
 
-    /// Rebuild the state, unencrypted, in this directory [default: beside --output, or in TMPDIR]
+    /// Rebuild the state, unencrypted, in this directory [default: beside the output file, or
+    /// TMPDIR]
     #[arg(long, value_name = "DIR")]
     pub(crate) work_dir: Option<PathBuf>,
 }
@@ -183,9 +198,13 @@ pub(crate) struct PruneArgs {
     #[command(flatten)]
     pub(crate) location: Location,
 
-    /// Keep the moments of this long before the newest one, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = duration_with_unit)]
-    pub(crate) keep: Duration,
+    /// Keep the moments of this long before the newest one, such as 7d or 1month
+    #[arg(long, value_name = "DURATION", value_parser = Keep::parse)]
+    pub(crate) keep: Keep,
+
+    /// Show what would be deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 
     /// Prune all series of the cluster that this series belongs to: see 'kv-backup list'
     #[arg(long, value_name = "NAME")]
@@ -214,9 +233,19 @@ fn command() -> Command {
     hide(command).mut_subcommands(|it| if it.get_name() == "run" { it } else { hide(it) })
 }
 
+/// Returns the environment. `serve` gets only the archive's variables, because a node's or a
+/// client's variables may be invalid here, or contradict each other.
+fn variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let typed = command().ignore_errors(true).try_get_matches();
+    let is_serve = typed.is_ok_and(|typed| typed.subcommand_name() == Some("serve"));
+
+    env::vars_os()
+        .filter(move |(name, _)| !is_serve || name.as_encoded_bytes().starts_with(b"KV_BACKUP_"))
+}
+
 /// Finds the options. Returns `None` if they only asked for output about the binary itself.
 pub(crate) fn load() -> Result<Option<Args>, Failure> {
-    let found = Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), env::vars_os());
+    let found = Configuration::load(command(), "KV_BACKUP_CONFIG", env::args_os(), variables());
     let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
     let (mut args, found) = found.map_err(|error| match error {
         ConfigurationError::Flags(error) => error.exit(),

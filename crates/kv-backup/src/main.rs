@@ -13,22 +13,28 @@
 //!
 //! 1. [`archive`] has the format, the storage, and which moments an archive can restore.
 //! 2. [`run`] follows the cluster and writes the archive. [`prune`] removes its old parts.
-//! 3. [`choice`] decides what a restore starts from, and [`replay`] rebuilds the state.
-//! 4. [`restore`], [`verify`] and [`list`] are the other commands.
+//! 3. [`choice`] decides what a restore starts from, [`replay`] applies the log, and [`rebuild`]
+//!    combines both into the state of one moment.
+//! 4. [`restore`], [`changes`], [`serve`], [`verify`] and [`list`] are the other commands.
 //!
 //! It never changes a key of the cluster, and never loads a state into one: `kv-server restore`
 //! does that.
 
 mod archive;
 mod args;
+mod changes;
 mod choice;
+mod export;
 mod failure;
 mod list;
 mod progress;
 mod prune;
+mod rebuild;
 mod replay;
 mod restore;
+mod retention;
 mod run;
+mod serve;
 mod signals;
 mod time;
 mod verify;
@@ -65,6 +71,8 @@ fn execute(args: Args) -> Result<(), Failure> {
     match action {
         Action::Run(options) => run::run(args.connect, &options),
         Action::Restore(options) => restore::run(&options, out),
+        Action::Changes(options) => changes::run(&options, out),
+        Action::Serve(options) => serve::run(&options, out),
         Action::List(options) => list::run(&options, out),
         Action::Verify(options) => verify::run(&options, out),
         Action::Prune(options) => prune::run(&options, out),

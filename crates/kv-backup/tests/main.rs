@@ -18,6 +18,11 @@ fn a_mistake_names_its_remedy_and_creates_nothing() {
         ("restore . -o file --at yesterday", 2, "'10m ago'"),
         ("restore . -o file --identity AGE-SECRET-KEY-1XYZ", 2, "must be a file"),
         ("restore . -o /dev/null --force", 2, "no regular file"),
+        ("restore .", 2, "pass --output FILE"),
+        ("restore . -o file --prefix app/", 2, "needs --format jsonl"),
+        ("restore . --format jsonl --json", 2, "needs --output FILE"),
+        ("changes . app/ --since @1700000002 --until @1700000001", 2, "after --until"),
+        ("changes . app/", 1, "has no backup"),
         ("restore . -o file", 1, "has no backup"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kv-backup"));

@@ -2,14 +2,18 @@
 
 mod clocks;
 mod damage;
+mod keys;
+mod health;
 mod large_values;
 mod logins;
 mod memory;
 mod moments;
 mod pruning;
+mod readers;
 mod rivals;
 mod s3;
 mod secrets;
+mod serving;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -102,7 +106,9 @@ impl Archive {
     fn restore(&self, flags: &[&str]) -> Result<Restored, (i32, String)> {
         let dir = TempDir::new_in(&self.dir).unwrap();
         let file = dir.path().join("restored.snap");
-        let (code, _, said) = run(self.command("restore", flags).arg("--output").arg(&file));
+        // A slow machine would add lines of progress to the warnings.
+        let mut command = self.command("restore", flags);
+        let (code, _, said) = run(command.env("RUST_LOG", "warn").arg("--output").arg(&file));
         let left = fs::read_dir(&dir).unwrap().count();
         assert_eq!(left, usize::from(code == Some(0)), "only a complete file is left: {said}");
         if code != Some(0) {

@@ -7,6 +7,7 @@ use kv_client::Client;
 use kv_proto::{LeaseChange, LeaseCommand, LeaseId, Put, Setting};
 use kv_testkit::{Cluster, Signal, programs, run, wait_until};
 
+use super::keys::changes;
 use super::{Archive, pairs_at, put, remove_log, revision, wait_for_metric};
 use crate::backup::restore::restore;
 
@@ -88,6 +89,7 @@ fn each_of_several_revisions_of_one_entry_is_restored() {
     let first = revision(&mut client);
     expire_together(&mut client);
     archive.wait_for(first + 16);
+    assert_eq!(changes(&archive, &["leased/", "--deleted"]).len(), 8);
     for revision in first + 8..=first + 16 {
         let restored = archive.restore_revision(revision).unwrap();
         assert_eq!(restored.store.revision().get(), revision);
@@ -123,6 +125,9 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
     assert_eq!(archive.series().len(), 1);
     let listed = run(&mut archive.command("list", &[])).1;
     assert!(listed.contains("at unknown times"), "{listed}");
+
+    let in_gap = changes(&archive, &["a", "--since", &time, "--until", &time]);
+    assert!(in_gap[0]["revision"] == unseen && in_gap[0]["time"].is_null(), "{in_gap:?}");
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! Writes the keys of a restored moment as JSON Lines, in the format of `kv-cli export`.
+
+use std::io::{self, Write};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kv_store::snapshot::{Current, Snapshot};
+use serde::Serialize;
+
+use crate::signals;
+
+/// A key and its value, with the field names of `kv-cli`.
+#[derive(Debug, Serialize)]
+pub(crate) struct JsonPair {
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_encoding: Option<&'static str>,
+}
+
+impl JsonPair {
+    pub(crate) fn new(key: &[u8], value: Option<&[u8]>) -> Self {
+        let (key, key_encoding) = encode(key);
+        let (value, encoding) = value.map(encode).unzip();
+        Self { key, value, encoding: encoding.flatten(), key_encoding }
+    }
+}
+
+/// JSON has no type for bytes, so anything but UTF-8 needs an encoding.
+fn encode(bytes: &[u8]) -> (String, Option<&'static str>) {
+    match str::from_utf8(bytes) {
+        Ok(text) => (text.to_owned(), None),
+        Err(_) => (STANDARD.encode(bytes), Some("base64")),
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Record {
+    #[serde(flatten)]
+    pair: JsonPair,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ttl_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Exported {
+    pub(crate) keys: u64,
+    pub(crate) leased_keys: u64,
+}
+
+/// Writes the keys that begin with `prefix`, in the order of their last changes.
+pub(crate) fn write(
+    snapshot: Snapshot,
+    prefix: &[u8],
+    out: &mut impl Write,
+) -> io::Result<Exported> {
+    let current = Current::find(snapshot, || !signals::is_stopping()).map_err(io::Error::other)?;
+    let current = current.ok_or(io::ErrorKind::Interrupted)?;
+    let leases = current.leases();
+
+    let mut exported = Exported::default();
+    for pairs in current.pairs() {
+        signals::check().map_err(|it| io::Error::other(it.text))?;
+
+        for pair in pairs.map_err(io::Error::other)?.iter().filter(|it| it.key.starts_with(prefix))
+        {
+            let place = pair.lease.and_then(|id| leases.binary_search_by_key(&id, |it| it.0).ok());
+            let record = Record {
+                pair: JsonPair::new(&pair.key, Some(&pair.value)),
+                lease: pair.lease.map(|id| id.to_string()),
+                lease_ttl_ms: place.map(|place| leases[place].1),
+            };
+            serde_json::to_writer(&mut *out, &record)?;
+            out.write_all(b"\n")?;
+
+            exported.keys += 1;
+            exported.leased_keys += u64::from(pair.lease.is_some());
+        }
+    }
+    Ok(exported)
+}
