@@ -125,7 +125,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The continuous backup of {{ $labels.job }} is older than backup-max-age."
-          description: Start `kv-backup run`, or read its log. If the cluster needs no such backup, run `kv-cli config set backup-max-age default`.
+          description: Run `kv-cli doctor` for the cause, and read the log of `kv-backup run`. If the cluster needs no such backup, run `kv-cli config set backup-max-age default`.
       - alert: QuorateConnectionsNearLimit
         expr: sum without (protocol) (kv_client_connections) / kv_client_connections_limit > 0.9
         for: 5m

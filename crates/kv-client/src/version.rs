@@ -4,6 +4,7 @@
 use kv_proto::auth::AuthCall;
 use kv_proto::keyring::KeyringCall;
 use kv_proto::levels::PROOF_LEVEL;
+use kv_proto::log_feed::PROBLEM_SINCE_VERSION;
 use kv_proto::{AdminCall, ClusterCommand, Feature, LeaseQuery, LogCommand, Rpc, RpcError, Write};
 
 /// The first protocol version with more than puts, deletes, compactions and ranges.
@@ -28,6 +29,9 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
             Feature::Other
         }
         Rpc::Log(_) if version < CERTIFICATES_SINCE_VERSION => Feature::Other,
+        Rpc::Log(call) if version < PROBLEM_SINCE_VERSION && call.problem.is_some() => {
+            Feature::Other
+        }
         Rpc::Auth(_) if version < USERS_SINCE_VERSION => Feature::Users,
         Rpc::Write(bytes)
             if version < USERS_SINCE_VERSION

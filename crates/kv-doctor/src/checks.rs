@@ -9,6 +9,7 @@ use kv_client::kv_proto::Setting;
 use kv_client::kv_proto::certificates::{RENEWAL_WARNING_SECONDS, ROTATION_WARNING_SECONDS};
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 
+use crate::backup;
 use crate::finding::Finding;
 use crate::metrics::Metrics;
 use crate::observation::{Details, Observation};
@@ -61,7 +62,7 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
     }
     examine_settings(details, &mut findings);
     examine_issued_certificates(details, &mut findings);
-    findings.extend(stale_backup(details));
+    findings.extend(backup::failure(details));
     findings
 }
 
@@ -191,7 +192,8 @@ fn examine_capped_flags(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
 pub fn warnings(details: &[Details]) -> Vec<Finding> {
     let hidden_ports = details.iter().filter_map(loopback_name);
     let rejoins = details.iter().filter_map(recent_rejoin);
-    hidden_ports.chain(rejoins).chain(unprotected_ports(details)).collect()
+    let backup = backup::warning(details);
+    hidden_ports.chain(rejoins).chain(backup).chain(unprotected_ports(details)).collect()
 }
 
 fn loopback_name(node: &Details) -> Option<Finding> {
@@ -302,30 +304,6 @@ fn expires_in(days: f64) -> String {
     if days < 0.0 { "has expired".into() } else { format!("expires in {days:.1} days") }
 }
 
-/// Believes the node with the latest report: the archiver may be unable to reach another one.
-fn stale_backup(details: &[Details]) -> Option<Finding> {
-    let nodes = details.iter().filter_map(|it| {
-        let metrics = it.metrics.as_ref()?;
-        let age = metrics.number("kv_backup_age_seconds");
-        Some((age, metrics.number("kv_backup_stale")? > 0.0))
-    });
-    let reported = nodes.clone().filter_map(|(age, is_stale)| Some((age?, is_stale)));
-    let problem = match reported.min_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((age, true)) if age < 120.0 => format!("its newest moment is {age} s old"),
-        Some((age, true)) => format!("its newest moment is {:.0} min old", age / 60.0),
-        None if nodes.clone().any(|(_, is_stale)| is_stale) => {
-            "no archiver has reported a restorable moment".to_owned()
-        }
-        _ => return None,
-    };
-    Some(Finding::new(
-        None,
-        format!("the continuous backup is stale: {problem}"),
-        "start 'kv-backup run', or see its log; if the cluster needs no such backup, run 'kv-cli \
-         config set backup-max-age default'",
-    ))
-}
-
 fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
     let id = Some(details.id);
     if let Some(offset) = details.clock
@@ -407,24 +385,6 @@ mod tests {
         assert!(warning_after(0).unwrap().ends_with("directory 0 min ago"));
         assert!(warning_after(23 * 60).unwrap().ends_with("directory 23 h ago"));
         assert_eq!(warning_after(24 * 60), None);
-    }
-
-    #[test]
-    fn a_backup_is_stale_by_the_latest_report_and_a_restart_does_not_hide_that() {
-        let problem = |nodes: &[&str]| {
-            let node =
-                |text| Details { metrics: Some(Metrics::new(text, None)), ..Details::default() };
-            let nodes: Vec<_> = nodes.iter().copied().map(node).collect();
-            stale_backup(&nodes).map(|it| it.problem).unwrap_or_default()
-        };
-        let (restarted, waiting) = ("kv_backup_stale 0", "kv_backup_stale 1");
-        let fresh = "kv_backup_stale 0\nkv_backup_age_seconds 2";
-        let old = "kv_backup_stale 1\nkv_backup_age_seconds 900";
-        for healthy in [&[""][..], &[restarted], &[old, fresh, waiting]] {
-            assert_eq!(problem(healthy), "");
-        }
-        assert!(problem(&[restarted, old]).ends_with("is 15 min old"));
-        assert!(problem(&[restarted, waiting]).ends_with("has reported a restorable moment"));
     }
 
     #[test]

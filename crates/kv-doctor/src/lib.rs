@@ -4,6 +4,7 @@
 //! whether the cluster serves requests now, and [`diagnose`] adds the risks that `doctor` reports.
 //! Nothing here opens a connection.
 
+mod backup;
 mod checks;
 mod finding;
 mod metrics;

@@ -445,8 +445,15 @@ impl Page<'_> {
         let Some(backup) = report.backup else { return Ok(()) };
         let help = "Whether the continuous backup lags by more than backup-max-age";
         self.gauge(&["kv_backup_stale"], help, backup.is_stale.into())?;
+
+        if let Some(problem) = backup.problem {
+            let help = "The failing task that kv-backup has last reported, with the cause";
+            let labels = [("task", problem.task.name()), ("cause", problem.cause.name())];
+            self.labelled(Gauge, "kv_backup_problem", help, once((labels, 1)))?;
+        }
+
         let Some(age) = backup.age else { return Ok(()) };
-        let help = "The age of the newest moment that the continuous backup can restore";
+        let help = "The age of the newest restorable moment that a healthy kv-backup has reported";
         self.gauge(&["kv_backup_age_seconds"], help, age.as_secs())
     }
 

@@ -11,6 +11,7 @@ use kv_gateway::{
 };
 
 use kv_node::replica::BackupHealth;
+use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, ProblemCause};
 
 use crate::client::{healthy, serve};
 use crate::text_format::Page;
@@ -122,7 +123,8 @@ fn complete_report() -> Report {
     report.ports =
         vec![PortReport { expires_at_unix_seconds, has_invalid_files, ..PortReport::default() }];
     (report.authority_expires_at, report.user_certificate_expires_at) = (Some(1), Some(1));
-    report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false });
+    let problem = Some(ArchiveProblem::new(ArchiveTask::Upload, ProblemCause::Full));
+    report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false, problem });
     report
 }
 

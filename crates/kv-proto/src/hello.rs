@@ -22,7 +22,7 @@ use crate::limits::Limits;
 /// | 5 | write IDs, leases, watches, imports, filters and administrative requests |
 /// | 6 | typed errors, forwarding, health, expiries, users, and the timeline in the handshake |
 /// | 7 | listing and revoking certificates, reads of the log, and reports of activity and trends |
-/// | 8 | frames above the limits of the handshake, because settings can change those |
+/// | 8 | frames above the limits of the handshake, and the problems of an archiver |
 ///
 /// A client never receives a response that its version does not define.
 pub const PROTOCOL_VERSION: u16 = 8;

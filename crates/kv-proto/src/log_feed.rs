@@ -9,6 +9,9 @@ use crate::error::RpcError;
 use crate::range::Consistency;
 use crate::reply::StateDigest;
 
+/// The first protocol version with [`LogCall::problem`].
+pub const PROBLEM_SINCE_VERSION: u16 = 8;
+
 /// Requests entries that a node has applied. It requires the role `root`. The order of the fields
 /// is the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +25,10 @@ pub struct LogCall {
     pub consistency: Consistency,
     /// The progress of the caller's archive, for the node's log retention and metrics.
     pub archived: Option<Archived>,
+    /// What fails in the caller's archive, for the node's metrics. A call with a problem is a
+    /// separate kind of request, which needs [`PROBLEM_SINCE_VERSION`].
+    #[serde(skip)]
+    pub problem: Option<ArchiveProblem>,
 }
 
 /// How far an archive reaches. The order of the fields is the wire format.
@@ -32,8 +39,103 @@ pub struct Archived {
     pub index: u64,
     /// How long ago its newest state was that of the cluster, in milliseconds.
     pub age_millis: u64,
-    /// False until it has a full backup to begin with.
+    /// False until it has a full backup to begin with, and while a task of its archiver fails.
     pub is_restorable: bool,
+}
+
+/// A task of an archiver that fails. The order of the fields is the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ArchiveProblem {
+    /// What fails.
+    pub task: ArchiveTask,
+    /// Why the task fails.
+    pub cause: ProblemCause,
+}
+
+impl ArchiveProblem {
+    /// Creates a problem.
+    pub const fn new(task: ArchiveTask, cause: ProblemCause) -> Self {
+        Self { task, cause }
+    }
+}
+
+/// A part of an archiver's work. The order of the variants is the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ArchiveTask {
+    /// Finding out where the archive ends.
+    Open,
+    /// Reading the cluster's log.
+    Follow,
+    /// Uploading log entries.
+    Upload,
+    /// Reading back what a restore needs.
+    Read,
+    /// Taking a full backup.
+    FullBackup,
+    /// Deleting old objects.
+    Prune,
+    /// Applying a shorter retention. A problem with this task does not make a backup stale.
+    Retention,
+}
+
+impl ArchiveTask {
+    /// Returns the value of the label `task` in the metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Follow => "follow",
+            Self::Upload => "upload",
+            Self::Read => "read",
+            Self::FullBackup => "full_backup",
+            Self::Prune => "prune",
+            Self::Retention => "retention",
+        }
+    }
+}
+
+/// Why an [`ArchiveTask`] fails. The order of the variants is the wire format.
+///
+/// This is not the storage's own message, which can quote credentials: metrics need no login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ProblemCause {
+    /// Only the archiver's log has the cause.
+    Other,
+    /// The storage does not respond.
+    Unreachable,
+    /// The bucket or the directory does not exist.
+    NotFound,
+    /// The bucket is in another region.
+    Region,
+    /// The session token is invalid or has expired.
+    Token,
+    /// The credentials are wrong, or lack a permission.
+    Denied,
+    /// The storage is full.
+    Full,
+    /// An object is damaged, missing or in cold storage.
+    Damaged,
+    /// The operator has not confirmed the change.
+    Unconfirmed,
+}
+
+impl ProblemCause {
+    /// Returns the value of the label `cause` in the metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Other => "other",
+            Self::Unreachable => "unreachable",
+            Self::NotFound => "not_found",
+            Self::Region => "region",
+            Self::Token => "token",
+            Self::Denied => "denied",
+            Self::Full => "full",
+            Self::Damaged => "damaged",
+            Self::Unconfirmed => "unconfirmed",
+        }
+    }
 }
 
 /// The reply to a [`LogCall`]. The order of the fields is the wire format.

@@ -9,7 +9,7 @@ use crate::auth::AuthCall;
 pub use crate::compat::messages::request::*;
 use crate::error::RpcError;
 use crate::lease::LeaseQuery;
-use crate::log_feed::LogCall;
+use crate::log_feed::{ArchiveProblem, LogCall};
 use crate::range::{Consistency, Range, RangeOptions};
 use crate::transaction::{Filters, Query};
 use crate::watch::{Watch, WatchOptions};
@@ -159,6 +159,8 @@ enum ExtendedKind {
     Auth(AuthCall),
     /// Raw bytes: none.
     Log(LogCall),
+    /// Raw bytes: none.
+    LogWithProblem(LogCall, ArchiveProblem),
 }
 
 impl Rpc<'_> {
@@ -203,7 +205,10 @@ impl Rpc<'_> {
             Self::EndWatch => (ExtendedKind::EndWatch, [&[], &[]]),
             Self::Admin(call) => (ExtendedKind::Admin(*call), [&[], &[]]),
             Self::Auth(call) => (ExtendedKind::Auth((**call).clone()), [&[], &[]]),
-            Self::Log(call) => (ExtendedKind::Log(**call), [&[], &[]]),
+            Self::Log(call) => match call.problem {
+                Some(problem) => (ExtendedKind::LogWithProblem(**call, problem), [&[], &[]]),
+                None => (ExtendedKind::Log(**call), [&[], &[]]),
+            },
             Self::Trace(command) => (ExtendedKind::Trace, [command, &[]]),
             Self::Forward(Forward { caller, request }) => {
                 (ExtendedKind::Forward { caller_bytes: length(caller) }, [caller, request])
@@ -274,6 +279,9 @@ fn decode_extended(kind: ExtendedKind, raw: &[u8]) -> Result<Rpc<'_>, RpcError> 
         }
         (ExtendedKind::Auth(call), []) => Rpc::Auth(Box::new(call)),
         (ExtendedKind::Log(call), []) => Rpc::Log(Box::new(call)),
+        (ExtendedKind::LogWithProblem(call, problem), []) => {
+            Rpc::Log(Box::new(LogCall { problem: Some(problem), ..call }))
+        }
         (ExtendedKind::Lease(query), []) => Rpc::Lease(query),
         (ExtendedKind::WatchProgress, []) => Rpc::WatchProgress,
         (ExtendedKind::EndWatch, []) => Rpc::EndWatch,

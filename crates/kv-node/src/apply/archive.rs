@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kv_proto::log_feed::{Archived, EntryContent, LogCall, LogEntry, LogReply};
+use kv_proto::log_feed::{ArchiveProblem, Archived, EntryContent, LogCall, LogEntry, LogReply};
 use kv_proto::{Header, RpcError, RpcReply, StateDigest};
 use raft_core::{Entries, Index, Payload, Time};
 
@@ -27,6 +27,8 @@ pub(super) struct ArchiveProgress {
     /// The last report, and the last one of a restorable archive, each with its arrival.
     last: Option<(Archived, Time)>,
     restorable: Option<(Archived, Time)>,
+    /// Outlasts an archiver that has exited because of the problem.
+    problem: Option<ArchiveProblem>,
     /// The free disk space since the archive has last advanced, at its highest.
     most_free_bytes: u64,
     audited: VecDeque<u64>,
@@ -40,6 +42,13 @@ impl ArchiveProgress {
         let since = self.configured.map_or(now, |(_, since)| since);
         let max_age = Duration::from_millis(max_age_millis);
         self.configured = (max_age_millis > 0).then_some((max_age, since));
+    }
+
+    pub(super) fn note_problem(&mut self, call: &LogCall) {
+        // A plain read of the log says nothing about the archive.
+        if call.problem.is_some() || call.archived.is_some() {
+            self.problem = call.problem;
+        }
     }
 
     pub(super) fn note(&mut self, now: Time, report: Archived) {
@@ -72,7 +81,8 @@ impl ArchiveProgress {
     pub(super) fn health(&self, now: Time) -> Option<BackupHealth> {
         let (max_age, since) = self.configured?;
         let age = self.restorable.map(|report| age(report, now));
-        Some(BackupHealth { age, is_stale: age.unwrap_or(now.since(since)) > max_age })
+        let is_stale = age.unwrap_or(now.since(since)) > max_age;
+        Some(BackupHealth { age, is_stale, problem: self.problem })
     }
 
     /// Returns true for the first read of a connection. An archiver reads several times a second.

@@ -98,6 +98,7 @@ impl<H: Host> Applier<H> {
                 return self.spawn(Task::Backup(task));
             }
             Query::Log(call) => {
+                self.archive.note_problem(&call);
                 if let Some(report) = call.archived {
                     let now = self.shared.clock.now();
                     self.archive.note(now, report);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kv_proto::admin::{Health, ReportTopic};
 use kv_proto::audit::{AuditFilter, AuditQuery};
 use kv_proto::auth::AuthCall;
-use kv_proto::log_feed::LogCall;
+use kv_proto::log_feed::{ArchiveProblem, LogCall};
 use kv_proto::{
     AdminCall, BackupRequest, Consistency, Difference, LeaseId, LeaseQuery, MemberRecords,
     Principal, Source, StatusReply,
@@ -163,6 +163,8 @@ pub struct BackupHealth {
     pub age: Option<std::time::Duration>,
     /// That age exceeds `backup-max-age`, or the node has waited for a report for that long.
     pub is_stale: bool,
+    /// The problem in the last report of an archiver.
+    pub problem: Option<ArchiveProblem>,
 }
 
 /// The state of a node between two entries.
