@@ -3,15 +3,15 @@
 //! Objects are created with one conditional request each, and never changed. None is larger than a
 //! few MiB, so there are no multipart uploads, with their limits and their leftovers.
 
-use std::error::Error as _;
 use std::path::{Path as FilePath, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use futures_lite::{StreamExt, stream};
-use kv_client::kv_proto::ExitCode;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use kv_client::kv_proto::log_feed::ProblemCause;
+use log::warn;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
@@ -21,6 +21,8 @@ use object_store::{
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
 
+use super::ownership;
+use super::storage_error::{causes, demands_checksum, explain};
 use crate::failure::Failure;
 
 /// How long the storage may be silent, including the retries of the library.
@@ -29,13 +31,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// An upload that is slower than this, after [`TIMEOUT`], is started again.
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
-/// All objects are in this directory of the URL. The library cannot list a directory that has a
+/// All backups are in this directory of the URL. The library cannot list a directory that has a
 /// name with a control character, so whatever else is at the URL must not be listed.
 const DIRECTORY: &str = "series";
-
-/// How file systems and S3 servers say that they are full.
-const FULL: [&str; 4] = ["No space left", "quota exceeded", "StorageFull", "QuotaExceeded"];
-const WHEN_FULL: &str = "; add space, or run 'kv-backup prune' with a shorter --keep";
 
 /// Where an archive is.
 #[derive(Clone, Debug, clap::Args)]
@@ -63,8 +61,23 @@ pub(crate) struct Storage {
     url: String,
     store: Arc<dyn ObjectStore>,
     prefix: Path,
-    is_directory: bool,
+    place: Arc<Place>,
     runtime: Arc<Runtime>,
+}
+
+#[derive(Debug)]
+enum Place {
+    Directory(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+#[derive(Debug)]
+struct Bucket {
+    builder: AmazonS3Builder,
+    prefix: Path,
+    /// The client for uploads, once the server has demanded checksums, as it does for Object Lock.
+    /// Checksums are not the default, because not every server accepts their header.
+    with_checksums: OnceLock<AmazonS3>,
 }
 
 /// An object in a listing.
@@ -76,27 +89,46 @@ pub(crate) struct Listed {
 }
 
 impl Location {
-    /// Opens the storage. `creates` allows creating a directory.
-    pub(crate) fn open(&self, creates: bool) -> Result<Storage, Failure> {
-        let url = self.url.trim();
-        let (store, prefix) = match url.split_once("://") {
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => self.bucket(rest)?,
-            Some(("file", path)) if path.starts_with('/') => directory(path.as_ref(), creates)?,
-            // A typo must not put the backups into a local directory named "s3:".
-            None if !url.is_empty() && !url.to_lowercase().starts_with("s3:") => {
-                directory(url.as_ref(), creates)?
-            }
-            _ => {
-                return Err(Failure::usage(
-                    "expected a directory, file:///DIRECTORY or s3://BUCKET/PREFIX; the address of \
-                     an S3 server belongs in --s3-endpoint",
-                ));
-            }
-        };
-        Storage::new(url, store, prefix.join(DIRECTORY))
+    /// Checks the options, without any access to the storage.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        self.place().map(drop)
     }
 
-    fn bucket(&self, rest: &str) -> Result<(Arc<dyn ObjectStore>, Path), Failure> {
+    /// Opens the storage. `creates` allows creating a directory.
+    pub(crate) fn open(&self, creates: bool) -> Result<Storage, Failure> {
+        let place = self.place()?;
+        if let Place::Directory(path) = &place {
+            prepare_directory(path, creates)?;
+        }
+        Storage::new(self.url.trim(), place)
+    }
+
+    fn place(&self) -> Result<Place, Failure> {
+        let url = self.url.trim();
+        match url.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
+                let variables = env::vars_os().filter_map(|(name, value)| {
+                    Some((name.into_string().ok()?, value.into_string().ok()?))
+                });
+                self.bucket(rest, variables)
+            }
+            Some(("file", path)) if path.starts_with('/') => Ok(Place::Directory(path.into())),
+            // A typo must not put the backups into a local directory named "s3:".
+            None if !url.is_empty() && !url.to_lowercase().starts_with("s3:") => {
+                Ok(Place::Directory(url.into()))
+            }
+            _ => Err(Failure::usage(
+                "expected a directory, file:///DIRECTORY or s3://BUCKET/PREFIX; the address of an \
+                 S3 server belongs in --s3-endpoint",
+            )),
+        }
+    }
+
+    fn bucket(
+        &self,
+        rest: &str,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<Place, Failure> {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_valid = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
         if bucket.is_empty() || !bucket.chars().all(is_valid) || prefix.contains('?') {
@@ -107,13 +139,8 @@ impl Location {
             ));
         }
         let prefix = Path::parse(prefix).map_err(|why| Failure::usage(why.to_string()))?;
-        let builder = self.configure(env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        }))?;
-        let store = builder.with_bucket_name(bucket).build();
-        let store =
-            store.map_err(|why| Failure::usage(format!("cannot use S3: {}", causes(&why))))?;
-        Ok((Arc::new(store), prefix))
+        let builder = self.configure(variables)?.with_bucket_name(bucket);
+        Ok(Place::Bucket(Box::new(Bucket { builder, prefix, with_checksums: OnceLock::new() })))
     }
 
     fn configure(
@@ -171,27 +198,118 @@ impl Location {
     }
 }
 
-fn directory(path: &FilePath, creates: bool) -> Result<(Arc<dyn ObjectStore>, Path), Failure> {
-    let failed = |why: String| Failure::usage(format!("cannot use {}: {why}", path.display()));
+fn prepare_directory(path: &FilePath, creates: bool) -> Result<(), Failure> {
+    let failed = |why: io::Error| {
+        let cause = match why.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                ProblemCause::Denied
+            }
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => ProblemCause::NotFound,
+            io::ErrorKind::StorageFull => ProblemCause::Full,
+            _ => ProblemCause::Other,
+        };
+        Failure::usage(format!("cannot use {}: {why}", path.display())).because(cause)
+    };
+
     if creates && !path.exists() {
         let new = path.ancestors().take_while(|it| !it.exists() && !it.as_os_str().is_empty());
         let new: Vec<PathBuf> = new.map(Into::into).collect();
         let synced =
             fs::create_dir_all(path).and_then(|()| new.iter().try_for_each(durable_fs::sync_name));
-        synced.map_err(|why| failed(why.to_string()))?;
+        synced.map_err(failed)?;
     }
-    fs::read_dir(path).map_err(|why| failed(why.to_string()))?;
-    let store = LocalFileSystem::new_with_prefix(path).map_err(|why| failed(why.to_string()))?;
-    Ok((Arc::new(store.with_fsync(true).with_automatic_cleanup(true)), Path::default()))
+    fs::read_dir(path).map(drop).map_err(failed)
+}
+
+impl Place {
+    fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+        Ok(match self {
+            Self::Directory(path) => {
+                let store = LocalFileSystem::new_with_prefix(path)?;
+                Arc::new(store.with_fsync(true).with_automatic_cleanup(true))
+            }
+            Self::Bucket(bucket) => Arc::new(bucket.builder.clone().build()?),
+        })
+    }
+
+    /// Returns the path of a directory directly below the URL.
+    fn prefix(&self, directory: &str) -> Path {
+        match self {
+            Self::Directory(_) => directory.into(),
+            Self::Bucket(bucket) => bucket.prefix.clone().join(directory),
+        }
+    }
+}
+
+impl Bucket {
+    /// As [`put_new`], and with a checksum if the server demands one.
+    async fn put(
+        &self,
+        plain: &dyn ObjectStore,
+        path: &Path,
+        content: &PutPayload,
+    ) -> Result<bool, Error> {
+        if let Some(store) = self.with_checksums.get() {
+            return put_new(store, path, content).await;
+        }
+
+        match put_new(plain, path, content).await {
+            Err(error) if demands_checksum(&error) => {
+                let store =
+                    self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build()?;
+                put_new(self.with_checksums.get_or_init(|| store), path, content).await
+            }
+            result => result,
+        }
+    }
+}
+
+/// Creates an object. Returns false if it exists.
+async fn put_new(
+    store: &dyn ObjectStore,
+    path: &Path,
+    content: &PutPayload,
+) -> Result<bool, Error> {
+    match store.put_opts(path, content.clone(), PutMode::Create.into()).await {
+        Ok(_) => Ok(true),
+        Err(Error::AlreadyExists { .. }) => Ok(false),
+        // With AWS_CONDITIONAL_PUT=disabled.
+        Err(Error::NotImplemented { .. }) => store.put(path, content.clone()).await.map(|_| true),
+        Err(error) => Err(error),
+    }
+}
+
+/// A failure is only a warning: an archiver that runs as root in a container may lack `CAP_CHOWN`.
+fn give_to_owner(top: &FilePath, path: &Path) {
+    static WARNING: Once = Once::new();
+
+    if let Err(why) = ownership::hand_over(top, path.as_ref(), &top.join(DIRECTORY)) {
+        WARNING.call_once(|| {
+            warn!(
+                "new files in {} belong to root: {why}; if the archiver runs as another user, run \
+                 'chown -R' for that user",
+                top.display()
+            );
+        });
+    }
 }
 
 impl Storage {
-    fn new(url: &str, store: Arc<dyn ObjectStore>, prefix: Path) -> Result<Self, Failure> {
+    fn new(url: &str, place: Place) -> Result<Self, Failure> {
+        let store = place.store();
+        let store =
+            store.map_err(|why| Failure::usage(format!("cannot use {url}: {}", causes(&why))))?;
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime =
             runtime.map_err(|why| Failure::unavailable(format!("cannot start a thread: {why}")))?;
-        let is_directory = !url.to_lowercase().starts_with("s3:");
-        Ok(Self { url: url.into(), store, prefix, is_directory, runtime: Arc::new(runtime) })
+
+        let prefix = place.prefix(DIRECTORY);
+        Ok(Self { url: url.into(), store, prefix, place: place.into(), runtime: runtime.into() })
+    }
+
+    /// Returns the storage of another directory at the same URL.
+    pub(crate) fn sibling(&self, directory: &str) -> Self {
+        Self { prefix: self.place.prefix(directory), ..self.clone() }
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -221,7 +339,9 @@ impl Storage {
         match is_rejected() {
             Ok(false) => is_rejected(),
             // A directory always does, and one that is full must not hide its series.
-            Err(failure) if is_full(&failure) && self.is_directory => Ok(true),
+            Err(failure) if is_full(&failure) && matches!(*self.place, Place::Directory(_)) => {
+                Ok(true)
+            }
             result => result,
         }
     }
@@ -229,19 +349,21 @@ impl Storage {
     fn put(&self, name: &str, content: &PutPayload) -> Result<bool, Failure> {
         let path = self.path(name)?;
         let upload = Duration::from_secs(content.content_length() as u64 / MIN_BYTES_PER_SECOND);
-        let put = async {
-            let result = self.store.put_opts(&path, content.clone(), PutMode::Create.into()).await;
-            match result {
-                Ok(_) => Ok(true),
-                Err(Error::AlreadyExists { .. }) => Ok(false),
-                // With AWS_CONDITIONAL_PUT=disabled.
-                Err(Error::NotImplemented { .. }) => {
-                    self.store.put(&path, content.clone()).await.map(|_| true)
-                }
-                Err(error) => Err(error),
+        let limit = TIMEOUT + upload;
+
+        match &*self.place {
+            Place::Bucket(bucket) => {
+                self.wait("write to", limit, bucket.put(&*self.store, &path, content))
             }
-        };
-        self.wait("write to", TIMEOUT + upload, put)
+            Place::Directory(top) => {
+                let is_created =
+                    self.wait("write to", limit, put_new(&*self.store, &path, content))?;
+                if is_created {
+                    give_to_owner(top, &path);
+                }
+                Ok(is_created)
+            }
+        }
     }
 
     /// Returns an object, or its first `max_bytes`. `None` if it does not exist.
@@ -345,60 +467,28 @@ impl Storage {
         limit: Duration,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
-        let (code, why) = match self.runtime.block_on(async { timeout(limit, request).await }) {
+        let failure = match self.runtime.block_on(async { timeout(limit, request).await }) {
             Ok(Ok(result)) => return Ok(result),
             Ok(Err(error)) => explain(&error),
-            Err(_) => (ExitCode::Unavailable, format!("no response in {} s", limit.as_secs())),
+            Err(_) => Failure::unavailable(format!("no response in {} s", limit.as_secs()))
+                .because(ProblemCause::Unreachable),
         };
-        Err(Failure::new(code, format!("cannot {verb} {}: {why}", self.url)))
+        Err(Failure { text: format!("cannot {verb} {}: {failure}", self.url), ..failure })
     }
 }
 
 pub(crate) fn is_full(failure: &Failure) -> bool {
-    failure.text.ends_with(WHEN_FULL)
-}
-
-/// The library has no types for the errors of a listing, so this looks for the codes of S3.
-fn explain(error: &Error) -> (ExitCode, String) {
-    let text = causes(error);
-    let s3_code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
-    let (code, remedy) = match (s3_code.map(|(code, _)| code), error) {
-        (Some("NoSuchBucket"), _) => return (ExitCode::Usage, "the bucket does not exist".into()),
-        (Some(name @ ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AccessDenied")), _) => {
-            let remedy = "check the credentials, and their permissions for the bucket";
-            return (ExitCode::NotPermitted, format!("{name}: {remedy}"));
-        }
-        (Some("NotImplemented"), _) => {
-            (ExitCode::Usage, "; without conditional writes, set AWS_CONDITIONAL_PUT=disabled")
-        }
-        (_, Error::InvalidPath { .. }) => (ExitCode::Usage, "; remove or rename that object"),
-        (_, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
-            (ExitCode::NotPermitted, "")
-        }
-        _ if FULL.iter().any(|it| text.contains(it)) => (ExitCode::Unavailable, WHEN_FULL),
-        _ if text.contains("Permission denied") => (ExitCode::NotPermitted, ""),
-        _ => (ExitCode::Unavailable, ""),
-    };
-    (code, format!("{}{remedy}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
-}
-
-/// Returns an error with those of its causes that it does not quote, such as a refused connection.
-fn causes(error: &Error) -> String {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |&it| it.source()) {
-        let cause = cause.to_string();
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
+    failure.cause == ProblemCause::Full
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
     use super::*;
 
-    fn location(url: &str) -> Location {
+    pub(crate) fn location(url: &str) -> Location {
         Location {
             url: url.into(),
             s3_endpoint: None,
@@ -409,6 +499,69 @@ mod tests {
 
     fn configure(variables: &[(&str, &str)]) -> Result<AmazonS3Builder, Failure> {
         location("s3://b").configure(variables.iter().map(|it| (it.0.into(), it.1.into())))
+    }
+
+    /// Returns a bucket on loopback. `respond` maps the head of a request to a status and a body.
+    /// For the status 0, the server closes the connection.
+    fn bucket(respond: impl Fn(&str) -> (u16, String) + Send + 'static) -> Storage {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                if let (status @ 1.., body) = respond(&head) {
+                    let headers = "etag: 1\r\nconnection: close";
+                    let _ = write!(stream, "HTTP/1.1 {status} \r\n{headers}\r\n\r\n{body}");
+                }
+            }
+        });
+
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "key"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_ENDPOINT_URL", &endpoint),
+            // This overrides a proxy in the environment.
+            ("AWS_PROXY_URL", &endpoint),
+        ];
+        let variables = variables.into_iter().map(|it| (it.0.into(), it.1.into()));
+        Storage::new("s3://b", location("s3://b").bucket("b", variables).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn each_mistake_in_the_options_of_a_bucket_has_its_cause() {
+        for (status, code, cause) in [
+            (400, "AuthorizationHeaderMalformed", ProblemCause::Region),
+            (301, "PermanentRedirect", ProblemCause::Region),
+            (400, "ExpiredToken", ProblemCause::Token),
+            (404, "NotFound", ProblemCause::NotFound),
+            (404, "NoSuchBucket", ProblemCause::NotFound),
+            (403, "AccessDenied", ProblemCause::Denied),
+            (0, "", ProblemCause::Unreachable),
+        ] {
+            let body = format!("<Error><Code>{code}</Code><Token-0>secret</Token-0></Error>");
+            let failure = bucket(move |_| (status, body.clone())).children("").unwrap_err();
+            assert_eq!(failure.cause, cause, "{failure}");
+            assert!(!failure.text.contains("secret"), "{failure}");
+        }
+    }
+
+    #[test]
+    fn uploads_have_checksums_from_the_moment_that_the_bucket_demands_them() {
+        let (sender, checksums) = crossbeam_channel::unbounded();
+        let storage = bucket(move |head| {
+            let has_checksum = head.contains("x-amz-checksum-sha256: ");
+            sender.send(has_checksum).unwrap();
+            if has_checksum || head.contains("/unlocked") {
+                return (200, String::new());
+            }
+            (400, "<Code>InvalidRequest</Code><Message>needs Content-MD5</Message>".into())
+        });
+
+        for name in ["unlocked", "first", "second"] {
+            assert_eq!(storage.create(name, &PutPayload::new()), Ok(true));
+        }
+        assert_eq!(checksums.try_iter().collect::<Vec<_>>(), [false, false, true, true]);
     }
 
     #[test]
