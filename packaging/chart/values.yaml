@@ -48,7 +48,8 @@ backup:
   url: ""
   # Encrypt to these age public keys (age1...), separated by commas. See 'kv-backup keygen'.
   recipient: ""
-  # Delete what is needed only for moments older than this, such as 7d. The default keeps all.
+  # Delete what is needed only for moments older than this, such as 7d or 1month (1m is a minute).
+  # Set it in every new installation. The default keeps all, so that an upgrade deletes nothing.
   keep: ""
 
   # The URL of an S3-compatible server. The default is AWS.
