@@ -59,6 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags"]),
+    ("kv-undo", &["kv-proto", "flags"]),
     ("kv-doctor", &["kv-client", "flags"]),
     (
         "kv-console",
@@ -68,6 +69,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv-client",
             "kv-activity",
             "kv-doctor",
+            "kv-undo",
             "raft-core",
             "raft-node",
         ],
@@ -109,6 +111,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv-client",
             "kv-connect",
             "kv-doctor",
+            "kv-undo",
             "kv-store",
             "wire",
             "etcd-file",
