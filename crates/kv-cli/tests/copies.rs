@@ -58,7 +58,7 @@ fn undo_restores_a_lease_or_warns_that_it_is_gone() {
     let server = Cluster::in_process(1);
     let lease = put_leased(&server, "lock");
     run(&server, &["delete", "lock"]);
-    assert!(run(&server, &["undo", "lock"]).err.contains("has its earlier lease again"));
+    assert!(run(&server, &["undo", "lock"]).err.contains("gets its earlier lease again"));
     assert_eq!(parsed(&run(&server, &["export"]))["lease"], json!(lease));
     run(&server, &["lease", "revoke", &lease]);
     assert!(run(&server, &["undo", "lock"]).err.contains("without a lease"));

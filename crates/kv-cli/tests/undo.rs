@@ -1,10 +1,11 @@
 //! `undo` works whenever it is offered, and never reverts a part of a command in silence.
 
-use std::fs;
+use std::{fs, thread};
 
 use kv_client::Kv;
 
 use crate::desk::Desk;
+use crate::runs::parsed;
 
 /// Imports 250 right values under `app/`, and writes a file with wrong ones.
 fn desk() -> Desk {
@@ -252,7 +253,7 @@ fn an_undo_names_a_key_that_regains_a_lease() {
         desk.fails(
             &format!("kv del app/lock; kv undo {undo}"),
             0,
-            "app/lock has its earlier lease",
+            "app/lock gets its earlier lease",
         );
     }
 }
@@ -269,4 +270,61 @@ fn a_write_between_two_reverted_revisions_stays() {
     let desk = Desk::new();
     desk.sh("for v in 2 3 4 5; do kv put k $v; done; kv undo k --prefix --revision 3-3,5-5");
     desk.expect("kv get k", "4\n");
+}
+
+#[test]
+fn a_dry_run_lists_what_the_undo_does_and_writes_nothing() {
+    let desk = Desk::new();
+    desk.sh("kv put a/edited 1; kv put a/gone 2; kv put a/edited 3; kv del a/gone; kv put a/new 4");
+
+    let run = desk.sh("kv undo a/ --prefix --revision 4 --dry-run");
+    assert_eq!(run.out, "restore\ta/edited\nrecreate\ta/gone\ndelete\ta/new\n");
+    assert!(run.err.contains("2 would be restored, 1 would be deleted"), "{run:?}");
+    desk.expect("kv undo a/new --dry-run", "delete\ta/new\n");
+    desk.fails("kv undo a/ --prefix --revision 2-2 --dry-run", 3, "later revisions");
+
+    let json = parsed(&desk.sh("kv undo a/edited --dry-run --output json"));
+    assert_eq!(json["changes"][0]["current"]["value"], "3");
+    assert_eq!(json["changes"][0]["restored"]["value"], "1");
+
+    desk.expect("kv undo a/ --prefix --revision 4", "back at revision 3: 2 restored, 1 deleted\n");
+}
+
+#[test]
+fn a_key_that_keeps_changing_is_named_and_can_be_skipped() {
+    let desk = desk();
+    desk.sh("kv import wrong.env --prefix app/");
+    let kv = Kv::new([&desk.server.client_address(1)]).unwrap();
+
+    thread::scope(|scope| {
+        let user = scope.spawn(|| {
+            // An attempt may fit between two writes.
+            let undo = |_| desk.sh("kv undo app/ --prefix --revision 5 --skip app/K1");
+            let stopped = (0..1000).map(undo).find(|run| run.code != 0).unwrap();
+            assert!(stopped.code == 3 && stopped.err.contains("changed 'app/it'"), "{stopped:?}");
+            assert_eq!(desk.follow(&stopped, "to skip").code, 0);
+        });
+        while !user.is_finished() {
+            kv.put("app/it's", "alive").unwrap();
+        }
+    });
+
+    desk.expect(&format!("{WRONG}; kv get app/K1"), "1\nwrong\n");
+    desk.fails("kv undo app/ --prefix --skip K1", 2, "lacks the prefix");
+}
+
+#[test]
+fn an_undo_warns_about_the_objects_of_kubernetes_only() {
+    let desk = Desk::new();
+    desk.sh("kv put /registry/namespaces/shop x; kv del /registry/namespaces/shop");
+
+    for words in
+        ["namespaces/shop --dry-run", " --prefix --dry-run", "namespaces/shop", " --prefix"]
+    {
+        let run = desk.sh(&format!("kv undo /registry/{words}"));
+        assert!(run.code == 0 && run.err.contains("shop belongs to Kubernetes"), "{run:?}");
+    }
+
+    let run = desk.sh("kv put /registry/billing/1 host; kv undo /registry/billing/1");
+    assert!(run.code == 0 && !run.err.contains("Kubernetes"), "{run:?}");
 }

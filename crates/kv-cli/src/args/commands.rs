@@ -11,12 +11,12 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::whole;
 use kv_client::kv_proto::{LeaseId, Setting};
 use kv_connect::{COMMON, duration};
+use kv_undo::Revisions;
 
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
 use crate::args::bench::BenchArgs;
 use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
-use crate::args::revisions::Revisions;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::since::Since;
 use crate::args::{groups, habits, hints};
@@ -129,6 +129,11 @@ pub(crate) enum Action {
     },
     /// Diagnose cluster, clock and disk problems
     Doctor,
+    /// Open the web console with this client's credentials
+    ///
+    /// Serves the console on 127.0.0.1 until Ctrl-C, and prints its URL. The browser needs no
+    /// certificate and no password. Keep the URL private: its random token gives your permissions.
+    Console(crate::console::ConsoleArgs),
     /// Show the busiest keys, prefixes and clients
     ///
     /// Every node keeps a sample of its requests, so the figures of a busy cluster are estimates. A
@@ -461,11 +466,11 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Restore the value that KEY had before revision N. With --prefix, ranges such as 7-9,12-12
-    /// revert only those revisions
+    /// Roll back to before revision N, which also reverts all later changes. With --prefix, ranges
+    /// such as 7-9,12-12 undo only those revisions
     #[arg(long, alias = "rev", value_name = "N")]
     pub(crate) revision: Option<Revisions>,
-    /// Restore the value that KEY had at TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
+    /// Roll back to TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
     #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
     #[arg(conflicts_with = "revision")]
     pub(crate) since: Option<Since>,
@@ -476,6 +481,12 @@ pub(crate) struct UndoArgs {
     /// revision has written again
     #[arg(long)]
     pub(crate) force: bool,
+    /// With --prefix, leave this key as it is. Can be repeated
+    #[arg(long, value_name = "KEY", requires = "prefix")]
+    pub(crate) skip: Vec<OsString>,
+    /// List what would be restored and deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// Arguments of `tree` and `du`.

@@ -55,13 +55,24 @@ impl Invocation {
         Self(words.join(" ") + " ")
     }
 
+    /// Returns the invocation after a session has switched to a context.
+    pub(crate) fn switched_to(&self, context: &str) -> Self {
+        if self.0.is_empty() {
+            return Self::default();
+        }
+        Self(format!("kv-cli --context {} ", escape::for_shell(context.as_bytes())))
+    }
+
+    /// Returns a key as one word of a command.
+    pub(crate) fn quote(&self, key: &[u8]) -> String {
+        let word = escape::for_shell(key);
+        // The prompt has escapes of its own.
+        if self.0.is_empty() && word.starts_with('$') { escape::cell(key) } else { word }
+    }
+
     /// Returns the command that reverts these revisions under a prefix.
     pub(crate) fn undo(&self, prefix: &[u8], revisions: impl Display) -> String {
-        let mut word = escape::for_shell(prefix);
-        // The prompt has escapes of its own.
-        if self.0.is_empty() && word.starts_with('$') {
-            word = escape::cell(prefix);
-        }
+        let word = self.quote(prefix);
         let dashes = if prefix.starts_with(b"-") { "-- " } else { "" };
         format!("{}undo --prefix --revision {revisions} {dashes}{word}", self.0)
     }

@@ -10,7 +10,6 @@ pub(crate) mod habits;
 pub(crate) mod hints;
 pub(crate) mod import;
 pub(crate) mod invocation;
-pub(crate) mod revisions;
 pub(crate) mod selection;
 pub(crate) mod since;
 pub(crate) mod top;

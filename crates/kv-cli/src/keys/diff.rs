@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kv_client::kv_proto::{KeyValue, Range, Revision};
 use kv_client::{Client, Kv, Pairs};
+use kv_undo::Difference;
 use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
 
@@ -22,18 +23,6 @@ const CONTEXT_LINES: usize = 3;
 
 /// After this time, the lines of a value are compared coarsely.
 const LINES_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A key that differs between two revisions.
-pub(super) struct Difference {
-    pub(super) before: Option<KeyValue>,
-    pub(super) after: Option<KeyValue>,
-}
-
-impl Difference {
-    pub(super) fn key(&self) -> &[u8] {
-        self.before.as_ref().or(self.after.as_ref()).map_or(&[], |pair| &pair.key)
-    }
-}
 
 /// Returns the keys with a prefix whose values differ between two revisions.
 pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) -> Differences {

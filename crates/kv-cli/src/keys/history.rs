@@ -2,18 +2,20 @@
 
 use std::collections::HashMap;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::slice;
 
 use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, Watch};
 use kv_client::{Client, Kv};
+use kv_undo::{Difference, History, Revisions};
 
+use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
-use crate::args::revisions::Revisions;
 use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
-use crate::keys::diff::Difference;
+use crate::keys::remote_history::RemoteHistory;
 use crate::keys::write::found;
-use crate::keys::{latest, moved, restore, retained};
+use crate::keys::{dry_run, latest, moved, restore, retained};
 use crate::output::events;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
@@ -63,14 +65,28 @@ fn value_before(key: &[u8], changed: Revision, kv: &Kv) -> Result<Option<KeyValu
     Ok(pair)
 }
 
+/// Lets a key return without its lease, which has expired.
+fn detach_lease(difference: &mut Difference, args: &UndoArgs) -> Result<(), Failure> {
+    let Some(pair) = &mut difference.before else { return Ok(()) };
+    if !args.force && kv_undo::is_lock(pair) {
+        let why = "it looks like a lock whose lease has ended, which nobody would ever release; \
+                   to restore it without a lease, add --force";
+        return Err(Failure::Comparison(why.into()));
+    }
+
+    pair.lease = None;
+    Ok(())
+}
+
 /// Runs `undo` for one key. Without `chosen` revisions, it reverts the latest change.
 pub(crate) fn undo(
-    key: &[u8],
-    (chosen, is_forced): (Option<&Revisions>, bool),
+    args: &UndoArgs,
+    chosen: Option<&Revisions>,
     kv: &Kv,
     (format, invocation): (Format, &Invocation),
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let key = args.key.as_bytes();
     let now = kv.get(key)?;
     let changed = match (chosen, &now) {
         (Some(Revisions::From(revision)), _) => *revision,
@@ -85,17 +101,18 @@ pub(crate) fn undo(
             None => return Err(Failure::NotFound),
         },
     };
+
+    let history = RemoteHistory(kv);
     let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
-    if !is_forced {
-        let reverted = (&[Range::key(key)][..], &Revisions::From(changed));
-        moved::expect_whole(
-            reverted,
-            slice::from_ref(&difference),
-            |other| other == key,
-            kv,
-            invocation,
-        )?;
+    if !args.force {
+        let revisions = Revisions::From(changed);
+        let steps = slice::from_ref(&difference);
+        let lost =
+            kv_undo::lost_moves(&history, &[Range::key(key)], &revisions, steps, |it| it == key)?;
+        moved::expect_none(&lost, &revisions, invocation)?;
     }
+
+    restore::warn_of_kubernetes(slice::from_ref(&difference));
     if difference.before.is_none() && difference.after.is_none() {
         output::warn(&format!(
             "nothing was changed: {} exists neither then nor now; for the keys that begin with it, \
@@ -103,20 +120,29 @@ pub(crate) fn undo(
             escape::abridged(key)
         ));
     }
+
+    if args.dry_run {
+        if let Some(lease) = difference.earlier_lease()
+            && !history.has_lease(lease)?
+        {
+            detach_lease(&mut difference, args)?;
+            output::warn(&format!(
+                "lease {lease} has expired or was revoked, so the key would have no lease"
+            ));
+        }
+        restore::warn_of_leases(slice::from_ref(&difference));
+        return written(dry_run::print(&[difference], format, out));
+    }
+
     let write = |it: &Difference| match it.key() {
         // The key exists neither then nor now.
         [] => kv.revision().map(Some),
         _ => kv.with(|client| restore::write(slice::from_ref(it), client)),
     };
-    let had_lease = difference.before.as_ref().and_then(|pair| pair.lease);
+    let had_lease = difference.earlier_lease();
     let (revision, lease) = match write(&difference) {
         Err(error) if is_lease_missing(&error) => {
-            if !is_forced && difference.before.as_ref().is_some_and(restore::is_lock) {
-                let why = "it looks like a lock whose lease has ended, which nobody would ever \
-                           release; to restore it without a lease, add --force";
-                return Err(Failure::Comparison(why.into()));
-            }
-            difference.before.iter_mut().for_each(|pair| pair.lease = None);
+            detach_lease(&mut difference, args)?;
             (write(&difference), None)
         }
         revision => (revision, had_lease),
@@ -124,6 +150,7 @@ pub(crate) fn undo(
     let Some(revision) = revision.map_err(Failure::Write)? else {
         return Err(Failure::Comparison(found(key, kv.get(key)?.as_ref())));
     };
+
     if chosen.is_none() {
         latest::warn_of_others(kv, changed, |other| other == key);
     }
@@ -135,6 +162,7 @@ pub(crate) fn undo(
              and stays until it is deleted"
         ));
     }
+
     // Describes what was done as a change.
     let (kind, value) = match &before {
         Some(pair) => (EventKind::Put, pair.value.clone()),

@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod copy;
 pub(crate) mod diff;
+mod dry_run;
 pub(crate) mod edit;
 pub(crate) mod history;
 mod latest;
@@ -10,6 +11,7 @@ mod moved;
 pub(crate) mod read;
 mod readable;
 pub(crate) mod receipt;
+mod remote_history;
 mod restore;
 pub(crate) mod retained;
 pub(crate) mod rollback;

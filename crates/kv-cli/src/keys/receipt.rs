@@ -2,9 +2,9 @@
 
 use kv_client::Kv;
 use kv_client::kv_proto::Revision;
+use kv_undo::Spans;
 
 use crate::args::invocation::Invocation;
-use crate::args::revisions::Spans;
 use crate::keys::{readable, retained};
 use crate::output;
 

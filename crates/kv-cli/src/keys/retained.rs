@@ -1,13 +1,10 @@
 //! The retained history of the store, and how far back it reaches.
 
-use std::ops::RangeInclusive;
-
-use kv_client::kv_proto::{self, Event, Range, Revision, Watch, WatchOptions};
+use kv_client::kv_proto::{self, Range, Revision};
 use kv_client::{Client, Error, Kv};
 
 use crate::args::since::Since;
 use crate::failure::Failure;
-use crate::interrupt;
 
 /// Returns the oldest revision that can be read. Unlike [`Kv::oldest_revision`], this needs no
 /// permission beyond the first key of `keys`.
@@ -20,30 +17,6 @@ pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
         Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
         Err(error) => Err(error.into()),
     }
-}
-
-/// Shows `visit` what these revisions have changed, one range of keys after another.
-pub(super) fn scan(
-    kv: &Kv,
-    ranges: &[Range],
-    revisions: RangeInclusive<Revision>,
-    options: WatchOptions,
-    mut visit: impl FnMut(Event),
-) -> Result<(), Failure> {
-    for range in ranges {
-        let mut watch = Watch::new(&*range.key, &*range.range_end);
-        watch.options = options;
-        for event in kv.changes(watch.from_revision(*revisions.start()))? {
-            let event = event?;
-            if interrupt::is_pending() {
-                return Err(Failure::Interrupted);
-            } else if !revisions.contains(&event.kv.mod_revision) {
-                break;
-            }
-            visit(event);
-        }
-    }
-    Ok(())
 }
 
 /// Returns the revision of `--since`. It may be compacted.

@@ -9,19 +9,21 @@ use kv_client::{BackupOptions, Client, Config, Kv};
 use kv_connect::password::LoginArgs;
 use kv_connect::tls::TlsArgs;
 use kv_connect::{ConnectArgs, Environment};
+use kv_undo::Revisions;
 
 use crate::args::commands::{
     Action, CertAction, CompactArgs, CopyArgs, Overrides, SnapshotAction, UndoArgs,
 };
+use crate::args::context::ContextAction;
 use crate::args::invocation::Invocation;
-use crate::args::revisions::Revisions;
 use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    alarm, certificate, demo, doctor, keyring, leader, members, refresh, settings, status, top,
-    trace,
+    alarm, certificate, demo, doctor, keyring, leader, listed, members, refresh, settings, status,
+    top, trace,
 };
+use crate::console;
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
@@ -37,12 +39,15 @@ pub(crate) struct Session {
     format: Format,
     environment: Environment,
     tls: TlsArgs,
-    /// The options that reach the cluster, and its name for the prompt.
     connect: ConnectArgs,
-    pub(crate) place: String,
+    /// The cluster's name for the prompt. It is `None` after a `context use` that has selected no
+    /// cluster, because the following commands are not meant for the previous one.
+    pub(crate) place: Option<String>,
     pub(crate) invocation: Invocation,
     /// The last output has no newline at its end.
     is_in_line: bool,
+    /// The only command needs no cluster.
+    is_offline: bool,
 }
 
 impl Session {
@@ -63,23 +68,60 @@ impl Session {
         let usage = Failure::Usage;
         let mut config =
             if is_offline { Config::default() } else { connect.config().map_err(usage)? };
-        let endpoints = connect.endpoints().map_err(usage)?;
         // These must neither prompt for a password nor fail for a login that has expired.
         if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
             config.credentials = connect.credentials().map_err(usage)?;
         }
-        let client = Client::with_config(endpoints, config)?;
+
+        let mut session = Self::with_config(connect, config, args.output, args.invocation.clone())?;
+        session.is_offline = is_offline || matches!(args.action, Some(Action::Logout));
+        Ok(session)
+    }
+
+    fn with_config(
+        connect: &ConnectArgs,
+        config: Config,
+        format: Format,
+        invocation: Invocation,
+    ) -> Result<Self, Failure> {
+        let usage = Failure::Usage;
+        let client = Client::with_config(connect.endpoints().map_err(usage)?, config)?;
         Ok(Self {
             client,
             login: connect.login.clone(),
-            format: args.output,
+            format,
             environment: connect.environment().map_err(usage)?,
             tls: connect.tls.clone(),
             connect: connect.clone(),
-            place: connect.place().map_err(usage)?,
-            invocation: args.invocation.clone(),
+            place: Some(connect.place().map_err(usage)?),
+            invocation,
             is_in_line: false,
+            is_offline: false,
         })
+    }
+
+    /// Runs `context use` at the prompt or in a script.
+    fn switch(&mut self, name: Option<String>, format: Format) -> Result<(), Failure> {
+        if name.is_some() || self.connect.context.is_some() {
+            self.place = None;
+        }
+
+        if let Some(name) = &name {
+            let connect = self.connect.switched_to(name).map_err(Failure::Usage)?;
+            let mut config = connect.config().map_err(Failure::Usage)?;
+            config.credentials = connect.credentials().map_err(Failure::Usage)?;
+            let invocation = self.invocation.switched_to(name);
+            *self = Self::with_config(&connect, config, self.format, invocation)?;
+        }
+
+        context::run(ContextAction::Use { name }, &self.connect, format, &mut io::stdout())
+    }
+
+    /// Warns if the credentials list too few nodes. `code` is the session's exit code.
+    pub(crate) fn check_endpoints(&self, code: u8) {
+        if !self.is_offline {
+            listed::check(&self.connect, &self.client, code);
+        }
     }
 
     /// Starts a new line on the terminal if the last output did not end with one, because the
@@ -98,6 +140,18 @@ impl Session {
         input: Input,
     ) -> Result<u8, Failure> {
         let format = overrides.output.unwrap_or(self.format);
+        match action {
+            Action::Context { action: ContextAction::Use { name } } => {
+                return self.switch(name, format).map(|()| 0);
+            }
+            Action::Context { action: ContextAction::List | ContextAction::Remove { .. } } => {}
+            _ if self.place.is_none() => {
+                let why = "the last 'context use' selected no cluster: run 'context use NAME'";
+                return Err(Failure::Usage(why.into()));
+            }
+            _ => {}
+        }
+
         let usual_format = mem::replace(&mut self.format, format);
         // These replace the client for good.
         let is_lasting = matches!(action, Action::Login { .. } | Action::Logout);
@@ -144,7 +198,7 @@ impl Session {
                 format,
                 &mut out,
             ),
-            Action::Undo(args) => self.undo(args, &mut out),
+            Action::Undo(args) => self.undo(&args, &mut out),
             Action::Diff(args) => {
                 diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
             }
@@ -169,6 +223,7 @@ impl Session {
             }
             Action::Demo { words } => demo::run(&words, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
+            Action::Console(args) => console::run(&args, client, format, &mut out),
             Action::Top(args) => top::run(&args, client, format, &mut out),
             Action::Cert { action } => {
                 certificate::run(&action, &self.tls, client, format, &mut out)
@@ -214,15 +269,17 @@ impl Session {
         Ok(Kv::with_config(endpoints, self.client.config())?)
     }
 
-    fn undo(&mut self, args: UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let (kv, key) = (self.kv()?, args.key.as_bytes());
+    fn undo(&mut self, args: &UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
+        let kv = self.kv()?;
         let since = args.since.map(|since| retained::revision_at(since, &mut self.client));
-        let chosen = since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision);
+        let chosen =
+            since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision.clone());
+
         let style = (self.format, &self.invocation);
         if args.prefix {
-            rollback::run(key, (chosen, args.force), (&kv, &mut self.client), style, out)
+            rollback::run(args, chosen, (&kv, &mut self.client), style, out)
         } else {
-            history::undo(key, (chosen.as_ref(), args.force), &kv, style, out)
+            history::undo(args, chosen.as_ref(), &kv, style, out)
         }
     }
 

@@ -1,0 +1,83 @@
+//! [`RemoteHistory`]: lets the planner of `undo` read the cluster through a client.
+
+use kv_client::Kv;
+use kv_client::kv_proto::{
+    Event, EventKind, KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision, Watch,
+};
+use kv_undo::{Difference, Events, History, Spans};
+
+use crate::failure::Failure;
+use crate::interrupt;
+use crate::keys::{diff, readable, retained};
+
+pub(super) struct RemoteHistory<'a>(pub(super) &'a Kv);
+
+impl History for RemoteHistory<'_> {
+    type Error = Failure;
+
+    fn readable(&self) -> Result<Vec<Range>, Failure> {
+        readable::parts(self.0, b"")
+    }
+
+    fn oldest(&self, keys: &Range) -> Result<Revision, Failure> {
+        retained::oldest(self.0, keys)
+    }
+
+    fn scan(
+        &self,
+        keys: &Range,
+        revisions: &Spans,
+        events: Events,
+        mut visit: impl FnMut(Event),
+    ) -> Result<(), Failure> {
+        let Some((first, last)) = revisions.bounds() else { return Ok(()) };
+
+        let mut watch = Watch::new(&*keys.key, &*keys.range_end);
+        match events {
+            Events::Puts => watch.options.only = Some(EventKind::Put),
+            Events::Deletions => watch.options.only = Some(EventKind::Delete),
+            Events::All => {}
+            Events::WithPrevious => watch.options.prev = true,
+        }
+
+        for event in self.0.changes(watch.from_revision(first))? {
+            let event = event?;
+            if interrupt::is_pending() {
+                return Err(Failure::Interrupted);
+            } else if event.kv.mod_revision > last {
+                break;
+            } else if revisions.contains(event.kv.mod_revision) {
+                visit(event);
+            }
+        }
+
+        // An event lacks its previous value after a compaction, as if the key had been new.
+        if events == Events::WithPrevious {
+            let oldest = self.oldest(keys)?;
+            if first <= oldest {
+                return Err(retained::too_old(first, oldest));
+            }
+        }
+        Ok(())
+    }
+
+    fn differences(
+        &self,
+        prefix: &[u8],
+        before: Revision,
+        after: Revision,
+    ) -> Result<Vec<Difference>, Failure> {
+        let mut all = diff::differences(self.0, prefix, before, after);
+        all.compares_leases = true;
+        Ok(all.collect::<Result<_, _>>()?)
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Failure> {
+        Ok(self.0.get(key)?)
+    }
+
+    fn has_lease(&self, id: LeaseId) -> Result<bool, Failure> {
+        let response = self.0.query_leases(LeaseQuery::TimeToLive { id, keys: false })?;
+        Ok(response.reply != LeaseReply::Unknown)
+    }
+}
