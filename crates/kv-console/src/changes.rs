@@ -2,11 +2,16 @@
 //!
 //! The store's feed reads only forwards, so a page is found in growing windows, each before the
 //! last.
+//!
+//! A *run* is all revisions that have only updated one key, between its creation and its deletion.
+//! Folding shows a run as its newest revision and a count.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use kv_proto::{EventKind, Revision};
+use kv_store::Change;
+use kv_undo::kubernetes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,11 +38,48 @@ const SEARCH_TIME: Duration = Duration::from_millis(300);
 
 #[derive(Deserialize)]
 pub(crate) struct Timeline {
-    prefix: Bytes,
+    #[serde(flatten)]
+    selection: Selection,
     /// The newest revision that is wanted.
     until: Option<Number>,
     /// The newest revision that the page has.
     after: Option<Number>,
+}
+
+/// Which changes a search returns.
+#[derive(Default, Deserialize)]
+pub(crate) struct Selection {
+    prefix: Bytes,
+    /// The prefixes to leave out.
+    #[serde(default)]
+    excluded: Vec<Bytes>,
+    #[serde(default)]
+    fold: bool,
+    /// The runs that the page has, each with the oldest revision that it has counted. They need no
+    /// new row, so a search for older changes gets past any number of their updates.
+    #[serde(default)]
+    shown: HashMap<String, Number>,
+}
+
+impl Selection {
+    pub(crate) fn prefix(prefix: &[u8]) -> Self {
+        Self { prefix: Bytes(prefix.into()), ..Self::default() }
+    }
+
+    fn excludes(&self, key: &[u8]) -> bool {
+        self.excluded.iter().any(|prefix| key.starts_with(&prefix.0))
+    }
+
+    /// Returns the name of the run that a change is folded into.
+    fn run_of(&self, change: &Change<'_>) -> Option<String> {
+        // A user who has chosen exactly this key wants to see each change.
+        if !self.fold || change.kind() != EventKind::Put || change.key() == self.prefix.0 {
+            return None;
+        }
+
+        let created = change.event(None).kv.create_revision;
+        (created < change.revision()).then(|| format!("{created} {}", base64(change.key())))
+    }
 }
 
 #[derive(Deserialize)]
@@ -59,15 +101,51 @@ pub(crate) struct Entry {
     pub(crate) listed: Vec<(Vec<u8>, Place)>,
     puts: u64,
     deletions: u64,
+    run: Option<String>,
+    /// The number of revisions that the entry stands for, and the oldest of them.
+    revisions: u64,
+    oldest: Revision,
     /// The longest prefix of all its keys.
     common: Vec<u8>,
 }
 
-pub(crate) fn page(node: &impl Node, Timeline { prefix, until, after }: &Timeline) -> Result {
+/// The entries that a search has found, newest first.
+#[derive(Default)]
+struct Found {
+    entries: Vec<Entry>,
+    /// The position of each run in `entries`.
+    runs: HashMap<String, usize>,
+    /// The number of entries for which the page has no row yet.
+    new_rows: usize,
+}
+
+impl Found {
+    /// Adds an entry that is older than all others.
+    fn add(&mut self, entry: Entry, selection: &Selection) {
+        let counted = entry.run.as_ref().and_then(|run| selection.shown.get(run));
+        if counted.is_some_and(|oldest| entry.revision >= oldest.revision()) {
+            return;
+        }
+
+        if let Some(run) = &entry.run {
+            if let Some(&at) = self.runs.get(run) {
+                self.entries[at].revisions += 1;
+                self.entries[at].oldest = entry.revision;
+                return;
+            }
+            self.runs.insert(run.clone(), self.entries.len());
+        }
+
+        self.new_rows += usize::from(counted.is_none());
+        self.entries.push(entry);
+    }
+}
+
+pub(crate) fn page(node: &impl Node, Timeline { selection, until, after }: &Timeline) -> Result {
     let past = Past::open(node)?;
     let newest = past.newest().min(until.map_or(Revision::new(u64::MAX), Number::revision));
     let after = after.map(Number::revision).unwrap_or_default();
-    let (entries, rest) = search(&past, &prefix.0, (after, newest), PAGE_REVISIONS)?;
+    let (entries, rest) = search(&past, selection, (after, newest), PAGE_REVISIONS)?;
     let deadline = Instant::now() + SEARCH_TIME;
     let mut described = Vec::new();
     for entry in &entries {
@@ -90,30 +168,39 @@ pub(crate) fn page(node: &impl Node, Timeline { prefix, until, after }: &Timelin
     }))
 }
 
-/// Returns up to `limit` of the latest entries after one revision and up to another, and the
-/// revision at which the search would continue.
+/// Returns the latest entries after one revision and up to another, for at most `limit` new rows,
+/// and the revision at which the search would continue.
 pub(crate) fn search(
     past: &Past,
-    prefix: &[u8],
+    selection: &Selection,
     (after, mut until): (Revision, Revision),
     limit: usize,
 ) -> Result<(Vec<Entry>, Revision)> {
-    let (mut entries, mut width, deadline) =
-        (Vec::new(), 1 + limit as u64, Instant::now() + SEARCH_TIME);
-    while entries.len() < limit && Instant::now() < deadline {
+    let mut found = Found::default();
+    let mut width = 1 + limit as u64;
+    let deadline = Instant::now() + SEARCH_TIME;
+    while Instant::now() < deadline {
         let start = Revision::new(until.get().saturating_sub(width)).max(after).max(past.oldest());
         if start >= until {
             break;
         }
         width = until.get() - start.get();
-        let found = past.count(start, until).and_then(|changes| {
+
+        let entries = past.count(start, until).and_then(|changes| {
             let fits = changes <= WINDOW_CHANGES || width == 1;
-            fits.then(|| window(past, prefix, (start, until), limit - entries.len())).transpose()
+            fits.then(|| window(past, selection, (start, until))).transpose()
         });
-        match found {
-            Ok(Some(found)) => {
-                entries.extend(found.into_iter().rev());
-                (until, width) = (start, width.saturating_mul(2));
+        match entries {
+            Ok(Some(entries)) => {
+                for entry in entries.into_iter().rev() {
+                    let rest = Revision::new(entry.revision.get() - 1);
+                    found.add(entry, selection);
+                    if found.new_rows == limit {
+                        return Ok((found.entries, rest));
+                    }
+                }
+                until = start;
+                width = width.saturating_mul(2);
             }
             Ok(None) => width /= 2,
             // A compaction has overtaken this window. The next one begins after it.
@@ -121,37 +208,41 @@ pub(crate) fn search(
             Err(failure) => return Err(failure),
         }
     }
-    // The last window may have had more.
-    let last = entries.last().filter(|_| entries.len() == limit);
-    let rest = last.map_or(until, |it| Revision::new(it.revision.get() - 1));
-    Ok((entries, rest))
+    Ok((found.entries, until))
 }
 
-/// Returns the last `limit` entries between two revisions, oldest first.
-fn window(
-    past: &Past,
-    prefix: &[u8],
-    span: (Revision, Revision),
-    limit: usize,
-) -> Result<VecDeque<Entry>> {
-    let mut entries = VecDeque::<Entry>::new();
+/// Returns an entry for each selected revision between two revisions, oldest first.
+fn window(past: &Past, selection: &Selection, span: (Revision, Revision)) -> Result<Vec<Entry>> {
+    let mut entries = Vec::<Entry>::new();
     past.scan(
-        prefix,
+        &selection.prefix.0,
         span,
         || Ok(()),
         |place, change| {
-            let (key, revision) = (change.key(), place.revision);
-            if entries.back().is_none_or(|it| it.revision != revision) {
-                entries.drain(..(entries.len() + 1).saturating_sub(limit));
-                entries.push_back(Entry {
+            let key = change.key();
+            if selection.excludes(key) {
+                return Ok(());
+            }
+
+            let revision = place.revision;
+            if entries.last().is_none_or(|it| it.revision != revision) {
+                entries.push(Entry {
                     revision,
+                    run: selection.run_of(&change),
+                    revisions: 1,
+                    oldest: revision,
                     listed: Vec::new(),
                     puts: 0,
                     deletions: 0,
                     common: key.into(),
                 });
             }
-            if let Some(entry) = entries.back_mut() {
+            if let Some(entry) = entries.last_mut() {
+                // Folding a revision of several keys would hide all but one of them.
+                if !entry.listed.is_empty() {
+                    entry.run = None;
+                }
+
                 let is_put = change.kind() == EventKind::Put;
                 entry.puts += u64::from(is_put);
                 entry.deletions += u64::from(!is_put);
@@ -176,6 +267,9 @@ fn describe(past: &Past, entry: &Entry, deadline: Instant) -> Result {
     }
     Ok(json!({
         "revision": entry.revision.to_string(),
+        "run": entry.run,
+        "revisions": entry.revisions,
+        "oldest": entry.oldest.to_string(),
         "puts": entry.puts,
         "deletions": entry.deletions,
         "common": base64(&entry.common),
@@ -195,7 +289,8 @@ pub(crate) fn describe_key(
         _ => "changed",
     };
     let diff = is_compared.then(|| diff::compare(key, old, new, false));
-    json!({ "key": base64(key), "kind": kind, "diff": diff })
+    let is_kubernetes = old.into_iter().chain(new).any(|it| kubernetes::is_object(key, it));
+    json!({ "key": base64(key), "kind": kind, "diff": diff, "isKubernetes": is_kubernetes })
 }
 
 /// Compares a key at two revisions.

@@ -6,6 +6,11 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         ($($content_type:literal: [$($name:literal),*])*) => {
             match path {
                 "/" => Some(("text/html; charset=utf-8", include_str!("../web/index.html"))),
+                // A cluster may have no access to the internet, so the node serves this runbook.
+                "/console/deleted-namespace.txt" => Some((
+                    "text/plain; charset=utf-8",
+                    include_str!("../../../docs/repair/deleted-namespace.md"),
+                )),
                 $($(concat!("/console/", $name) => {
                     Some(($content_type, include_str!(concat!("../web/", $name))))
                 })*)*
@@ -19,8 +24,9 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         "text/javascript; charset=utf-8": [
             "api.js", "bytes.js", "change.js", "changes.js", "cluster.js", "controls.js", "diff.js",
             "dom.js", "editor.js", "explain.js", "format.js", "graphs.js", "key.js", "logs.js",
-            "main.js", "members.js", "operations.js", "prefix.js", "put-back.js", "raft.js",
-            "top.js", "tree.js", "viewer.js", "widgets.js"
+            "main.js", "members.js", "operations.js", "prefix.js", "undo.js", "raft.js",
+            "top.js", "tree.js", "viewer.js", "widgets.js",
+            "exclusions.js", "kubernetes.js", "lag.js"
         ]
     }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kv_proto::{KeyValue, Revision, RpcError};
+use kv_undo::kubernetes;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -58,10 +59,13 @@ pub(crate) fn page(node: &impl Node, history: &History) -> Result {
             Ok((old, new)) => {
                 let Author { user, time, age_millis, .. } =
                     authors.remove(&revision).unwrap_or_default();
+                let is_kubernetes =
+                    old.iter().chain(&new).any(|pair| kubernetes::is_object(key, &pair.value));
                 changes.push(json!({
                     "revision": revision.to_string(),
                     "kind": kind(old.as_ref(), new.as_ref()),
                     "bytes": new.as_ref().map(|pair| pair.value.len()),
+                    "isKubernetes": is_kubernetes,
                     "user": user,
                     "ageMillis": age_millis,
                     "time": time,

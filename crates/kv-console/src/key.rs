@@ -5,6 +5,7 @@ use kv_proto::{
     Rpc, RpcError, RpcReply, Transaction, Write,
 };
 use kv_store::{Need, Store};
+use kv_undo::{Difference, kubernetes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,6 +14,7 @@ use crate::diff::compare;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::node::{Node, Requests};
+use crate::undo;
 
 #[derive(Deserialize)]
 pub(crate) struct Get {
@@ -79,6 +81,7 @@ pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, reveal }: &Get
         "isUnchanged": is_unchanged,
         "pair": pair.filter(|_| !is_unchanged).map(|pair| describe(key, &pair, *reveal)),
         "ttl": ttl,
+        "isKubernetes": kubernetes::is_object(key, &[]),
         "mayWrite": may_write,
         "compacted": compacted.to_string(),
     }))
@@ -89,6 +92,7 @@ fn describe(key: &[u8], pair: &KeyValue, reveal: bool) -> Value {
     json!({
         "value": (reveal || !content.is_secret).then(|| base64(&pair.value)),
         "bytes": pair.value.len(),
+        "isKubernetes": kubernetes::is_object(key, &pair.value),
         "isSecret": content.is_secret,
         "object": content.describe_object(reveal),
         "encryption": content.encryption,
@@ -101,7 +105,7 @@ fn describe(key: &[u8], pair: &KeyValue, reveal: bool) -> Value {
 
 /// Any user may ask for the TTL of a lease, but that request needs a leader. So this looks into the
 /// node's own list, which only some users may read as a whole.
-fn ttl(store: &Store, id: LeaseId) -> Option<Value> {
+pub(crate) fn ttl(store: &Store, id: LeaseId) -> Option<Value> {
     let previous = id.get().checked_sub(1).map(LeaseId::new);
     let mut leases = store.browse(Principal::Node).ok()?.leases(previous).ok()?;
     let lease = leases.next().filter(|lease| lease.id == id)?;
@@ -128,7 +132,11 @@ pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
             LeaseChange::Keep => "differs",
         }
     });
+
+    let step = Difference { before: restored.cloned(), after: current.clone() };
+    let lost_move = revision.map(|it| undo::lost_move(node, &step, it.revision().next()));
     Ok(json!({
+        "lostMove": lost_move.transpose()?,
         "lease": lease,
         "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *reveal),
         "deletes": new.is_none(),

@@ -10,9 +10,10 @@
 //!
 //! * `session` logs in. `tree`, `key` and `history` browse and edit keys.
 //! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
-//! * `changes` is the timeline of the whole store, from `past` and `authors`. `put_back` returns a
-//!   prefix to a moment of it, and `top` ranks clients and keys.
+//! * `changes` is the timeline of the whole store, from `past` and `authors`.
+//! * `undo` reverts changes, which it finds in `local_history`. `top` ranks clients and keys.
 //! * `cluster` asks the members, and `steps` records Raft's steps for it.
+//! * `lag` compares this node's revision with the leader's.
 //! * `trends` records a node's recent past: its `graphs` and its `events`.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
 //! * `node` is what all of them need of the server, and `json` how they write bytes and numbers.
@@ -31,15 +32,17 @@ mod graphs;
 mod history;
 mod json;
 mod key;
+mod lag;
 mod leases;
+mod local_history;
 mod node;
 mod past;
-mod put_back;
 mod session;
 mod steps;
 mod top;
 mod tree;
 mod trends;
+mod undo;
 mod users;
 
 pub use demo::{DEMO_VARIABLE, DemoControl};
@@ -69,6 +72,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
     }
     match name {
         "session" => session::describe(node),
+        "lag" => lag::measure(node),
         "login" => session::log_in(node, request!()),
         "children" => tree::children(node, request!()),
         "usage" => tree::usage(node, request!()),
@@ -81,8 +85,9 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
         "changes" => changes::page(node, request!()),
         "compare" => changes::compare(node, request!()),
         "moment" => changes::moment(node, request!()),
-        "plan" => put_back::preview(node, request!()),
-        "put-back" => put_back::execute(node, request!()),
+        "plan" => undo::preview(node, request!()),
+        "undo" => undo::execute(node, request!()),
+        "put-back" => undo::put_back(node, request!()),
         "top" => top::rank(node, request!()),
         "cluster" => cluster::overview(node),
         "trends" => cluster::trends(node),

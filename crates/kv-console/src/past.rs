@@ -84,7 +84,7 @@ impl Past {
     /// Returns the pair that a change has replaced.
     pub(crate) fn before(&self, place: Place) -> Result<Option<KeyValue>> {
         let pair = self.feed.previous_pairs(true).get(place.number).map_err(FeedError::from)?;
-        // A compacted pair looks like none. To put that back would delete the key.
+        // A compacted pair looks like none. An undo would then delete the key.
         let oldest = self.oldest();
         match pair {
             Previous::Known(pair) if pair.is_some() || place.revision > oldest => Ok(pair),

@@ -33,9 +33,9 @@ async function call(node, name, request, token) {
   return { status: response.status, ...(await response.json()) };
 }
 
-async function confirmPutBack(page, keys) {
-  await press(page, `Put back ${keys}`);
-  await press(page.getByRole("dialog"), "Put back");
+async function confirm(page, verb) {
+  await press(page, verb);
+  await press(page.getByRole("dialog"), verb);
 }
 
 test("the timeline has diffs and deleted keys, follows the store, and is filtered", async () => {
@@ -46,6 +46,7 @@ test("the timeline has diffs and deleted keys, follows the store, and is filtere
   const purge = await remove(node, "bulk/", "bulk0");
   for (let at = 0; at < 30; at++) await node.put("other", `${at}`);
   await withPage(`${node.url}#changes`, async (page) => {
+    await page.getByLabel("Fold repeated changes").uncheck();
     await sees(page, "Searched back to");
     const deletion = await remove(node, HOSTILE);
     await sees(entry(page, deletion), SHOWN);
@@ -74,7 +75,7 @@ test("the timeline has diffs and deleted keys, follows the store, and is filtere
   });
 });
 
-test("a prefix is put back, but never over a change that the preview has not shown", async () => {
+test("a prefix is rolled back, but never over a change that the preview has not shown", async () => {
   const node = await startNode();
   const large = "x".repeat(1_200_000);
   await Promise.all([
@@ -87,28 +88,28 @@ test("a prefix is put back, but never over a change that the preview has not sho
   await Promise.all([remove(node, "app/gone"), node.put(HOSTILE, "new"), node.put("apple", "2")]);
   await node.put("app/lock", "held", 7);
   await withPage(`${node.url}#changes/app/`, async (page) => {
-    await press(entry(page, mistake), "Put back to before this…");
-    await sees(page, "This will bring back 1 key, restore 1 key and delete 1 key");
-    await sees(page, "It leaves out 1 key");
+    await press(entry(page, mistake), "Roll back prefix…");
+    await sees(page, "This will recreate 1 key, restore 1 key and delete 1 key");
+    await sees(page, "its lease has expired: app/lock");
     await sees(page, "This is not atomic");
-    await sees(page.locator(".put-back"), SHOWN);
+    await sees(page.locator(".undo"), SHOWN);
     await node.put("app/gone", "unseen");
-    await confirmPutBack(page, "3 keys");
+    await confirm(page, "Roll back");
     await sees(page, "Nothing was changed");
     assert.equal(String(await node.get("app/kept")), "wrong");
 
     await press(page, "Preview again");
     await sees(page.locator("del"), "unseen");
     await node.put("app/later", "stays");
-    await confirmPutBack(page, "3 keys");
-    await sees(page, "Put back 3 keys.");
+    await confirm(page, "Roll back");
+    await sees(page, "Reverted 3 keys.");
   });
   const keys = ["app/kept", "app/gone", HOSTILE, "app/lock", "app/later", "apple"];
   const values = await Promise.all(keys.map(async (key) => (await node.get(key))?.toString()));
   assert.deepEqual(values, ["old", large, undefined, "held", "stays", "2"]);
 });
 
-test("a put back reports how far it has come, and rejects a compacted or a vast past", async () => {
+test("a rollback finds a conflict before it writes, and rejects a compacted or a vast past", async () => {
   const node = await startNode();
   const { header } = await putMany(node, "app/", 300, "right");
   await putMany(node, "app/", 300, "wrong");
@@ -116,8 +117,8 @@ test("a put back reports how far it has come, and rejects a compacted or a vast 
   const { seen, transactions } = await call(node, "plan", request);
   assert.equal(transactions, 3);
   await node.put("app/99", "the last key in order");
-  const { done, error } = await call(node, "put-back", { ...request, seen });
-  assert.deepEqual([done, error], [256, "somebody else has changed the key"]);
+  const { done, changed } = await call(node, "undo", { ...request, seen });
+  assert.deepEqual([done, changed.map(atob)], [0, ["app/99"]]);
 
   await putMany(node, "app/more", 5000, "v");
   assert.match((await call(node, "plan", request)).error, /more than 5000 keys.*kv-cli undo/);
@@ -150,9 +151,9 @@ test("without users, times survive a crash, and lead to a moment", async () => {
       const local = new Date(between + 5.5 * 3_600_000).toISOString().slice(0, 19);
       await page.getByLabel("Up to").fill(local.replace(/:00$/, ""));
       await entry(page, second).waitFor({ state: "detached" });
-      await press(page, "Put back to this moment…");
-      await confirmPutBack(page, "1 key");
-      await sees(page, "Put back 1 key.");
+      await press(page, "Roll back to this moment…");
+      await confirm(page, "Roll back");
+      await sees(page, "Reverted 1 key.");
     },
     { timezoneId: "Asia/Kolkata" },
   );
@@ -179,12 +180,14 @@ test("a limited user sees only its keys, with their authors but without addresse
     await sees(page, "by root");
     assert.equal(await page.locator(".timeline > li").count(), 2);
     assert.doesNotMatch(await page.locator("main").innerText(), /vault|127\.0\.0\.1|2 keys/);
-    await press(entry(page, both), "Put back to before this…");
-    await confirmPutBack(page, "1 key");
+    await press(page.locator(".timeline"), "Undo…");
+    await confirm(page, "Undo");
     await sees(page, "Permission denied");
   });
   const login = async (name) =>
     (await node.etcd("auth/authenticate", { name, password: "secret" })).token;
+  const plan = await call(node, "plan", { revision: both.header.revision }, await login("ann"));
+  assert.deepEqual([plan.keys, plan.overwritten.map(atob)], [[], ["app/open"]]);
   const hidden = {
     prefix: base64("vault/"),
     key: base64("vault/hidden"),
@@ -203,7 +206,7 @@ test("a limited user sees only its keys, with their authors but without addresse
   assert.match(entries[0].author.address, /^127\.0\.0\.1:/);
 });
 
-test("a put back leaves alone what has changed its lease, and sees a key come and go", async () => {
+test("a rollback leaves alone what has changed its lease, and sees a key come and go", async () => {
   const node = await startNode();
   for (const ID of [7, 8]) await node.etcd("lease/grant", { ID, TTL: 3600 });
   const leased = ["app/handed-over", "app/permanent", "app/released"];
@@ -220,16 +223,28 @@ test("a put back leaves alone what has changed its lease, and sees a key come an
   assert.equal((await call(node, "put-back", { ...request, seen: plan.seen })).status, 409);
 });
 
-test("a put back that stops half way has deleted no moved value", async () => {
+test("a rollback that stops half way has deleted no moved value", async () => {
   const node = await startNode();
   const { header } = await putMany(node, "app/old/", 200, "v");
   await remove(node, "app/old/", "app/old0");
   await putMany(node, "app/new/", 200, "v");
   const request = { prefix: base64("app/"), to: header.revision };
   const { seen } = await call(node, "plan", request);
-  await node.put("app/new/99", "edited");
-  assert((await call(node, "put-back", { ...request, seen })).error);
-  assert.equal(String(await node.get("app/old/99")), "v");
+
+  // The user may recreate the old keys, but may not delete the new ones.
+  for (const name of ["root", "ann"]) {
+    await node.etcd("auth/user/add", { name, password: "secret" });
+    await node.etcd("auth/role/add", { name });
+    await node.etcd("auth/user/grant", { user: name, role: name });
+  }
+  await node.cli("role", "grant", "ann", "read", "app/", "--prefix");
+  await node.cli("role", "grant", "ann", "write", "app/old/", "--prefix");
+  await node.etcd("auth/enable", {});
+  const { token } = await node.etcd("auth/authenticate", { name: "ann", password: "secret" });
+
+  const { done, error } = await call(node, "put-back", { ...request, seen }, token);
+  assert(done === 128 && error, `${done}: ${error}`);
+  assert.equal(await node.cli("--user", "ann:secret", "list", "app/", "--count-only"), "328\n");
 });
 
 test("the last write before a crash is not dated at the restart", async () => {

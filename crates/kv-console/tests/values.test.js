@@ -68,18 +68,9 @@ test("a secret does not reach the browser until the user asks for it", async () 
     assert((await latestChange(page)).includes("data.password: hidden"));
     await page.getByLabel("Search keys").fill("default/db");
     await sees(page.locator(".tree"), key);
-    for (const action of ["Delete", "Undo"]) {
-      await press(page, action);
-      await sees(page.getByRole("dialog"), "hidden");
-      await press(page, "Cancel");
-    }
     assert.match(received(), /data\.password/);
     assert.doesNotMatch(received(), /hunter2|swordfish/);
 
-    await press(page, "Undo");
-    await press(page.getByRole("dialog"), "Show secrets");
-    await sees(page.getByRole("dialog"), "hunter2");
-    await press(page, "Cancel");
     await press(page, "Show secrets");
     await sees(page.locator("dl"), /^swordfish$/);
     await sees(page.locator(".history"), "hunter2");
@@ -89,6 +80,24 @@ test("a secret does not reach the browser until the user asks for it", async () 
     await page.goBack();
     await sees(page.locator("dl"), "hidden");
     assert.doesNotMatch(await page.content(), /hunter2|swordfish/);
+  });
+});
+
+test("a dialog hides the secrets of a manifest until the user asks for them", async () => {
+  await node.put("manifests/db", '{"kind": "Secret", "data": {"password": "hunter2"}}');
+  await withPage(node.url, async (page) => {
+    const received = await recordResponses(page);
+    await page.goto(`${node.url}#keys/manifests/db`);
+    for (const action of ["Delete", "Undo"]) {
+      await press(page, action);
+      await sees(page.getByRole("dialog"), "hidden");
+      await press(page, "Cancel");
+    }
+    assert.doesNotMatch(received(), /hunter2/);
+
+    await press(page, "Undo");
+    await press(page.getByRole("dialog"), "Show secrets");
+    await sees(page.getByRole("dialog"), "hunter2");
   });
 });
 
@@ -205,7 +214,7 @@ test("undo says that a permanent value loses the lease of the mistake", async ()
 });
 
 test("secrets are hidden again on the timeline and in the editor", async () => {
-  const key = "/registry/secrets/default/again";
+  const key = "manifests/again";
   await node.put(key, '{"kind": "Secret", "data": {"password": "hunter2"}}');
   await withPage(`${node.url}#changes/${key}`, async (page) => {
     const leaveAndReturn = async () => {

@@ -1,4 +1,4 @@
-// One key's change, as the timeline and the preview of "Put back" show it.
+// One key's change, as the timeline and the preview of an undo show it.
 
 import { call } from "./api.js";
 import { renderDiff } from "./diff.js";
@@ -9,6 +9,7 @@ import { badge, button, explain, keyLink, notify } from "./widgets.js";
  * @typedef {object} KeyChange
  * @property {string} key In base64.
  * @property {"created" | "changed" | "deleted"} kind
+ * @property {boolean} isKubernetes
  * @property {import("./diff.js").Diff | null} diff The node compares only the first keys unasked.
  */
 

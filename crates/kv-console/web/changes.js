@@ -4,10 +4,12 @@ import { call } from "./api.js";
 import { fromPath } from "./bytes.js";
 import { renderKeyChange } from "./change.js";
 import { focus, h, redraw } from "./dom.js";
+import { exclusions, renderExclusions } from "./exclusions.js";
 import { count, counted, time } from "./format.js";
+import { runbookLink } from "./kubernetes.js";
 import { prefixFilter, prefixUrl } from "./prefix.js";
-import { PutBack } from "./put-back.js";
-import { button, empty, problem, visible } from "./widgets.js";
+import { UndoPreview, rollback, undo } from "./undo.js";
+import { badge, button, empty, keyLink, problem, visible } from "./widgets.js";
 
 /**
  * @typedef {import("./bytes.js").Bytes} Bytes
@@ -20,13 +22,16 @@ import { button, empty, problem, visible } from "./widgets.js";
  * @property {boolean} mayBeOlder
  * @typedef {object} Entry
  * @property {string} revision
+ * @property {string | null} run Equal for the updates of one key that are folded into one row.
+ * @property {number} revisions The number of revisions in this row. `revision` is the newest.
+ * @property {string} oldest
  * @property {number} puts
  * @property {number} deletions
- * @property {string} common In base64, the prefix of all its keys.
  * @property {import("./change.js").KeyChange[]} keys
  * @property {Author} author
  * @property {number} receivedAt
  * @property {boolean} [isExpanded]
+ * @typedef {{ excluded: string[], fold: boolean }} Filter The prefixes are in base64.
  * @typedef {{ entries: Entry[], newest: string, next: string | null,
  *   compacted: string | null }} Found
  */
@@ -37,7 +42,31 @@ const [PAGE_REVISIONS, SHOWN_KEYS] = [20, 3];
 /** Each call searches for a moment. After this many, the user decides whether to go on. */
 const MAX_SEARCHES = 10;
 
-/** What is shown for one prefix and one end. */
+/** A key with this many folded updates is routine, and shows its diff only on request. */
+const ROUTINE_REVISIONS = 3;
+
+/**
+ * Joins two lists, and folds each run into its newest row.
+ * @param {Entry[]} newer @param {Entry[]} older
+ */
+function join(newer, older) {
+  /** @type {Map<string, Entry>} */
+  const rows = new Map();
+  for (const entry of [...newer, ...older]) {
+    const id = entry.run ?? entry.revision;
+    const row = rows.get(id);
+    if (row) {
+      row.revisions += entry.revisions;
+      row.oldest = entry.oldest;
+      row.isExpanded ||= entry.isExpanded;
+    } else {
+      rows.set(id, entry);
+    }
+  }
+  return [...rows.values()];
+}
+
+/** What is shown for one prefix, one filter and one end. */
 class Timeline {
   /** @type {Found | null} */
   found = null;
@@ -47,19 +76,20 @@ class Timeline {
   #wanted = PAGE_REVISIONS;
 
   /**
-   * @param {Bytes} prefix @param {number} authChanges
+   * @param {Bytes} prefix @param {Filter} filter @param {number} authChanges
    * @param {number | null} until A time, or null to follow new changes.
    */
-  constructor(prefix, authChanges, until) {
+  constructor(prefix, filter, authChanges, until) {
     this.prefix = prefix;
+    this.filter = filter;
     this.authChanges = authChanges;
     this.until = until;
   }
 
-  /** @param {{ until?: string, after?: string }} range @returns {Promise<Found>} */
+  /** @param {{ until?: string, after?: string, shown?: object }} range @returns {Promise<Found>} */
   async #ask(range) {
     /** @type {Found} */
-    const found = await call("changes", { prefix: btoa(this.prefix), ...range });
+    const found = await call("changes", { prefix: btoa(this.prefix), ...this.filter, ...range });
     for (const entry of found.entries) entry.receivedAt = Date.now();
     return found;
   }
@@ -83,11 +113,13 @@ class Timeline {
       const { found } = this;
       if (!found?.next || found.entries.length >= this.#wanted) return;
       redraw();
-      const older = await this.#ask({ until: found.next });
+      const runs = found.entries.filter((it) => it.run);
+      const shown = Object.fromEntries(runs.map((it) => [it.run, it.oldest]));
+      const older = await this.#ask({ until: found.next, shown });
       this.found = {
         ...older,
         newest: found.newest,
-        entries: [...found.entries, ...older.entries],
+        entries: join(found.entries, older.entries),
       };
     }
   }
@@ -106,7 +138,7 @@ class Timeline {
     if (isHeld() || BigInt(newer.newest) <= BigInt(found.newest)) return;
     // Otherwise, so much is new that the two lists would have a gap between them.
     const isJoined = newer.next === null && BigInt(newer.compacted ?? 0) <= BigInt(found.newest);
-    const all = isJoined ? [...newer.entries, ...found.entries] : newer.entries;
+    const all = isJoined ? join(newer.entries, found.entries) : newer.entries;
     const entries = all.slice(0, this.#wanted);
     const last = all.length > entries.length ? entries.at(-1) : undefined;
     const next = last ? before(last.revision) : (isJoined ? found : newer).next;
@@ -130,16 +162,17 @@ class Timeline {
 
 /** @type {Timeline | null} */
 let timeline = null;
-/** @type {PutBack | null} */
-let putBack = null;
+/** @type {UndoPreview | null} */
+let undoPreview = null;
 /** @type {number | null} */
 let until = null;
 let isPaused = false;
+let isFolding = true;
 
 /** The list must not move while somebody reads it, or points at a button in it. */
 function isHeld() {
   const isPointedAt = document.querySelector(".timeline:hover, .timeline :focus-visible");
-  return isPaused || putBack !== null || scrollY > 120 || isPointedAt !== null;
+  return isPaused || undoPreview !== null || scrollY > 120 || isPointedAt !== null;
 }
 
 /** @param {string} revision */
@@ -147,13 +180,26 @@ function before(revision) {
   return String(BigInt(revision) - 1n);
 }
 
-/** @param {Bytes} prefix @param {string} to @param {string} moment */
-function preview(prefix, to, moment) {
-  putBack = new PutBack(prefix, to, moment, () => {
-    putBack = null;
+/** @param {import("./undo.js").Action} action */
+function preview(action) {
+  undoPreview = new UndoPreview(action, () => {
+    undoPreview = null;
     redraw();
   });
-  focus(".put-back h1");
+  focus(".undo h1");
+}
+
+/** @param {Entry} entry @param {Bytes} prefix */
+function renderActions({ revision, keys, deletions }, prefix) {
+  if (keys.every((it) => it.isKubernetes)) return deletions > 0 && runbookLink();
+
+  const rollBack = () => preview(rollback(prefix, before(revision), `before revision ${revision}`));
+  return h(
+    "div.facts",
+    {},
+    button("Undo…", () => preview(undo(revision)), { class: "quiet" }),
+    prefix && button("Roll back prefix…", rollBack, { class: "quiet" }),
+  );
 }
 
 /** @param {Entry} entry */
@@ -167,16 +213,21 @@ function when({ author, receivedAt }) {
 function renderEntry(entry, prefix) {
   const { revision, puts, deletions, keys, author } = entry;
   const shown = entry.isExpanded ? keys : keys.slice(0, SHOWN_KEYS);
-  const [rest, scope] = [puts + deletions - shown.length, prefix || atob(entry.common)];
+  const rest = puts + deletions - shown.length;
   const expand = () => {
     entry.isExpanded = true;
     redraw();
   };
+  if (entry.revisions >= ROUTINE_REVISIONS && !entry.isExpanded) {
+    return renderRoutine(entry, expand);
+  }
+
   const facts = [
     `revision ${revision}`,
     author.user && ["by ", visible(author.user)],
     author.address && `from ${author.address}`,
     author.cause,
+    entry.revisions > 1 && ["the last of ", foldedLink(entry)],
     puts + deletions > 1 && puts > 0 && `${counted(puts, "key")} written`,
     puts + deletions > 1 && deletions > 0 && `${counted(deletions, "key")} deleted`,
   ];
@@ -192,12 +243,7 @@ function renderEntry(entry, prefix) {
         h("b", {}, when(entry) ?? "Time unknown"),
         facts.map((it) => it && h("span.muted", {}, it)),
       ),
-      scope &&
-        button(
-          "Put back to before this…",
-          () => preview(scope, before(revision), `before revision ${revision}`),
-          { class: "quiet" },
-        ),
+      renderActions(entry, prefix),
     ),
     shown.map((it) => renderKeyChange(it, { from: before(revision), to: revision })),
     rest > 0 &&
@@ -209,6 +255,33 @@ function renderEntry(entry, prefix) {
           ? h("span.muted", {}, "To see them, choose a longer prefix.")
           : button("Show", expand, { class: "quiet" }),
       ),
+  );
+}
+
+/** Links to the separate changes of a folded row. @param {Entry} entry */
+function foldedLink({ keys, revisions, oldest }) {
+  const href = prefixUrl("changes", atob(keys[0].key));
+  return h("a", { href }, `${count(revisions)} updates since revision ${oldest}`);
+}
+
+/** @param {Entry} entry @param {() => void} expand */
+function renderRoutine(entry, expand) {
+  return h(
+    "li",
+    { "data-id": entry.revision },
+    h(
+      "div.bar",
+      {},
+      h(
+        "div.facts",
+        {},
+        h("b", {}, when(entry) ?? "Time unknown"),
+        badge("repeated"),
+        keyLink(atob(entry.keys[0].key)),
+        foldedLink(entry),
+      ),
+      button("Show the last", expand, { class: "quiet" }),
+    ),
   );
 }
 
@@ -266,13 +339,31 @@ function controls(prefix, found) {
       until === null
         ? button(isPaused ? "Resume" : "Pause", toggle, { "data-id": "pause" })
         : button(
-            "Put back to this moment…",
+            "Roll back to this moment…",
             () =>
               found &&
-              preview(prefix, found.newest, `${time(until ?? 0)} (revision ${found.newest})`),
+              preview(
+                rollback(prefix, found.newest, `${time(until ?? 0)} (revision ${found.newest})`),
+              ),
             { disabled: !found || !prefix, title: prefix ? null : "Choose a prefix first" },
           ),
     ),
+  );
+}
+
+/** @param {Bytes} prefix @param {Entry[]} entries */
+function renderFilter(prefix, entries) {
+  const keys = entries.flatMap((entry) => entry.keys.map((it) => atob(it.key)));
+  const toggle = () => {
+    isFolding = !isFolding;
+    dispatchEvent(new HashChangeEvent("hashchange"));
+  };
+  const checkbox = h("input", { type: "checkbox", checked: isFolding, oninput: toggle });
+  return h(
+    "div.bar",
+    {},
+    renderExclusions(prefix, keys),
+    h("label.muted.actions", {}, checkbox, "Fold repeated changes"),
   );
 }
 
@@ -282,13 +373,15 @@ export const changesPage = {
 
   async refresh({ revision, authChanges }, path) {
     const prefix = fromPath(path);
-    if (timeline?.prefix !== prefix) putBack = null;
+    if (timeline?.prefix !== prefix) undoPreview = null;
+    const filter = { excluded: exclusions(prefix).map((it) => btoa(it)), fold: isFolding };
     if (
       timeline?.prefix !== prefix ||
+      JSON.stringify(timeline.filter) !== JSON.stringify(filter) ||
       timeline.authChanges !== authChanges ||
       timeline.until !== until
     ) {
-      timeline = new Timeline(prefix, authChanges, until);
+      timeline = new Timeline(prefix, filter, authChanges, until);
     }
     // Not awaited: a long search must not hold up the next choice of a time.
     void timeline.refresh(revision);
@@ -297,7 +390,7 @@ export const changesPage = {
   render(session, path) {
     const prefix = fromPath(path);
     const shown = timeline?.prefix === prefix ? timeline : null;
-    if (shown && putBack) return putBack.render();
+    if (shown && undoPreview) return undoPreview.render();
     const found = shown?.found;
     const isBehind =
       found && until === null && isHeld() && BigInt(session.revision) > BigInt(found.newest);
@@ -313,6 +406,7 @@ export const changesPage = {
           h("span.muted.held", { role: "status" }, "Paused: the store has newer changes."),
       ),
       controls(prefix, found),
+      renderFilter(prefix, found?.entries ?? []),
       problem(shown?.error ?? null),
       found
         ? [

@@ -9,6 +9,8 @@ import { renderDiff } from "./diff.js";
 import { focus, h, redraw } from "./dom.js";
 import { Draft } from "./editor.js";
 import { duration, size, time } from "./format.js";
+import { kubernetesNotice } from "./kubernetes.js";
+import { describeLostMove } from "./undo.js";
 import { Value, Viewer } from "./viewer.js";
 import {
   Pager,
@@ -29,11 +31,12 @@ import {
  * @typedef {import("./diff.js").Diff} Diff
  * @typedef {import("./viewer.js").Pair} Pair
  * @typedef {{ revision: string, kind: string, bytes: number | null, user: string | null,
- *   time: string | null, ageMillis: number | null, diff: import("./diff.js").Diff }} Change
+ *   time: string | null, ageMillis: number | null, isKubernetes: boolean, diff: Diff }} Change
  * @typedef {{ isUnchanged: boolean, pair: Pair | null, mayWrite: boolean, compacted: string,
+ *   isKubernetes: boolean,
  *   ttl: { grantedMillis: number, remainingMillis: number } | null }} Latest
  * @typedef {{ diff: Diff, deletes: boolean, expected: string, seen: string,
- *   lease: keyof typeof LEASE_NOTES | null }} Preview
+ *   lease: keyof typeof LEASE_NOTES | null, lostMove: import("./undo.js").Move | null }} Preview
  */
 
 /** Comparing large values costs the node much, so their history follows more slowly. */
@@ -78,8 +81,14 @@ class OpenKey {
     return this.pair?.revision ?? "0";
   }
 
+  /** Only the history may show that a deleted key was an object of Kubernetes. */
+  get isKubernetes() {
+    const sources = [this.latest.value, this.pair, ...(this.history.value?.changes ?? [])];
+    return sources.some((it) => it?.isKubernetes);
+  }
+
   get isReadOnly() {
-    return this.latest.value?.mayWrite === false;
+    return this.isKubernetes || this.latest.value?.mayWrite === false;
   }
 
   async load() {
@@ -241,6 +250,9 @@ async function review(open, change, ask, action, reveal = open.reveal) {
 
 /** @param {OpenKey} open @param {Draft} draft */
 async function save(open, draft) {
+  // The edit may have begun before Kubernetes created the key.
+  if (open.isKubernetes) return;
+
   let value;
   try {
     value = draft.toBytes();
@@ -282,11 +294,13 @@ async function remove(open) {
  */
 async function restore(open, question, revision, undone = null) {
   const change = { revision: String(revision) };
-  const ask = (/** @type {Preview} */ { expected, deletes, lease }) => [
+  const ask = (/** @type {Preview} */ { expected, deletes, lease, lostMove }) => [
     visible(question),
     undone !== null && BigInt(expected) > undone && " This also undoes later changes.",
     deletes && " The key will be deleted.",
     lease && ` ${LEASE_NOTES[lease]}`,
+    lostMove &&
+      h("b", {}, " ", describeLostMove(lostMove), " The Changes page can undo the whole move."),
   ];
   const preview = await review(open, change, ask, "Yes");
   if (!preview) return;
@@ -321,7 +335,10 @@ function editor(open, draft) {
     h(
       "div.actions",
       {},
-      button("Save", () => save(open, draft), { class: "primary", disabled: open.isBusy }),
+      button("Save", () => save(open, draft), {
+        class: "primary",
+        disabled: open.isBusy || open.isKubernetes,
+      }),
       button("Discard", discard),
       h("span.muted", {}, `${draft.hint} Ctrl+Enter saves.`),
     ),
@@ -480,6 +497,7 @@ export function renderKey(key) {
             open.isReadOnly && "read-only",
           ].map((fact) => fact && h("span", {}, fact)),
         ),
+      open.isKubernetes && kubernetesNotice(),
       // An edit of a secret waits until the user asks for the secrets again.
       draft && !open.value.isHidden
         ? editor(open, draft)

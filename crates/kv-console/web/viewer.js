@@ -19,6 +19,7 @@ import { badge, button, empty, segments, visible, visibleLines, visiblePath } fr
  * @property {string | null} value Null while it is a hidden secret.
  * @property {number} bytes
  * @property {boolean} isSecret
+ * @property {boolean} isKubernetes
  * @property {KubernetesObject | null} object
  * @property {string | null} encryption
  * @property {string} created

@@ -1,0 +1,165 @@
+//! [`LocalHistory`]: lets the planner of an undo read this node's own state, within limits.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kv_proto::{Event, EventKind, KeyValue, LeaseId, Range, Revision, Span};
+use kv_undo::{Difference, Events, History, Spans};
+
+use crate::failure::{Failure, Result};
+use crate::key;
+use crate::node::Node;
+use crate::past::{Past, Place};
+
+/// The limits of a plan, which is in the node's memory. `kv-cli undo` has none.
+const MAX_KEYS: usize = 5_000;
+const MAX_BYTES: usize = 32 << 20;
+const MAX_TIME: Duration = Duration::from_secs(10);
+
+/// The memory that the planner needs for a pair, apart from its key and value.
+const PAIR_OVERHEAD_BYTES: usize = 256;
+
+pub(crate) struct LocalHistory<'a, N> {
+    node: &'a N,
+    past: &'a Past,
+    /// Later revisions are invisible, so that a plan can be repeated.
+    now: Revision,
+    /// The command to run if a limit is exceeded.
+    alternative: String,
+    deadline: Instant,
+    used_bytes: Cell<usize>,
+}
+
+impl<'a, N: Node> LocalHistory<'a, N> {
+    pub(crate) fn new(node: &'a N, past: &'a Past, now: Revision, alternative: String) -> Self {
+        let deadline = Instant::now() + MAX_TIME;
+        Self { node, past, now, alternative, deadline, used_bytes: Cell::new(0) }
+    }
+
+    pub(crate) fn check_keys(&self, count: usize) -> Result<()> {
+        if count > MAX_KEYS {
+            return Err(self.exceeded(&format!("more than {MAX_KEYS} keys have changed")));
+        }
+        Ok(())
+    }
+
+    fn check_time(&self) -> Result<()> {
+        if Instant::now() >= self.deadline {
+            return Err(self.exceeded("too much has changed since"));
+        }
+        Ok(())
+    }
+
+    /// Accounts for a pair that the planner may keep.
+    fn charge(&self, pair: &KeyValue) -> Result<()> {
+        let bytes = PAIR_OVERHEAD_BYTES + pair.key.len() + pair.value.len();
+        self.used_bytes.set(self.used_bytes.get() + bytes);
+
+        if self.used_bytes.get() > MAX_BYTES {
+            return Err(self.exceeded(&format!("more than {} MiB have changed", MAX_BYTES >> 20)));
+        }
+        self.check_time()
+    }
+
+    fn exceeded(&self, limit: &str) -> Failure {
+        Failure::Invalid(format!("{limit}: use '{}'", self.alternative))
+    }
+}
+
+impl<N: Node> History for LocalHistory<'_, N> {
+    type Error = Failure;
+
+    fn readable(&self) -> Result<Vec<Range>> {
+        // `Past` omits the keys that the user may not read.
+        Ok(vec![Range::prefix(b"")])
+    }
+
+    fn oldest(&self, _: &Range) -> Result<Revision> {
+        Ok(self.past.oldest())
+    }
+
+    fn scan(
+        &self,
+        keys: &Range,
+        revisions: &Spans,
+        events: Events,
+        mut visit: impl FnMut(Event),
+    ) -> Result<()> {
+        let Some((first, last)) = revisions.bounds().filter(|(first, _)| *first <= self.now) else {
+            return Ok(());
+        };
+        let keys = Span::parse(&keys.key, &keys.range_end).map_err(|_| Failure::unexpected())?;
+        let span = (Revision::new(first.get().saturating_sub(1)), last.min(self.now));
+
+        self.past.scan(
+            b"",
+            span,
+            || self.check_time(),
+            |place, change| {
+                let is_wanted = match events {
+                    Events::Puts => change.kind() == EventKind::Put,
+                    Events::Deletions => change.kind() == EventKind::Delete,
+                    Events::All | Events::WithPrevious => true,
+                };
+                if !is_wanted || !revisions.contains(place.revision) || !keys.contains(change.key())
+                {
+                    return Ok(());
+                }
+
+                let mut event = change.event(None);
+                if events == Events::WithPrevious {
+                    event.prev = self.past.before(place)?;
+                }
+
+                // The planner keeps no pairs from the other scans.
+                if matches!(events, Events::Puts | Events::WithPrevious) {
+                    event.prev.iter().chain([&event.kv]).try_for_each(|pair| self.charge(pair))?;
+                }
+                visit(event);
+                Ok(())
+            },
+        )
+    }
+
+    fn differences(
+        &self,
+        prefix: &[u8],
+        before: Revision,
+        after: Revision,
+    ) -> Result<Vec<Difference>> {
+        let mut changed = BTreeMap::<Vec<u8>, (Place, Place)>::new();
+        self.past.scan(
+            prefix,
+            (before, after),
+            || self.check_time(),
+            |place, change| {
+                let (_, last) = changed.entry(change.key().into()).or_insert((place, place));
+                *last = place;
+                self.check_keys(changed.len())
+            },
+        )?;
+
+        let mut differences = Vec::new();
+        for (first, last) in changed.into_values() {
+            self.check_time()?;
+            let difference =
+                Difference { before: self.past.before(first)?, after: self.past.after(last)? };
+            if !difference.is_empty() {
+                difference.pairs().try_for_each(|pair| self.charge(pair))?;
+                differences.push(difference);
+            }
+        }
+        Ok(differences)
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
+        self.check_time()?;
+        key::read(self.node, key, None, false)
+    }
+
+    fn has_lease(&self, id: LeaseId) -> Result<bool> {
+        self.check_time()?;
+        Ok(self.node.inspect(move |store| key::ttl(store, id).is_some())?)
+    }
+}

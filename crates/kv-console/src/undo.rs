@@ -1,0 +1,263 @@
+//! Undoes a revision or rolls back a prefix, after a preview. `kv-undo` makes the plan.
+//!
+//! The preview names the revision that it has seen. The request to execute the plan names that
+//! revision again, so it does no more than was shown. Every key is guarded against a later change.
+
+use std::collections::{BTreeSet, HashSet};
+use std::slice;
+
+use kv_proto::{
+    AdminCall, AdminReply, Compare, Range, Revision, Rpc, RpcReply, Setting, Transaction, Write,
+};
+use kv_undo::{Difference, LostMove, Plan, Reason, Request, Revisions, Rewrites, Spans};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::changes::describe_key;
+use crate::failure::{Failure, Result};
+use crate::json::{Bytes, Number, base64};
+use crate::local_history::LocalHistory;
+use crate::node::{Node, Requests};
+use crate::past::{Past, value};
+
+/// The size of the keys and values in one transaction, unless a single value is larger.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// The keys that a preview compares immediately.
+const COMPARED_KEYS: usize = 5;
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Action {
+    Undo { revision: Number },
+    Rollback { prefix: Bytes, to: Number },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Choice {
+    #[serde(flatten)]
+    action: Action,
+    #[serde(default)]
+    skip: Vec<Bytes>,
+    /// The pages always set this. Callers of 0.2.0 do not.
+    #[serde(default)]
+    skips_kubernetes: bool,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Confirmed {
+    #[serde(flatten)]
+    choice: Choice,
+    seen: Number,
+}
+
+pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
+    // A node that is catching up would plan only a part. A linearizable read reveals the lag.
+    let (header, _) = node.retry(&Rpc::Admin(AdminCall::Settings))?;
+    if !node.reaches(header.revision) {
+        return Err(Failure::Invalid("this node is catching up: try again, or use another".into()));
+    }
+
+    let past = Past::open(node)?;
+    let seen = past.newest();
+    let (plan, lost_moves) = plan(node, &past, choice, seen)?;
+
+    // Deletions come first, so that a later page cannot hide them.
+    let mut steps: Vec<_> = plan.steps.iter().collect();
+    steps.sort_by_key(|step| (step.before.is_some(), step.key()));
+    let keys = steps.iter().enumerate().map(|(position, step)| {
+        let values = (value(step.after.as_ref()), value(step.before.as_ref()));
+        describe_key(step.key(), values, position < COMPARED_KEYS)
+    });
+
+    let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);
+    let leased = [Reason::LeaseChanged, Reason::LeaseExpired, Reason::Lock];
+    Ok(json!({
+        "seen": seen.to_string(),
+        "keys": keys.collect::<Vec<_>>(),
+        "transactions": plan.batches(max_operations(node)?, BATCH_BYTES).len(),
+        "leased": encode(leased.into_iter().flat_map(|reason| plan.skipped_for(reason))),
+        "overwritten": encode(plan.skipped_for(Reason::Overwritten)),
+        "excluded": encode(plan.skipped_for(Reason::Excluded)),
+        "kubernetes": encode(plan.skipped_for(Reason::Kubernetes)),
+        "regainingLeases": encode(regaining),
+        "lostMove": lost_moves.first().map(describe_move),
+    }))
+}
+
+pub(crate) fn execute(node: &impl Node, Confirmed { choice, seen }: &Confirmed) -> Result {
+    let past = Past::open(node)?;
+    let seen = seen.revision();
+    // Behind a load balancer, the preview may come from a node that is ahead.
+    if past.newest() < seen {
+        return Err(Failure::Invalid("this node is behind the preview: try again".into()));
+    }
+
+    let (plan, lost_moves) = plan(node, &past, choice, seen)?;
+    if let Some(LostMove { revision, .. }) = lost_moves.first() {
+        let why = format!("this would discard a value that revision {revision} has moved");
+        return Err(Failure::Invalid(why));
+    }
+
+    // The guards alone would find a conflict only after the earlier transactions.
+    let changed = changed_since(&past, seen, &plan.steps)?;
+    if !changed.is_empty() {
+        return Ok(conflict(0, &changed));
+    }
+
+    let mut done = 0;
+    for batch in plan.batches(max_operations(node)?, BATCH_BYTES) {
+        match write(node, batch, seen) {
+            Ok(()) => done += batch.len(),
+            Err(Failure::Conflict) => {
+                // The user must learn of the progress even if the keys cannot be named.
+                let changed = changed_since(&past, seen, &plan.steps[done..]).unwrap_or_default();
+                return Ok(conflict(done, &changed));
+            }
+            Err(failure) if done == 0 => return Err(failure),
+            Err(failure) => return Ok(json!({ "done": done, "error": failure.describe().1 })),
+        }
+    }
+    Ok(json!({ "done": done }))
+}
+
+/// The call `put-back` of 0.2.0, which reports a conflict before the first write as a status.
+pub(crate) fn put_back(node: &impl Node, confirmed: &Confirmed) -> Result {
+    let response = execute(node, confirmed)?;
+    if response["done"] == 0 && response["changed"].is_array() {
+        return Err(Failure::Conflict);
+    }
+    Ok(response)
+}
+
+/// Describes the move that would lose its value if `revision` were reverted for only one key.
+pub(crate) fn lost_move(node: &impl Node, step: &Difference, revision: Revision) -> Result {
+    let past = Past::open(node)?;
+    let alternative = format!("kv-cli undo --revision {revision} KEY");
+    let history = LocalHistory::new(node, &past, past.newest(), alternative);
+
+    let lost = kv_undo::lost_moves(
+        &history,
+        &[Range::key(step.key())],
+        &Revisions::Only(Spans::from_iter([revision])),
+        slice::from_ref(step),
+        |key| key == step.key(),
+    )?;
+    Ok(lost.first().map(describe_move).into())
+}
+
+fn plan(
+    node: &impl Node,
+    past: &Past,
+    choice: &Choice,
+    seen: Revision,
+) -> Result<(Plan, Vec<LostMove>)> {
+    let request = request(past, choice, seen)?;
+    let prefix = if request.prefix.is_empty() { "\"\"" } else { "PREFIX" };
+    let alternative = format!("kv-cli undo --prefix --revision {} {prefix}", request.revisions);
+    let history = LocalHistory::new(node, past, seen, alternative);
+
+    let mut plan = Plan::new(&history, &request)?;
+    history.check_keys(plan.steps.len() + plan.skipped.len())?;
+
+    if choice.skips_kubernetes {
+        plan.skip(Reason::Kubernetes, Difference::is_kubernetes_object);
+    }
+    // Any leased key may be a lock, and nobody has chosen the changes of a rollback one by one.
+    if matches!(choice.action, Action::Rollback { .. }) {
+        plan.skip(Reason::LeaseChanged, |step| step.earlier_lease() != step.later_lease());
+    }
+
+    let lost_moves = plan.lost_moves(&history, &request)?;
+    Ok((plan, lost_moves))
+}
+
+/// Validates the user's choice.
+fn request(past: &Past, choice: &Choice, seen: Revision) -> Result<Request> {
+    let (Action::Undo { revision } | Action::Rollback { to: revision, .. }) = &choice.action;
+    let revision = revision.revision();
+    if revision > seen {
+        return Err(Failure::Invalid(format!("revision {revision} does not exist yet")));
+    }
+
+    let (prefix, revisions) = match &choice.action {
+        Action::Undo { .. } => (Vec::new(), Revisions::Only(Spans::from_iter([revision]))),
+        Action::Rollback { prefix: Bytes(prefix), .. } => {
+            if prefix.is_empty() {
+                let why = "choose a prefix: without one, this could change every key";
+                return Err(Failure::Invalid(why.into()));
+            }
+            let keys = Range::prefix(prefix.as_slice());
+            past.require_read(&keys.key, &keys.range_end)?;
+            (prefix.clone(), Revisions::From(revision.next()))
+        }
+    };
+    if revisions.first() <= past.oldest() {
+        return Err(Failure::Compacted(past.oldest()));
+    }
+
+    Ok(Request {
+        parts: vec![Range::prefix(prefix.as_slice())],
+        prefix,
+        revisions,
+        now: seen,
+        rewrites: Rewrites::Keep,
+        excluded: choice.skip.iter().map(|key| key.0.clone()).collect(),
+    })
+}
+
+fn max_operations(node: &impl Node) -> Result<usize> {
+    let AdminReply::Settings { in_force, .. } = node.admin(AdminCall::Settings)? else {
+        return Err(Failure::unexpected());
+    };
+    Ok(usize::try_from(in_force.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX))
+}
+
+/// Returns the keys of these steps that were written after the preview.
+fn changed_since(past: &Past, seen: Revision, steps: &[Difference]) -> Result<BTreeSet<Vec<u8>>> {
+    let planned: HashSet<_> = steps.iter().map(Difference::key).collect();
+
+    let mut changed = BTreeSet::new();
+    past.scan(
+        b"",
+        (seen, past.newest()),
+        || Ok(()),
+        |_, change| {
+            if planned.contains(change.key()) {
+                changed.insert(change.key().to_vec());
+            }
+            Ok(())
+        },
+    )?;
+    Ok(changed)
+}
+
+fn write(node: &impl Node, batch: &[Difference], seen: Revision) -> Result<()> {
+    let guards = batch.iter().map(|step| match &step.after {
+        Some(pair) => Compare::unchanged_since(step.key(), pair.mod_revision),
+        // A key that is absent may have come and gone since the preview.
+        None => Compare::untouched_since(step.key(), seen),
+    });
+    let operations: Vec<_> = batch.iter().map(Difference::revert).collect();
+    let transaction = Transaction::new(guards.collect::<Vec<_>>(), operations);
+
+    match node.write(&Write::Transaction(transaction))? {
+        (_, RpcReply::Transaction(reply)) if reply.succeeded => Ok(()),
+        (_, RpcReply::Transaction(_)) => Err(Failure::Conflict),
+        _ => Err(Failure::unexpected()),
+    }
+}
+
+fn conflict(done: usize, changed: &BTreeSet<Vec<u8>>) -> Value {
+    let changed = encode(changed.iter().map(Vec::as_slice));
+    json!({ "done": done, "error": Failure::Conflict.describe().1, "changed": changed })
+}
+
+fn describe_move(LostMove { revision, from, to, .. }: &LostMove) -> Value {
+    json!({ "revision": revision.to_string(), "from": base64(from), "to": base64(to) })
+}
+
+fn encode<'a>(keys: impl IntoIterator<Item = &'a [u8]>) -> Vec<String> {
+    keys.into_iter().map(base64).collect()
+}

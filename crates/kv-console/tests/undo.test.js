@@ -1,0 +1,123 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { after, test } from "node:test";
+
+import { base64, press, sees, startNode, stopAll, withPage } from "./support.js";
+
+after(stopAll);
+
+const node = await startNode();
+
+const entry = (page, { header }) => page.locator(`.timeline > [data-id="${header.revision}"]`);
+const put = (key, value) => ({ requestPut: { key: base64(key), value: base64(value) } });
+const remove = (key) => ({ requestDeleteRange: { key: base64(key) } });
+const commit = (...success) => node.etcd("kv/txn", { success });
+const values = (...keys) => Promise.all(keys.map(async (it) => (await node.get(it))?.toString()));
+
+async function confirm(page, verb, counts) {
+  await press(page, verb);
+  await sees(page.getByRole("dialog"), `This will ${counts}.`);
+  await press(page.getByRole("dialog"), verb);
+}
+
+test("an undo reverts one revision, and names a key that was written again", async () => {
+  await commit(put("db", "good"), put("db-port", "1"));
+  const mistake = await commit(put("db", "bad"), put("db-port", "2"), put("db-typo", "x"));
+  await commit(put("db-replica", "unrelated"), put("db-port", "3"));
+
+  await withPage(`${node.url}#changes`, async (page) => {
+    await entry(page, mistake).waitFor();
+    assert.equal(await page.getByRole("button", { name: /Roll back/ }).count(), 0);
+    await press(entry(page, mistake), "Undo…");
+    await sees(page, "a later revision has changed the key: db-port");
+    await confirm(page, "Undo", "restore 1 key and delete 1 key");
+    await sees(page, "Reverted 2 keys.");
+  });
+  const found = await values("db", "db-port", "db-typo", "db-replica");
+  assert.deepEqual(found, ["good", "3", undefined, "unrelated"]);
+});
+
+test("no page discards a moved value in silence, and an undo moves it back", async () => {
+  await node.put("old/a", "only copy");
+  const move = await commit(remove("old/a"), put("new/a", "only copy"));
+
+  await withPage(`${node.url}#keys/new/a`, async (page) => {
+    await press(page, "Undo");
+    await sees(page.getByRole("dialog"), "has moved a value from old/a to new/a");
+    await press(page, "Cancel");
+
+    await page.goto(`${node.url}#changes/new/`);
+    await press(entry(page, move), "Roll back prefix…");
+    await sees(page, "has moved a value from old/a to new/a");
+    assert.equal(await page.locator("button.danger").count(), 0);
+
+    await press(page, `Undo revision ${move.header.revision} instead…`);
+    await confirm(page, "Undo", "recreate 1 key and delete 1 key");
+    await sees(page, "Reverted 2 keys.");
+  });
+  assert.deepEqual(await values("old/a", "new/a"), ["only copy", undefined]);
+});
+
+test("a key that keeps changing is named, and can be skipped", async () => {
+  await commit(put("app/host", "good"), put("app/beat", "1"));
+  const mistake = await commit(put("app/host", "bad"), put("app/beat", "2"));
+
+  await withPage(`${node.url}#changes/app/`, async (page) => {
+    await press(entry(page, mistake), "Roll back prefix…");
+    await sees(page, "This will");
+    await node.put("app/beat", "3");
+    await confirm(page, "Roll back", "restore 2 keys");
+    await sees(page, "Changed since the preview: app/beat");
+
+    await press(page, "Skip 1 key");
+    await sees(page, "Skipped at your request: app/beat");
+    await node.put("app/beat", "4");
+    await confirm(page, "Roll back", "restore 1 key");
+    await sees(page, "Reverted 1 key.");
+  });
+  assert.deepEqual(await values("app/host", "app/beat"), ["good", "4"]);
+});
+
+test("the objects of Kubernetes are read-only, and lead to the runbook", async () => {
+  const fixture = (name) => readFileSync(new URL(`kubernetes/${name}.bin`, import.meta.url));
+  await commit(put("/k8s/live", fixture("widget")), put("/k8s/gone", fixture("configmap")));
+  const plain = await node.put("/k8s/plain", "text");
+  const deletion = await commit(remove("/k8s/gone"));
+
+  await withPage(`${node.url}#changes//k8s/`, async (page) => {
+    const writers = { name: /^(Edit|Delete|Undo|Restore|Create it|Roll back)/, disabled: false };
+    const link = entry(page, deletion).getByRole("link", { name: "Recover a deleted namespace" });
+    const [runbook] = await Promise.all([page.waitForEvent("popup"), link.click()]);
+    await sees(runbook, "quorate-recover-namespace");
+    await runbook.close();
+    assert.equal(await entry(page, deletion).getByRole("button", writers).count(), 0);
+
+    await press(entry(page, plain), "Roll back prefix…");
+    await sees(page, "belongs to Kubernetes: /k8s/gone");
+    await confirm(page, "Roll back", "delete 1 key");
+    await sees(page, "Reverted 1 key.");
+
+    for (const key of ["/k8s/live", "/k8s/gone", "/registry/namespaces/new"]) {
+      await page.goto(`${node.url}#keys/${key}`);
+      const card = page.locator(`.value[data-id="${base64(key)}"]`);
+      await card.locator(".history").waitFor({ state: "attached" });
+      await sees(card, "read-only here");
+      assert.equal(await card.getByRole("button", writers).count(), 0, key);
+    }
+  });
+  assert.equal(await node.get("/k8s/gone"), null);
+});
+
+test("an undo that would need too much of the node's memory names the command to run", async () => {
+  for (let at = 0; at < 32; at++) await node.put(`large/${at}`, "x".repeat(1 << 20));
+  const range = { key: base64("large/"), range_end: base64("large0") };
+  const { revision } = (await node.etcd("kv/deleterange", range)).header;
+
+  const response = await fetch(`${node.url}console/api/plan`, {
+    method: "POST",
+    headers: { "Content-Type": "application/json" },
+    body: JSON.stringify({ revision }),
+  });
+  const command = `kv-cli undo --prefix --revision ${revision}-${revision} ""`;
+  assert.equal((await response.json()).error, `more than 32 MiB have changed: use '${command}'`);
+});
