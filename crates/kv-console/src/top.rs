@@ -96,7 +96,7 @@ fn changed_fields(past: &Past, key: &[u8]) -> Option<Vec<String>> {
     let newest = past.newest();
     let span = (Revision::new(newest.get().saturating_sub(EXAMINED_REVISIONS)), newest);
     // The key is also the prefix of others.
-    let (entries, _) = changes::search(past, key, span, 4).ok()?;
+    let (entries, _) = changes::search(past, &changes::Selection::prefix(key), span, 4).ok()?;
     let (_, place) = entries.iter().flat_map(|it| &it.listed).find(|(found, _)| found == key)?;
     let (old, new) = (past.before(*place).ok()?, past.after(*place).ok()?);
     Some(diff::changed_fields(key, value(old.as_ref()), value(new.as_ref())))

@@ -1,11 +1,12 @@
 // The frame of the console: navigation, the login, and the polling that keeps a page current.
 
-import { Status, call, hasStatus, setToken } from "./api.js";
+import { Status, call, hasStatus, hasToken, setToken } from "./api.js";
 import { changesPage } from "./changes.js";
 import { clusterPage } from "./cluster.js";
 import { focus, h, mount, redraw } from "./dom.js";
 import { time } from "./format.js";
 import { discardDrafts } from "./key.js";
+import { refreshLag, renderLag } from "./lag.js";
 import { operationsPage } from "./operations.js";
 import { topPage } from "./top.js";
 import { keysPage } from "./tree.js";
@@ -76,6 +77,7 @@ async function refreshSession() {
     if (session && fresh.user && session.user !== fresh.user) return await changeUser();
     [session, needsLogin, lost] = [fresh, false, null];
     void refreshPage();
+    void refreshLag();
   } catch (error) {
     const isNew = !needsLogin && hasStatus(error, Status.login);
     if (hasStatus(error, Status.login)) [needsLogin, lost] = [true, null];
@@ -146,6 +148,13 @@ function loginForm() {
     ),
     problem(loginError),
     h("button.primary", {}, "Log in"),
+    h(
+      "p.muted",
+      {},
+      "No password? Run ",
+      h("code", {}, "kv-cli console"),
+      " with your --credentials or certificate, and open the URL that it prints.",
+    ),
   );
 }
 
@@ -170,7 +179,7 @@ function header(current) {
           { class: lost ? "bad" : known.hasLeader ? "good" : "warn" },
           `node ${known.node}`,
         ),
-        known.user && [visible(known.user), button("Log out", logOut)],
+        known.user && [visible(known.user), hasToken() && button("Log out", logOut)],
       ),
   );
 }
@@ -196,17 +205,13 @@ function warning() {
       " What you see is outdated. Retrying…",
     );
   }
-  // The cluster page explains that by itself.
-  return (
-    session &&
-    !session.hasLeader &&
-    !needsLogin &&
-    route().page !== clusterPage &&
-    h(
-      "p.banner.warn",
-      { role: "status" },
-      `Node ${session.node} has no leader. Its data may be outdated, and changes cannot be saved.`,
-    )
+  // The cluster page shows the leader and each member's lag by itself.
+  if (!session || needsLogin || route().page === clusterPage) return null;
+  if (session.hasLeader) return renderLag();
+  return h(
+    "p.banner.warn",
+    { role: "status" },
+    `Node ${session.node} has no leader. Its data may be outdated, and changes cannot be saved.`,
   );
 }
 
