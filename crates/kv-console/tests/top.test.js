@@ -94,10 +94,37 @@ test("a limited user sees its own requests, and others only on keys that it may 
     await press(page, "Last hour");
     await sees(page, "Other clients");
     texts.push(await page.locator("main").innerText());
+
+    // Unlike the console's other reads, a denied read has the browser's address.
+    await page.goto(`${node.url}#keys/vault/denied`);
+    await sees(page, "Permission denied");
+    await press(page, "Log out");
+    await logIn(page, "root", "secret");
+    await page.getByRole("link", { name: "Operations" }).click();
+    await page.getByRole("link", { name: "Audit" }).click();
+    await sees(page.locator("tr", { hasText: "vault/denied" }), "127.0.0.1");
   });
   for (const text of texts) {
     assert.match(text, /team\/theirs[^]*ann at 127/);
     assert.match(text, /other clients/i);
     assert.doesNotMatch(text, /vault|root/);
   }
+});
+
+test("the console's own reads are not counted, but its writes are", async () => {
+  const node = await startNode();
+  const { header } = await node.put("viewed", "x".repeat(50_000));
+  await node.get("viewed");
+  const request = { key: base64("viewed"), value: base64("new"), expected: header.revision };
+  for (const name of ["get", "history", "save"]) {
+    const response = await fetch(`${node.url}console/api/${name}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
+      body: JSON.stringify(request),
+    });
+    assert(response.ok, await response.text());
+  }
+
+  const [{ reads, writes, bytes }] = (await top(node, "--hour")).keys;
+  assert.deepEqual([reads, writes, Math.round(bytes / 50_000)], [1, 2, 2]);
 });

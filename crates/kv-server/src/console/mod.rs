@@ -5,6 +5,7 @@
 
 mod members;
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -18,7 +19,7 @@ use kv_node::admission::inspect;
 use kv_node::audit::{AuditLog, Client};
 use kv_node::replica::Event;
 use kv_proto::{Caller, Member, Principal, Rpc, RpcError, RpcResult};
-use kv_store::{SharedAuth, Store};
+use kv_store::{Need, SharedAuth, Store};
 use log::debug;
 
 pub(crate) use self::members::Members;
@@ -79,6 +80,20 @@ impl Call {
         }
         response
     }
+
+    /// Returns the sender of a request. A page polls the keys that it shows, which must not make
+    /// them the busiest keys. `top` counts only requests with an address, so a read has the user's
+    /// rights but no address. A read that will be denied keeps its address for the audit log.
+    fn sender(&self, call: &Rpc<'_>) -> Caller {
+        let Rpc::Range(range) = call else { return self.caller };
+
+        let principal = self.caller.principal();
+        let need = Need::Read(&range.key, &range.range_end);
+        match self.console.auth.get().authorize(principal, need) {
+            Ok(()) => Caller::Client((Ipv6Addr::UNSPECIFIED, 0).into(), principal),
+            Err(_) => self.caller,
+        }
+    }
 }
 
 impl Drop for Call {
@@ -96,7 +111,7 @@ impl kv_console::Node for Call {
         let (sender, result) = bounded(1);
         let Console { members, timeout, .. } = &*self.console;
         let respond = move |done| _ = sender.send(done);
-        members.calls.relay.send(self.caller, call.to_body()?, *timeout, respond);
+        members.calls.relay.send(self.sender(call), call.to_body()?, *timeout, respond);
         // The gateway has stopped, and the outcome of a write is unknown.
         let result = result.recv().unwrap_or(Err(RpcError::LeadershipLost));
         result.inspect_err(|error| {
