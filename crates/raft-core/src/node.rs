@@ -238,6 +238,12 @@ impl Raft {
         [retry, self.transfer_deadline()].into_iter().flatten().fold(role, Time::min)
     }
 
+    /// Returns when the election timer expires, or `None` at a leader. This is for display: a
+    /// driver waits for the [deadline](Self::deadline), which includes the other timers.
+    pub fn election_deadline(&self) -> Option<Time> {
+        (!matches!(self.role, Role::Leader(_))).then(|| self.election_at())
+    }
+
     /// Returns the configuration.
     pub fn config(&self) -> &Config {
         &self.config

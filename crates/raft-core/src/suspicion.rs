@@ -38,4 +38,11 @@ impl Raft {
         let turn = heartbeat.saturating_mul(u32::try_from(earlier).unwrap_or(u32::MAX));
         self.election_timer.shorten(self.now + heartbeat / 2 + turn);
     }
+
+    /// Returns the leader for which [`suspect`](Self::suspect) has shortened the running election
+    /// timer.
+    pub fn suspected_leader(&self) -> Option<NodeId> {
+        let (_, leader) = self.suspected?;
+        self.election_timer.is_shortened(&self.config).then_some(leader)
+    }
 }

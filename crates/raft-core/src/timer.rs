@@ -50,6 +50,12 @@ impl ElectionTimer {
         self.limit = self.limit.min(limit);
     }
 
+    /// Whether [`shorten`](Self::shorten) has made the running timer due earlier.
+    pub(crate) fn is_shortened(&self, config: &Config) -> bool {
+        let full = Self { limit: NEVER, ..self.clone() };
+        self.due(config) < full.due(config)
+    }
+
     /// When it goes off. The moment at which it was set picks the random number: so groups that
     /// share their nodes and their seeds draw different ones, and not all elect the same node.
     pub(crate) fn due(&self, config: &Config) -> Time {

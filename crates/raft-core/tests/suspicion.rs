@@ -113,3 +113,21 @@ fn a_campaign_delay_also_delays_the_campaign_after_a_suspicion() {
     cluster.run(3 * HEARTBEAT / 2);
     assert_eq!(cluster.leader(), Some(n(3)));
 }
+
+#[test]
+fn a_shortened_timer_is_reported_until_the_next_heartbeat() {
+    let timer = |cluster: &Cluster, id| {
+        let raft = cluster.nodes[&n(id)].raft.as_ref().unwrap();
+        (raft.suspected_leader(), raft.election_deadline())
+    };
+    let mut cluster = led_by_1(3, |_| {});
+    assert_eq!(timer(&cluster, 1), (None, None));
+
+    suspect(&mut cluster, &[3], 1);
+    assert_eq!(timer(&cluster, 3), (Some(n(1)), Some(cluster.now + 3 * HEARTBEAT / 2)));
+
+    cluster.run(HEARTBEAT);
+    let (suspected, deadline) = timer(&cluster, 3);
+    assert_eq!(suspected, None);
+    assert!(deadline >= Some(cluster.now + 9 * HEARTBEAT));
+}
