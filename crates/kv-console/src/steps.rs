@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use kv_proto::{ClusterCommand, Command, LogCommand, Operation, Write};
-use raft_core::{Body, Entries, Event, Index, Message, Payload, Raft, RoleKind, Time, VoteAnswer};
+use raft_core::{
+    Body, Entries, Event, Index, Message, NodeId, Payload, Raft, RoleKind, Time, VoteAnswer,
+};
 use raft_node::replica::{ApplyWork, Effect};
 use raft_node::{Application, Observer};
 use serde_json::{Map, Value, json};
@@ -60,6 +62,44 @@ pub struct Recorder {
     labels: BTreeMap<Index, String>,
     /// The time and the state of the last step.
     last: (u64, Value),
+    /// The election timer at the end of the previous iteration. A leader has none.
+    timer: Option<Timer>,
+}
+
+/// A running election timer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Timer {
+    due: Time,
+    /// The timeout with which the timer started.
+    length: Duration,
+    /// The leader whose closed port has shortened the timer.
+    suspected: Option<NodeId>,
+}
+
+impl Timer {
+    fn of(raft: &Raft, now: Time, previous: Option<Self>) -> Option<Self> {
+        let due = raft.election_deadline()?;
+        let suspected = raft.suspected_leader();
+        let running = previous.filter(|it| it.due == due || suspected.is_some());
+        let length = running.map_or(due.since(now), |it| it.length);
+        Some(Self { due, length, suspected })
+    }
+
+    fn describe(self) -> Value {
+        json!({
+            "lengthMillis": self.length.as_secs_f64() * 1e3,
+            "suspected": self.suspected.map(|id| id.get().to_string()),
+        })
+    }
+}
+
+/// Says why a node with this timer asks for pre-votes. Raft reports every cause as a timeout.
+fn election_cause(timer: Option<Timer>, now: Time) -> &'static str {
+    match timer.filter(|it| it.due <= now) {
+        Some(Timer { suspected: Some(_), .. }) => "fast-failover",
+        Some(_) => "timer",
+        None => "start",
+    }
 }
 
 impl Recorder {
@@ -122,6 +162,10 @@ impl<A: Application> Observer<A> for Recorder {
                 Effect::Send(message) if sent.len() < SHOWN_MESSAGES => {
                     sent.push(describe(message));
                 }
+                Effect::Trace(Event::ElectionTimeout { .. }) => {
+                    let cause = election_cause(self.timer, now);
+                    events.push(json!({ "kind": "timeout", "cause": cause }));
+                }
                 Effect::Trace(event) => events.extend(decision(event)),
                 // After a restart, the node applies entries that it did not write in this run.
                 Effect::Persist(raft_core::Write { entries, .. })
@@ -131,8 +175,11 @@ impl<A: Application> Observer<A> for Recorder {
         }
         let (received, dropped) = (mem::take(&mut self.received), mem::take(&mut self.dropped));
         let state = self.state(raft);
+        let previous_timer = self.timer;
+        self.timer = Timer::of(raft, now, previous_timer);
         if [&sent, &events, &received, &dropped].iter().all(|it| it.is_empty())
             && state == self.last.1
+            && self.timer == previous_timer
         {
             return;
         }
@@ -147,7 +194,8 @@ impl<A: Application> Observer<A> for Recorder {
             "sent": sent,
             "events": events,
             "state": state,
-            "timerMillis": raft.deadline().since(now).as_secs_f64() * 1e3,
+            "timerMillis": self.timer.map_or(0.0, |it| it.due.since(now).as_secs_f64() * 1e3),
+            "timer": self.timer.map(Timer::describe),
         });
         self.last = (at, state);
         let mut steps = lock(&steps.0);
@@ -196,7 +244,6 @@ fn describe(Message { from, to, term, body }: &Message) -> Value {
 /// Describes an event whose reason the messages and the state do not show.
 fn decision(event: &Event) -> Option<Value> {
     Some(match event {
-        Event::ElectionTimeout { .. } => json!({ "kind": "timeout" }),
         Event::Campaign { .. } => json!({ "kind": "campaign" }),
         Event::Elected { .. } => json!({ "kind": "elected" }),
         Event::QuorumLost { .. } => json!({ "kind": "quorum-lost" }),

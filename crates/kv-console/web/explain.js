@@ -5,13 +5,16 @@ import { list } from "./format.js";
 /**
  * @typedef {{ kind: string, from: string, to: string, term: number, ok?: boolean, index?: number,
  *   count?: number }} Message
- * @typedef {{ kind: string, node?: string, verdict?: string, index?: number }} Decision
+ * @typedef {{ kind: string, node?: string, verdict?: string, index?: number,
+ *   cause?: string }} Decision
  * @typedef {{ index: number, term: number, label: string | null }} Entry
  * @typedef {{ role: string, term: number, vote: string | null, leader: string | null,
  *   voters: number, commit: number, last: number, log: Entry[],
  *   matched: Record<string, number> }} State
+ * @typedef {{ lengthMillis: number, suspected: string | null }} Timer
  * @typedef {{ at: number, isFirst: boolean, received: Message[], dropped: Message[],
- *   sent: Message[], events: Decision[], state: State, timerMillis: number }} Step
+ *   sent: Message[], events: Decision[], state: State, timer?: Timer | null,
+ *   timerMillis: number }} Step `timerMillis` is what remains of the election timer.
  */
 
 /** @type {Record<string, string>} */
@@ -21,6 +24,13 @@ const REFUSALS = {
   "leader-alive": "it still hears from a leader",
   "old-term": "its own term is at least as recent",
   recovering: "it has lost log entries, and does not vote until it has them again",
+};
+
+/** Why a node starts an election. @type {Record<string, string>} */
+const CAUSES = {
+  timer: "has heard from no leader for a whole election timeout",
+  "fast-failover": "starts a fast failover, because its shortened timer has run out",
+  start: "has just started and knows no leader, so it does not wait for its timer",
 };
 
 /** Returns true for an entry that the cluster writes for itself. @param {Entry["label"]} label */
@@ -40,12 +50,13 @@ function entries(first, last) {
 }
 
 /** @param {string} node @param {Decision} event @param {State} state */
-function decision(node, { kind, node: other, verdict = "", index }, { term, voters }) {
+function decision(node, { kind, node: other, verdict = "", index, cause = "" }, { term, voters }) {
   const refusal = REFUSALS[verdict];
   switch (kind) {
     case "timeout":
+      // A node of an earlier release reports no cause.
       return (
-        `${node} has heard from no leader for a whole election timeout. It asks the others ` +
+        `${node} ${CAUSES[cause] ?? "has no leader"}. It asks the others ` +
         "whether they would vote for it: this pre-vote keeps a lone node from disrupting the cluster."
       );
     case "pre-vote":
@@ -147,11 +158,21 @@ function following(node, { received, sent, state }, before) {
   return said;
 }
 
+/** @param {string} node @param {Step} step @param {Step | undefined} previous */
+function suspicion(node, { timer, state }, previous) {
+  // Each failed attempt to connect repeats the suspicion, also during the election.
+  if (!timer?.suspected || !state.leader || previous?.timer?.suspected) return [];
+  return [
+    `${node} finds the port of its leader, node ${timer.suspected}, closed. The leader's ` +
+      `process has probably died, so ${node.toLowerCase()} shortens its election timer.`,
+  ];
+}
+
 /**
- * Returns the sentences for a step of a node that was in the state `before`. Routine has none.
- * @param {string} id @param {Step} step @param {State | undefined} before
+ * Returns the sentences for the step of a node that follows `previous`. Routine has none.
+ * @param {string} id @param {Step} step @param {Step | undefined} previous
  */
-export function explain(id, step, before) {
+export function explain(id, step, previous) {
   const node = `Node ${id}`;
   if (step.isFirst) {
     const log = step.state.last > 0 ? "the log, term and vote from its disk" : "an empty log";
@@ -159,8 +180,9 @@ export function explain(id, step, before) {
   }
   const details = step.state.role === "leader" ? leading : following;
   return [
+    ...suspicion(node, step, previous),
     ...step.events.map((event) => decision(node, event, step.state)),
-    ...details(node, step, before ?? step.state),
+    ...details(node, step, (previous ?? step).state),
   ];
 }
 

@@ -16,7 +16,7 @@ import { button, visible } from "./widgets.js";
  * @typedef {import("./explain.js").Message} Message
  * @typedef {import("./members.js").Member} Member
  * @typedef {import("./dom.js").Child} Child
- * @typedef {{ id: string, role: string, term?: number, at?: number, timerMillis?: number }} Circle
+ * @typedef {{ id: string, role: string, term?: number, ring?: Child }} Circle
  * @typedef {object} Frame
  * @property {number} at In microseconds.
  * @property {Map<string, Step & { isDown?: boolean }>} nodes The last step of each node.
@@ -66,6 +66,11 @@ const UNKNOWN = {
   },
 };
 
+/** @param {number} millis */
+function sleep(millis) {
+  return new Promise((resolve) => setTimeout(resolve, millis));
+}
+
 /** @param {number} at */
 function addFrame(at) {
   /** @type {Frame} */
@@ -91,7 +96,7 @@ function record(reports) {
     const lost = [...step.dropped, ...step.sent.filter(isDown)];
     frame.flights.push(...step.received.map((message) => ({ message, isLost: false })));
     frame.flights.push(...lost.map((message) => ({ message, isLost: true })));
-    frame.sentences.push(...explain(id, step, frame.nodes.get(id)?.state));
+    frame.sentences.push(...explain(id, step, frame.nodes.get(id)));
     frame.nodes.set(id, step);
     cursors[id] = step.at;
   }
@@ -103,8 +108,7 @@ function record(reports) {
     if (isDown === Boolean(step.isDown)) continue;
     const change = addFrame(1000 * Date.now());
     change.nodes.set(id, { ...step, isDown });
-    if (isDown)
-      change.sentences.push(`Node ${id} is down. The others can only tell from its silence.`);
+    if (isDown) change.sentences.push(`Node ${id} is down.`);
   }
   const excess = Math.max(0, frames.length - MAX_FRAMES);
   [frames, shown] = [frames.slice(excess), Math.max(0, shown - excess)];
@@ -124,7 +128,7 @@ export async function followSteps() {
       }
       wasAway = false;
       void play();
-      await new Promise((resolve) => setTimeout(resolve, POLL_MILLIS));
+      await sleep(POLL_MILLIS);
     } while (!document.hidden && document.querySelector(".raft"));
     wasAway = true;
   } catch {
@@ -159,9 +163,9 @@ async function advance(millis) {
   const frame = frames[shown];
   if (!frame || isFlying) return;
   isFlying = true;
-  await Promise.all(
-    frame.flights.map((flight) => fly(flight, [...frame.nodes.keys()].sort(), millis)),
-  );
+  const ids = [...frame.nodes.keys()].sort();
+  // A frame without messages takes as long, or a timeout would appear before its ring is empty.
+  await Promise.all([sleep(millis), ...frame.flights.map((flight) => fly(flight, ids, millis))]);
   // The picture may have jumped to the present meanwhile.
   if (frames[shown] === frame) shown++;
   isFlying = false;
@@ -200,8 +204,24 @@ async function fly({ message, isLost }, ids, millis) {
     : [{ transform: at(0.17) }, end];
   dot.animate(path, { duration: millis, easing: "ease-in-out", fill: "both" });
   // An animation stands still in a hidden tab.
-  await new Promise((resolve) => setTimeout(resolve, millis));
+  await sleep(millis);
   dot.remove();
+}
+
+/**
+ * Draws a node's election timer as a ring that runs out.
+ * @param {Step} step The node's last step. @param {number} now The time of the frame.
+ */
+function renderRing({ at, timer, timerMillis }, now) {
+  const length = timer?.lengthMillis ?? timerMillis;
+  const remaining = timerMillis - (now - at) / 1000;
+  const ring = /** @type {SVGElement} */ (h("circle.timer", { r: 32, pathLength: 1 }));
+  // The style is no attribute, which the content security policy would forbid.
+  ring.style.animationDuration = `${length}ms`;
+  ring.style.animationDelay = `${remaining - length}ms`;
+
+  // Each frame replaces the ring, so that the ring keeps pace with a paused or faster playback.
+  return h("g", { "data-id": now, "data-own": true }, ring);
 }
 
 /** @param {Circle[]} nodes @param {string[]} partitioned @param {Child} controls */
@@ -214,17 +234,13 @@ function picture(nodes, partitioned, controls) {
       return h("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: isCut && "cut" });
     }),
   );
-  const circles = nodes.map(({ id, role, term, at, timerMillis }) => {
+  const circles = nodes.map(({ id, role, term, ring }) => {
     const [{ x, y }, isDown] = [place(id, ids), role === "down"];
-    const isWaiting = role !== "leader" && !isDown && at !== undefined;
-    const timer = isWaiting && h("circle.timer", { r: 32, pathLength: 1, "data-id": at });
-    // The style is no attribute, which the content security policy would forbid.
-    if (timer instanceof SVGElement) timer.style.animationDuration = `${timerMillis}ms`;
     return h(
       "g.node",
       { "data-id": id, class: role, transform: `translate(${x} ${y})` },
       h("circle", { r: 27 }),
-      h("g", { "data-id": at, "data-own": true }, timer),
+      ring,
       h("text.id", {}, id.length > 3 ? `…${id.slice(-2)}` : id),
       h("text.role", { y: y < 100 ? -43 : 46 }, isDown ? role : `${role} · term ${term}`),
     );
@@ -305,8 +321,10 @@ export function renderRoles(members, controls) {
 /** @param {Member[]} members @param {Child} controls */
 export function renderRaft(members, controls) {
   const frame = frames[Math.max(0, shown - 1)];
-  const nodes = [...(frame?.nodes ?? [])].map(([id, { state, isDown, at, timerMillis }]) => {
-    return { id, role: isDown ? "down" : state.role, term: state.term, at, timerMillis };
+  const nodes = [...(frame?.nodes ?? [])].map(([id, last]) => {
+    const role = last.isDown ? "down" : last.state.role;
+    const ring = role !== "down" && role !== "leader" && renderRing(last, frame.at);
+    return { id, role, term: last.state.term, ring };
   });
   const key = (/** @type {string} */ kind, /** @type {string} */ text) =>
     h("li", {}, h("i", { class: kind }), text);
@@ -341,6 +359,7 @@ export function renderRaft(members, controls) {
       key("committed", "known to be committed"),
       key("uncommitted", "not yet"),
       h("li", {}, "T: term"),
+      h("li", {}, "ring: election timer"),
     ),
     story(),
   );

@@ -86,7 +86,7 @@ fn execute(command: &[&str], nodes: &mut Nodes) -> Result<String, String> {
     Ok(match verb {
         "stop" => {
             nodes.stop(id);
-            format!("node {id} is stopped, as by a power failure")
+            format!("node {id} is stopped, as by a crash")
         }
         "partition" => {
             nodes.partition(Some(id));
