@@ -91,6 +91,12 @@ try {
       await shoot("console-top", true);
       await busiest.getByRole("link").click();
       console.log("after two clicks:", await page.locator(".timeline ins").first().innerText());
+
+      // The whole timeline folds the loop and the lease renewals, so a single edit stands out.
+      await api("PATCH", `${maps}/service-12`, { data: { replicas: "0" } });
+      await page.getByRole("link", { name: "All keys" }).click();
+      await sees(page.locator(".timeline ins"), 'replicas: "0"');
+      await sees(page.locator(".timeline > li", { hasText: "service-137" }), "updates since");
       await shoot("console-changes");
     },
     { viewport: { width: 1180, height: 640 } },
