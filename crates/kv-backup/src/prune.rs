@@ -9,8 +9,8 @@
 //! 5. A marker is written first if there is space, so an interruption does not look like damage.
 //! 6. Age is the time that archivers have watched since. A clock that jumps ahead prunes nothing.
 
-use std::collections::BTreeSet;
-use std::io::Write;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
 
 use kv_doctor::size_text;
 use log::{info, warn};
@@ -21,6 +21,7 @@ use crate::archive::series::{ALL_PRUNED, Scope, Series};
 use crate::archive::{Archive, part_names, storage};
 use crate::args::PruneArgs;
 use crate::failure::{Failure, written};
+use crate::retention::{Confirmations, Keep};
 use crate::time::Zone;
 
 #[derive(Debug)]
@@ -33,11 +34,20 @@ pub(crate) struct Pruner {
     named: Option<SeriesId>,
     /// Full backups that need not be read again.
     damaged: BTreeSet<(SeriesId, u64)>,
+    /// In a dry run, the full backup at which each changed series would begin, if any would stay.
+    planned: Option<BTreeMap<SeriesId, Option<Manifest>>>,
 }
 
 impl Pruner {
     pub(crate) fn new(archive: Archive, keep_millis: u64) -> Self {
-        Self { archive, keep_millis, is_forced: false, named: None, damaged: BTreeSet::new() }
+        Self {
+            archive,
+            keep_millis,
+            is_forced: false,
+            named: None,
+            damaged: BTreeSet::new(),
+            planned: None,
+        }
     }
 
     /// Prunes the series that this archiver writes, and the others of its timeline.
@@ -62,7 +72,6 @@ impl Pruner {
             let base = current.base_of_tip().filter(|_| is_due);
             if base.map_or(Ok(false), |base| self.is_intact(current.id, base))? {
                 self.discard(id, None)?;
-                info!("pruned series {id}");
             } else {
                 self.shorten(&series, cutoff)?;
             }
@@ -91,7 +100,6 @@ impl Pruner {
         for base in old.into_iter().rev() {
             if self.is_intact(series.id, base)? {
                 self.discard(series.id, Some(base))?;
-                info!("pruned series {} up to {}", series.id, Zone::utc().text(base.moment.millis));
                 break;
             }
         }
@@ -115,7 +123,12 @@ impl Pruner {
     }
 
     /// Discards what precedes `base`, or all of the series.
-    fn discard(&self, series: SeriesId, base: Option<Manifest>) -> Result<(), Failure> {
+    fn discard(&mut self, series: SeriesId, base: Option<Manifest>) -> Result<(), Failure> {
+        if let Some(planned) = &mut self.planned {
+            planned.insert(series, base);
+            return Ok(());
+        }
+
         let name = series.marker(base.map_or(ALL_PRUNED, |it| it.number));
         let marker = self.archive.seal(&name, (), Vec::new())?;
         // Another archiver may have written it.
@@ -131,11 +144,18 @@ impl Pruner {
             }
             result => result?,
         }
-        self.sweep(series, base)
+
+        self.sweep(series, base)?;
+        info!("pruned {}", extent(series, base));
+        Ok(())
     }
 
     /// Deletes what a marker has discarded.
     fn sweep(&self, series: SeriesId, base: Option<Manifest>) -> Result<(), Failure> {
+        if self.planned.is_some() {
+            return Ok(());
+        }
+
         // The index goes last, because it shows that there is something left to do.
         self.delete_before(base, &[series.log(), series.fulls(), series.index()])?;
         if base.is_none() {
@@ -156,6 +176,14 @@ impl Pruner {
     }
 }
 
+/// Describes what precedes `base`, or all of the series.
+fn extent(series: SeriesId, base: Option<Manifest>) -> String {
+    match base {
+        Some(base) => format!("series {series} up to {}", Zone::utc().text(base.moment.millis)),
+        None => format!("series {series}"),
+    }
+}
+
 /// `prune`: applies `--keep` to all series of one cluster, whatever their archivers had.
 pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure> {
     let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
@@ -167,15 +195,69 @@ pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure>
             "the archive has several clusters: name a series of one of them with --series",
         ));
     }
-    let size = |all: &[Series]| size_text(all.iter().map(Series::size_bytes).sum());
+
     let newest = all.iter().rfind(|it| it.id.timeline == timeline && it.base_of_log().is_some());
     let newest =
         newest.ok_or_else(|| Failure::damage("no series is complete: see 'kv-backup verify'"))?;
-    let keep_millis = args.keep.as_millis().try_into().unwrap_or(u64::MAX);
-    let named = args.series.as_ref().map(|_| selected[0].id);
-    Pruner { is_forced: true, named, ..Pruner::new(archive.clone(), keep_millis) }.prune(newest)?;
-    let (before, after) = (size(&all), size(&Series::load_all(&archive)?));
+
+    let keep_millis = args.keep.millis().unwrap_or(u64::MAX);
+    let mut pruner = Pruner {
+        is_forced: true,
+        named: args.series.as_ref().map(|_| selected[0].id),
+        planned: args.dry_run.then(BTreeMap::new),
+        ..Pruner::new(archive.clone(), keep_millis)
+    };
+    pruner.prune(newest)?;
+    if let Some(planned) = pruner.planned {
+        return written(print_plan(&all, &planned, args.keep, out));
+    }
+
+    // The confirmation comes last, because a full storage has no space for it before.
+    let own = all.iter().filter(|it| it.id.timeline == timeline);
+    if let Some(tip) = own.rev().find_map(|it| it.last_readable)
+        && args.keep < Keep::from_millis(tip.keep)
+    {
+        match Confirmations::of(&archive, timeline).record(keep_millis, tip.watched_millis) {
+            Ok(()) => info!("confirmed {} for an archiver that has the same --keep", args.keep),
+            Err(failure) => warn!("--keep is not confirmed for the archiver: {failure}"),
+        }
+    }
+
+    let before = size_text(total_bytes(&all));
+    let after = size_text(total_bytes(&Series::load_all(&archive)?));
     written(writeln!(out, "the archive had {before}, and has {after} now"))
+}
+
+fn print_plan(
+    all: &[Series],
+    planned: &BTreeMap<SeriesId, Option<Manifest>>,
+    keep: Keep,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let mut kept_bytes = 0;
+    for series in all {
+        let Some(&base) = planned.get(&series.id) else {
+            kept_bytes += series.size_bytes();
+            continue;
+        };
+        writeln!(out, "would prune {}", extent(series.id, base))?;
+        kept_bytes += base.map_or(0, |base| bytes_from(series, base));
+    }
+
+    let before = size_text(total_bytes(all));
+    let after = size_text(kept_bytes);
+    writeln!(out, "the archive has {before}, and would have {after} with a retention of {keep}")
+}
+
+fn total_bytes(all: &[Series]) -> u64 {
+    all.iter().map(Series::size_bytes).sum()
+}
+
+/// Returns the size of a full backup and of everything after it.
+fn bytes_from(series: &Series, base: Manifest) -> u64 {
+    let fulls = series.fulls.iter().filter(|it| it.number >= base.number).map(|it| it.bytes);
+    let segments = series.segments.range(base.segment..).map(|(_, bytes)| *bytes);
+    fulls.chain(segments).sum()
 }
 
 /// Deletes the objects in one of the directories of a series whose names match.

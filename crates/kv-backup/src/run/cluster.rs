@@ -36,6 +36,7 @@ pub(super) struct Cluster {
 #[derive(Clone, Debug, Default)]
 struct Known {
     timeline: Option<u64>,
+    is_announced: bool,
     /// The client addresses, with that of the leader last: reading costs a follower least.
     members: Vec<String>,
 }
@@ -51,7 +52,7 @@ impl Cluster {
         })
     }
 
-    /// Finds the cluster, and returns its timeline.
+    /// Finds the cluster, tells it to expect a backup, and returns its timeline.
     pub(super) fn discover(&self) -> Result<u64, Failure> {
         let previous = self.known().timeline;
         let timeline = match previous {
@@ -59,11 +60,17 @@ impl Cluster {
             _ => self.timeline_of_given()?,
         };
         if previous != Some(timeline) {
-            *self.known() = Known { timeline: Some(timeline), members: Vec::new() };
+            *self.known() = Known { timeline: Some(timeline), ..Known::default() };
         }
         // A node of an earlier release cannot be read, but can name the others.
         self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
-        self.check_service().map(|()| timeline)
+        self.check_service()?;
+
+        if !self.known().is_announced {
+            self.announce_backup()?;
+            self.known().is_announced = true;
+        }
+        Ok(timeline)
     }
 
     /// Returns true if the endpoints now belong to another cluster, as after a restore, and the
@@ -105,7 +112,7 @@ impl Cluster {
     }
 
     /// Sets `backup-max-age`, unless an operator has. The nodes then expect reports.
-    pub(super) fn announce_backup(&self) -> Result<(), Failure> {
+    fn announce_backup(&self) -> Result<(), Failure> {
         self.first(|address| {
             let mut client = self.client(address)?;
             let [set, _] = client.settings().map_err(|it| of_client(&it))?.reply;
@@ -134,6 +141,12 @@ impl Cluster {
         let first = self.skipped % addresses.len().max(1);
         addresses.rotate_left(first);
         addresses
+    }
+
+    /// Returns false if the node has left the cluster, or the archiver follows another cluster now.
+    pub(super) fn includes(&self, address: &str, connection: &Connection) -> bool {
+        let timeline = self.known().timeline;
+        connection.timeline() == timeline && self.addresses().iter().any(|it| it == address)
     }
 
     /// Returns the first success at any address. Of the failures, a denial says the most.
@@ -197,7 +210,8 @@ impl Cluster {
             let members = status.members.into_iter().filter_map(|it| it.client_address);
             let mut known = self.known();
             // A node without a leader may not know the addresses of the others.
-            if status.node.leader.is_some() || known.members.is_empty() {
+            let is_informed = status.node.leader.is_some() || known.members.is_empty();
+            if is_informed && connection.timeline() == known.timeline {
                 known.members = members.collect();
             }
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use kv_client::kv_proto::log_feed::{LogCall, LogEntry, LogReply};
+use kv_client::kv_proto::log_feed::{ArchiveTask, LogCall, LogEntry, LogReply, ProblemCause};
 use kv_client::{Connection, Consistency};
 use log::{info, warn};
 
@@ -148,6 +148,7 @@ impl<'a> Follower<'a> {
                 return End::Closed("the endpoints now belong to another cluster");
             }
             let why = format!("cannot read the log: {}", failures.join("; "));
+            self.status.health.set(ArchiveTask::Follow, Some(ProblemCause::Other));
             retries.wait_after(&Failure::unavailable(why));
         }
     }
@@ -173,6 +174,7 @@ impl<'a> Follower<'a> {
                 info!("reading the log from {address} now");
             }
             self.rounds += 1;
+            self.status.health.set(ArchiveTask::Follow, None);
             if is_last {
                 return Break::End(End::Stopped);
             }
@@ -271,13 +273,12 @@ pub(super) fn compare(cluster: &Cluster, tip: &SegmentHeader) -> Result<History,
         known.ok_or_else(|| Failure::unavailable("it has forgotten that digest"))
     });
     if known.is_err() && has_response {
-        warn_of_doubt();
         return Ok(History::Unknown);
     }
     known
 }
 
-fn warn_of_doubt() {
+pub(super) fn warn_of_doubt() {
     warn!(
         "the members cannot prove that they have the archived history, so a full backup follows; \
          this is harmless unless the cluster was started from old or copied data directories"

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{SendTimeoutError, bounded};
 use kv_client::BackupOptions;
 use kv_client::kv_proto::Bytes;
+use kv_client::kv_proto::log_feed::ProblemCause;
 use kv_doctor::size_text;
 use kv_store::snapshot::Verifier;
 use log::{info, warn};
@@ -56,6 +57,8 @@ pub(super) struct Fulls {
     running: Option<Running>,
     /// After each, another member is asked.
     failures: usize,
+    /// Why the backup that is due fails.
+    problem: Option<ProblemCause>,
     backoff: Backoff,
     not_before: Instant,
 }
@@ -78,6 +81,7 @@ impl Fulls {
             log_bytes: 0,
             running: None,
             failures: 0,
+            problem: None,
             backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(5)),
             not_before: Instant::now(),
         }
@@ -100,6 +104,10 @@ impl Fulls {
         self.base
     }
 
+    pub(super) fn problem(&self) -> Option<ProblemCause> {
+        self.problem
+    }
+
     pub(super) fn last_number(&self) -> u64 {
         self.base.map_or(0, |it| it.number)
     }
@@ -115,6 +123,11 @@ impl Fulls {
             let age = header.watched_millis.saturating_sub(base.watched_millis);
             is_due(base.bytes, Duration::from_millis(age), self.log_bytes, self.interval)
         });
+        if !is_due {
+            // Another archiver may have taken the backup.
+            self.problem = None;
+        }
+
         let may_start = self.running.is_none()
             && Instant::now() >= self.not_before
             && segment >= header.unproven
@@ -143,11 +156,16 @@ impl Fulls {
                 self.log_bytes = self.log_bytes.saturating_sub(log_bytes);
                 self.backoff.reset();
                 self.failures = 0;
+                self.problem = None;
             }
             Ok(_) => {}
             Err(_) if signals::is_stopping() => {}
             Err(failure) => {
                 self.failures += 1;
+                // The restart of a member fails one attempt, and the next may outlast
+                // `backup-max-age`. That must raise no alert.
+                self.problem = (self.failures > 1).then_some(failure.cause);
+
                 let pause = self.backoff.next_wait();
                 warn!("the full backup failed: {failure}; trying again in {pause:.0?}");
                 self.not_before = Instant::now() + pause;
@@ -173,7 +191,9 @@ fn take(
         // What stays is deleted after the next success, or by a pruning.
         let _ = delete_if(archive, &series.fulls(), is_part);
     };
-    if let Err(failure) = write_parts(archive, cluster, series, &mut full) {
+
+    let written = write_parts(archive, cluster, series, &mut full);
+    if let Err(failure) = written.and_then(|()| check_log(archive, series, full)) {
         delete_attempts(&|attempt| attempt == full.attempt);
         return Err(failure);
     }
@@ -189,6 +209,14 @@ fn take(
     info!("full backup {number} is complete: revision {revision}, {size} in {took:.1?}");
     delete_attempts(&|attempt| attempt != full.attempt);
     Ok(full)
+}
+
+/// Fails if another archiver has pruned the backup's segment while this one was paused. The
+/// manifest would make an intact series look incomplete.
+fn check_log(archive: &Archive, series: SeriesId, full: Manifest) -> Result<(), Failure> {
+    let name = series.segment(full.segment);
+    let found = patiently(|| archive.storage.get(&name, Some(1)))?;
+    found.map(drop).ok_or_else(|| crate::archive::missing(&name))
 }
 
 /// Copies a backup from a member, and completes `full`.

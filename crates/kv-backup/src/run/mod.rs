@@ -11,12 +11,15 @@
 //! a crash and a lost race have the same recovery, and an archiver has no state of its own.
 //!
 //! [`cluster`] and [`login`] make the connections, and [`segment`] decides what a segment has.
+//! [`health`] has the verdict that is reported, and [`rivals`] the rules for several series.
 
 mod cluster;
 mod follower;
 mod full;
+mod health;
 mod login;
 mod reports;
+mod rivals;
 mod segment;
 mod status;
 mod upkeep;
@@ -25,56 +28,53 @@ mod uploader;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_client::kv_proto::log_feed::ArchiveTask;
 use kv_connect::ConnectArgs;
 use log::{info, warn};
 use pacing::{Backoff, LogThrottle};
 
 use self::cluster::Cluster;
-use self::follower::{End, Follower, History, compare, queue};
+use self::follower::{End, Follower, History, compare, queue, warn_of_doubt};
 use self::full::Fulls;
+use self::health::Health;
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
 use self::status::Status;
-use self::uploader::{Uploaded, Uploader};
+use self::upkeep::{Change, Upkeep};
+use self::uploader::{Uploaded, Uploader, takeover_time};
 use crate::archive::encryption::Keys;
 use crate::archive::format::{SegmentHeader, SeriesId};
 use crate::archive::series::{Scope, Series};
 use crate::archive::{Archive, README};
 use crate::args::{self, RunArgs};
 use crate::failure::Failure;
+use crate::retention::{Confirmations, Keep};
 use crate::signals;
 use crate::time::now_millis;
+
+/// The maximum of [`Archiver::patience`], in takeover times.
+const MAX_PATIENCE: u32 = 16;
 
 pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failure> {
     args::complete(&mut connect).map_err(Failure::usage)?;
     let cluster = Cluster::new(connect).map_err(Failure::usage)?;
     let keys = Keys::for_writing(&args.recipient)?;
-    let archive = Archive { storage: args.location.open(true)?, keys };
+    args.location.check()?;
     signals::catch()?;
-    let mut archiver = Archiver {
-        args,
-        fulls: Fulls::new(archive.clone(), args.full_interval),
-        archive,
-        cluster,
-        closed: None,
-        keep: args.keep_millis(),
-        has_rival: false,
-        has_started: false,
-    };
-    let mut retries = Retries::new();
-    while !signals::is_stopping() {
-        match archiver.session() {
-            Ok(()) => retries = Retries::new(),
-            // At the start, a wrong password or bucket is a mistake. Later, it may be repaired.
-            Err(failure) if !archiver.has_started && !failure.is_temporary() => {
-                return Err(failure);
-            }
-            Err(failure) if signals::is_stopping() && archiver.has_started => return Err(failure),
-            Err(failure) => retries.wait_after(&failure),
-        }
+
+    // The announcement precedes the first access to the storage, which may fail or hang for ever.
+    // If the cluster is down, each session tries again.
+    let _ = cluster.discover();
+
+    let health = Health::default();
+    let result = reports::during(&cluster, &health, || {
+        let storage = health.track(ArchiveTask::Open, args.location.open(true))?;
+        Archiver::new(args, Archive { storage, keys }, cluster.clone(), health.clone()).run()
+    });
+
+    if result.is_err() && !signals::is_stopping() {
+        reports::send_last(&cluster, &health);
     }
-    archiver.fulls.wait();
-    info!("stopped");
-    Ok(())
+    result
 }
 
 struct Archiver<'a> {
@@ -84,10 +84,13 @@ struct Archiver<'a> {
     fulls: Fulls,
     /// The latest series that cannot be continued.
     closed: Option<SeriesId>,
-    /// `--keep` in milliseconds, or the longer one of an archiver that this one has stood by for.
-    keep: Option<u64>,
-    /// Another archiver has won the last race for a segment.
+    health: Health,
+    /// The retention in force: `--keep`, or the archive's longer one.
+    keep: Keep,
+    /// Another archiver has won the last race for a segment, or writes a later series.
     has_rival: bool,
+    /// For how long a series that this archiver cannot continue must be silent before a takeover.
+    patience: Duration,
     has_started: bool,
 }
 
@@ -100,32 +103,69 @@ struct Start {
     tip: (u64, SegmentHeader),
 }
 
-impl Archiver<'_> {
+impl<'a> Archiver<'a> {
+    fn new(args: &'a RunArgs, archive: Archive, cluster: Cluster, health: Health) -> Self {
+        Self {
+            args,
+            fulls: Fulls::new(archive.clone(), args.full_interval),
+            archive,
+            cluster,
+            closed: None,
+            health,
+            keep: args.keep(),
+            has_rival: false,
+            patience: takeover_time(args.interval),
+            has_started: false,
+        }
+    }
+
+    fn run(mut self) -> Result<(), Failure> {
+        let mut retries = Retries::new();
+        while !signals::is_stopping() {
+            match self.session() {
+                Ok(()) => retries = Retries::new(),
+                // At the start, a wrong password or bucket is a mistake. Later, it may be repaired.
+                Err(failure) if !self.has_started && !failure.is_temporary() => {
+                    return Err(failure);
+                }
+                Err(failure) if signals::is_stopping() && self.has_started => return Err(failure),
+                Err(failure) => retries.wait_after(&failure),
+            }
+        }
+
+        self.fulls.wait();
+        info!("stopped");
+        Ok(())
+    }
+
     fn session(&mut self) -> Result<(), Failure> {
         let timeline = self.cluster.discover()?;
-        let Start { id, series, tip: (number, tip) } = self.find_start(timeline)?;
+        let start = self.health.track(ArchiveTask::Open, self.find_start(timeline))?;
+        let Some(Start { id, series, tip: (number, tip) }) = start else {
+            // The series grows, so this archiver may be able to continue from its new end.
+            self.closed = None;
+            return Ok(());
+        };
+
         let is_new = series.is_none();
-        if self.has_rival
-            && !is_new
-            && self.keep.is_some_and(|own| own < tip.keep.unwrap_or(u64::MAX))
-        {
-            warn!("the other archiver keeps more than --keep, so this one does too");
-            self.keep = tip.keep;
-        }
-        let keep = self.keep;
         if is_new || !self.has_rival {
-            self.cluster.announce_backup()?;
             let verb = if is_new { "starting" } else { "continuing" };
             info!("{verb} series {id} in {}", self.archive.storage.url());
         }
         self.has_started = true;
+        self.choose_retention(id, &tip);
         self.fulls.follow(id, series.as_ref());
+
         // The archiver that is at work keeps the series, so a second one with a shorter --keep
         // prunes nothing.
+        let keep = self.keep.millis();
         let may_be_active = tip.keep != keep && now_millis() < tip.newest.millis + 60_000;
         let defers = !is_new && (self.has_rival || may_be_active);
 
-        let (status, (sender, receiver)) = (Status::default(), queue());
+        let status = Status::new(self.health.clone());
+        let (sender, receiver) = queue();
+        let resumed = Some(tip).filter(|_| !is_new);
+        let follower = Follower::new(&self.cluster, resumed, sender, &status, self.args);
         let uploader = Uploader {
             archive: &self.archive,
             cluster: &self.cluster,
@@ -136,37 +176,89 @@ impl Archiver<'_> {
             fulls: &mut self.fulls,
             status: &status,
         };
-        let resumed = Some(tip).filter(|_| !is_new);
-        let follower = Follower::new(&self.cluster, resumed, sender, &status, self.args);
-        let (result, end, has_lost_objects) = thread::scope(|scope| {
-            let (cluster, archive, status, args) =
-                (&self.cluster, &self.archive, &status, self.args);
-            scope.spawn(move || reports::run(cluster, status));
-            let upkeep = scope.spawn(move || upkeep::run(archive, id, args.interval, keep, status));
-            let follower = scope.spawn(move || follower.run());
+        let upkeep = Upkeep {
+            archive: &self.archive,
+            cluster: &self.cluster,
+            id,
+            interval: self.args.interval,
+            keep: self.keep,
+            unconfirmed: Some(self.args.keep()).filter(|wanted| *wanted != self.keep),
+            status: &status,
+        };
+
+        let (result, end, change) = thread::scope(|scope| {
+            let upkeep = scope.spawn(|| upkeep.run());
+            let follower = scope.spawn(|| follower.run());
             let result = uploader.run(&receiver);
             drop(receiver);
             status.finish();
-            (result, follower.join(), upkeep.join().unwrap_or(false))
+            (result, follower.join(), upkeep.join().unwrap_or(None))
         });
-        let had_rival = self.has_rival && status.archived().is_none();
-        self.has_rival = result? == Uploaded::LostRace;
-        let why = match end {
-            Ok(End::Closed(why)) => why,
-            _ if has_lost_objects => "objects of it have disappeared from the storage",
-            _ if self.has_rival && !had_rival => {
-                warn!("another archiver writes series {id}: this one stands by, to take over");
-                return Ok(());
+
+        self.health.end_session();
+        self.has_rival &= !status.has_written();
+        match (result?, end, change) {
+            (_, _, Some(Change::Superseded(later))) => self.give_way(later),
+            (_, Ok(End::Closed(why)), _) => self.close(id, why),
+            (_, _, Some(Change::LostObjects)) => {
+                self.close(id, "objects of it have disappeared from the storage");
             }
-            _ => return Ok(()),
-        };
-        warn!("series {id} cannot be continued: {why}");
-        (self.closed, self.has_rival) = (Some(id), false);
-        signals::sleep(self.args.interval.min(Duration::from_millis(500)));
+            (Uploaded::LostRace, ..) => self.stand_by(id),
+            (Uploaded::All, ..) => {}
+        }
         Ok(())
     }
 
-    fn find_start(&self, timeline: u64) -> Result<Start, Failure> {
+    fn stand_by(&mut self, id: SeriesId) {
+        if !self.has_rival {
+            warn!("another archiver writes series {id}: this one stands by, to take over");
+        }
+        self.has_rival = true;
+        self.health.stand_by();
+    }
+
+    fn give_way(&mut self, later: SeriesId) {
+        // With slow uploads, two archivers would otherwise take each other for dead in turn.
+        let max_patience = takeover_time(self.args.interval) * MAX_PATIENCE;
+        self.patience = max_patience.min(self.patience * 2);
+        self.stand_by(later);
+    }
+
+    fn close(&mut self, id: SeriesId, why: &str) {
+        warn!("series {id} cannot be continued: {why}");
+        self.closed = Some(id);
+        signals::sleep(self.args.interval.min(Duration::from_millis(500)));
+    }
+
+    /// Weighs `--keep` against the retention that `tip` records.
+    fn choose_retention(&mut self, id: SeriesId, tip: &SegmentHeader) {
+        let wanted = self.args.keep();
+        let recorded = Keep::from_millis(tip.keep);
+        let confirmations = Confirmations::of(&self.archive, id.timeline);
+        if wanted > recorded && !self.has_rival {
+            confirmations.withdraw();
+        }
+
+        if wanted < recorded.max(self.keep) && confirmations.allow(wanted, tip.watched_millis) {
+            self.keep = wanted;
+        } else if self.keep.needs_confirmation(recorded) {
+            self.keep = recorded;
+            warn!(
+                "--keep means {wanted}, but the archive keeps {recorded}, which stays in force. \
+                 Correct --keep if that is a mistake: a month is 1month. To delete the older \
+                 backups and confirm the value, run this, and then again without --dry-run: \
+                 kv-backup prune {:?} --series {id} --keep {} --dry-run",
+                self.archive.storage.url(),
+                wanted.to_string().replace(' ', ""),
+            );
+        } else if self.keep < recorded && self.has_rival {
+            self.keep = recorded;
+            warn!("the other archiver keeps more than --keep, so this one does too");
+        }
+    }
+
+    /// Returns `None` while another archiver writes a series that this one cannot continue.
+    fn find_start(&self, timeline: u64) -> Result<Option<Start>, Failure> {
         let (archive, key) = (&self.archive, self.archive.keys.fingerprint);
         let all =
             archive.series()?.0.into_iter().map(|id| Series::load(archive, id, Scope::Newest));
@@ -177,6 +269,7 @@ impl Archiver<'_> {
         if !self.has_started {
             self.check_archive(&all, timeline, is_exclusive)?;
         }
+
         all.retain(|it| it.id.timeline == timeline);
         let closed = self.closed.filter(|id| id.timeline == timeline);
         // One key must be enough to restore a series, and its times must not go back.
@@ -185,26 +278,39 @@ impl Archiver<'_> {
         if let Some(series) = last.filter(|_| is_exclusive)
             && let Some(tip) = series.tip.filter(|(_, header)| header.newest.millis <= latest)
         {
-            return Ok(Start { id: series.id, series: Some(series.clone()), tip });
+            return Ok(Some(Start { id: series.id, series: Some(series.clone()), tip }));
         }
+
+        if let Some(series) = all.last().filter(|_| self.has_rival)
+            && (rivals::is_growing(archive, &self.cluster, series, self.patience)?
+                || signals::is_stopping())
+        {
+            return Ok(None);
+        }
+
         // Archivers that start together choose the same number, and race for its first segment.
         // Where the storage would let both win, they must not.
         let highest = all.iter().map(|it| it.id).chain(closed).max().map_or(0, |id| id.number);
         let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
         let id = SeriesId { timeline, number: highest.saturating_add(step) };
-        Ok(Start { id, series: None, tip: (0, self.inherit(id, &all)?) })
+        Ok(Some(Start { id, series: None, tip: (0, self.inherit(id, &all)?) }))
     }
 
     /// Returns what a new series must know of the earlier ones of its timeline.
     fn inherit(&self, id: SeriesId, earlier: &[Series]) -> Result<SegmentHeader, Failure> {
-        let mut header = SegmentHeader::default();
+        let mut header = SegmentHeader { keep: self.keep.millis(), ..SegmentHeader::default() };
         let headers = || earlier.iter().filter_map(|it| it.last_readable);
         let Some(previous) = headers().next_back() else { return Ok(header) };
+
+        header.keep = previous.keep;
         header.watched_millis = headers().map(|it| it.watched_millis).max().unwrap_or(0);
         (header.unproven_series, header.fork) = (previous.unproven_series, previous.fork);
         match compare(&self.cluster, &previous)? {
             History::Same => {}
-            History::Unknown => header.unproven_series = id.number,
+            History::Unknown => {
+                warn_of_doubt();
+                header.unproven_series = id.number;
+            }
             History::Different => (header.unproven_series, header.fork) = (id.number, id.number),
         }
         Ok(header)

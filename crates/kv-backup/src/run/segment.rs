@@ -4,10 +4,7 @@ use std::mem;
 use std::time::Instant;
 
 use crate::archive::OBJECT_BYTES;
-use crate::archive::format::{Batch, Gap, LogEnd, SegmentHeader};
-
-/// A longer time between two rounds is a gap, if the log has grown in it.
-const MAX_BLIND_MILLIS: u64 = 10_000;
+use crate::archive::format::{Batch, Gap, LogEnd, MAX_BLIND_MILLIS, SegmentHeader};
 
 /// While a clock is set back by less, times stand still. Beyond it, a new series begins.
 pub(super) const CLOCK_TOLERANCE_MILLIS: u64 = 10_000;

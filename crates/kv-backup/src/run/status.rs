@@ -3,38 +3,48 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kv_client::kv_proto::log_feed::Archived;
-
-use crate::archive::format::Manifest;
+use super::health::{Health, Reach};
+use crate::archive::format::{Manifest, SegmentHeader};
 use crate::signals;
 
-#[derive(Debug, Default)]
-pub(super) struct Status(Mutex<Shared>);
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) health: Health,
+    shared: Mutex<Shared>,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The last archived index, and when its state was current.
-    archived: Option<(u64, Instant)>,
-    /// The full backup from which that can be restored.
+    has_written: bool,
+    watched_millis: u64,
+    /// The full backup from which the newest moment can be restored.
     base: Option<Manifest>,
     is_finished: bool,
 }
 
 impl Status {
-    pub(super) fn note(&self, index: u64, current_at: Instant, base: Option<Manifest>) {
-        let mut shared = self.lock();
-        (shared.archived, shared.base) = (Some((index, current_at)), base);
+    pub(super) fn new(health: Health) -> Self {
+        Self { health, shared: Mutex::default() }
     }
 
-    /// Returns `None` until this session has written a segment.
-    pub(super) fn archived(&self) -> Option<Archived> {
-        let shared = self.lock();
-        let (index, current_at) = shared.archived?;
-        let mut report = Archived::default();
-        report.index = index;
-        report.age_millis = current_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-        report.is_restorable = shared.base.is_some();
-        Some(report)
+    /// Records the header of the last segment, and when its state was current.
+    pub(super) fn note(&self, tip: &SegmentHeader, current_at: Instant, base: Option<Manifest>) {
+        let index = tip.end.index;
+        self.health.set_reach(Reach { index, current_at, has_full_backup: base.is_some() });
+
+        let mut shared = self.lock();
+        shared.has_written = true;
+        shared.watched_millis = tip.watched_millis;
+        shared.base = base;
+    }
+
+    /// Returns true once this session has archived a moment, and so does not stand by.
+    pub(super) fn has_written(&self) -> bool {
+        self.lock().has_written
+    }
+
+    pub(super) fn watched_millis(&self) -> u64 {
+        self.lock().watched_millis
     }
 
     pub(super) fn base(&self) -> Option<Manifest> {
@@ -56,6 +66,6 @@ impl Status {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

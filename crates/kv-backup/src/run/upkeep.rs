@@ -1,66 +1,152 @@
-//! Checks now and then that the storage still has what the newest moment needs, and prunes.
+//! [`Upkeep`]: checks now and then that the newest moment can be read back, and prunes.
 
 use std::time::{Duration, Instant};
 
+use kv_client::kv_proto::log_feed::{ArchiveTask, ProblemCause};
 use log::warn;
+use pacing::Backoff;
+use serde::de::IgnoredAny;
 
+use super::cluster::Cluster;
+use super::rivals;
 use super::status::Status;
 use crate::archive::Archive;
-use crate::archive::format::SeriesId;
+use crate::archive::format::{Manifest, SeriesId};
 use crate::archive::series::{Scope, Series};
 use crate::failure::Failure;
 use crate::prune::Pruner;
+use crate::retention::{Confirmations, Keep};
 use crate::signals;
 
-/// The time between two looks at one object, and between two listings, in upload intervals.
+/// The time between two quick looks, and between two listings of the series, in upload intervals.
 const INTERVALS_PER_LOOK: u32 = 5;
 const INTERVALS_PER_LISTING: u32 = 150;
 
-/// Runs until the session ends. Ends it, and returns true, if objects have disappeared.
-pub(super) fn run(
-    archive: &Archive,
-    id: SeriesId,
-    interval: Duration,
-    keep_millis: Option<u64>,
-    status: &Status,
-) -> bool {
-    let often = Duration::from_millis(keep_millis.unwrap_or(u64::MAX) / 10);
-    let pause = often.min(interval * INTERVALS_PER_LISTING);
-    let mut pruner = keep_millis.map(|keep| Pruner::new(archive.clone(), keep));
-    let mut listed_at = None::<Instant>;
-    while status.sleep(interval * INTERVALS_PER_LOOK) {
-        // An archiver that stands by has none, and must not prune.
-        let Some(base) = status.base() else { continue };
-        // A directory that was emptied or unmounted takes new segments without any error.
-        let is_gone = archive.storage.get(&id.manifest(base.number), Some(1)) == Ok(None);
-        if !is_gone && listed_at.is_some_and(|at| at.elapsed() < pause) {
-            continue;
-        }
-        listed_at = Some(Instant::now());
-        let result = Series::load(archive, id, Scope::Newest).and_then(|series| {
-            let is_complete = is_complete(archive, &series)?;
-            if let Some(pruner) = pruner.as_mut().filter(|_| is_complete) {
-                pruner.prune(&series)?;
-            }
-            Ok(is_complete)
-        });
-        match result {
-            Ok(false) => {
-                status.finish();
-                return true;
-            }
-            Err(failure) if !signals::is_stopping() => {
-                warn!("cannot check or prune the archive: {failure}");
-            }
-            Ok(true) | Err(_) => {}
-        }
-    }
-    false
+/// Why the upkeep has ended its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    LostObjects,
+    /// Another archiver has begun this series.
+    Superseded(SeriesId),
+    RetentionConfirmed,
 }
 
-/// Looks only at listings. Finding damaged content is the task of `verify`.
-fn is_complete(archive: &Archive, series: &Series) -> Result<bool, Failure> {
-    let Some(full) = series.base_of_log() else { return Ok(false) };
-    let parts = archive.storage.list(&series.id.parts(full.number, full.attempt), None)?;
-    Ok(parts.iter().map(|it| it.bytes).sum::<u64>() >= full.bytes)
+pub(super) struct Upkeep<'a> {
+    pub(super) archive: &'a Archive,
+    pub(super) cluster: &'a Cluster,
+    pub(super) id: SeriesId,
+    pub(super) interval: Duration,
+    pub(super) keep: Keep,
+    /// A `--keep` that awaits its confirmation.
+    pub(super) unconfirmed: Option<Keep>,
+    pub(super) status: &'a Status,
+}
+
+impl Upkeep<'_> {
+    /// Runs until the session ends, or ends the session because of a change.
+    pub(super) fn run(&self) -> Option<Change> {
+        let look_pause = self.interval * INTERVALS_PER_LOOK;
+        let tenth_of_keep = Duration::from_millis(self.keep.millis().unwrap_or(u64::MAX) / 10);
+        let listing_pause = tenth_of_keep.clamp(look_pause, self.interval * INTERVALS_PER_LISTING);
+
+        let mut pruner = self.keep.millis().map(|keep| Pruner::new(self.archive.clone(), keep));
+        let mut backoff = Backoff::new(look_pause, listing_pause);
+        let mut next_listing = Instant::now();
+        let mut pause = look_pause;
+
+        while self.status.sleep(pause) {
+            // An archiver that stands by must not prune.
+            if !self.status.has_written() {
+                continue;
+            }
+
+            let is_due = Instant::now() >= next_listing && self.status.base().is_some();
+            let result = match self.look() {
+                Ok(None) if is_due || self.is_base_in_doubt() => {
+                    next_listing = Instant::now() + listing_pause;
+                    self.check_and_prune(pruner.as_mut())
+                }
+                Ok(change) => Ok(change),
+                failed => self.status.health.track(ArchiveTask::Read, failed),
+            };
+
+            match result {
+                Ok(Some(change)) => {
+                    self.status.finish();
+                    return Some(change);
+                }
+                Ok(None) => {
+                    backoff.reset();
+                    pause = look_pause;
+                }
+                Err(_) if signals::is_stopping() => {}
+                Err(failure) => {
+                    warn!("cannot check or prune the archive: {failure}");
+                    // The backup is not fresh until a complete check has succeeded.
+                    next_listing = Instant::now();
+                    pause = backoff.next_wait();
+                }
+            }
+        }
+        None
+    }
+
+    /// Looks for what another archiver or the operator has done.
+    fn look(&self) -> Result<Option<Change>, Failure> {
+        if let Some(later) = rivals::successor(self.archive, self.cluster, self.id)? {
+            return Ok(Some(Change::Superseded(later)));
+        }
+
+        let cause = self.unconfirmed.map(|_| ProblemCause::Unconfirmed);
+        self.status.health.set(ArchiveTask::Retention, cause);
+
+        let confirmations = Confirmations::of(self.archive, self.id.timeline);
+        let confirmed = self
+            .unconfirmed
+            .filter(|keep| confirmations.allow(*keep, self.status.watched_millis()));
+        Ok(confirmed.map(|_| Change::RetentionConfirmed))
+    }
+
+    /// A directory that was emptied or unmounted takes new segments without any error.
+    fn is_base_in_doubt(&self) -> bool {
+        self.status.base().is_some_and(|base| {
+            let manifest = self.archive.storage.get(&self.id.manifest(base.number), Some(1));
+            !matches!(manifest, Ok(Some(_)))
+        })
+    }
+
+    fn check_and_prune(&self, pruner: Option<&mut Pruner>) -> Result<Option<Change>, Failure> {
+        let health = &self.status.health;
+
+        // A `prune` command may delete objects between two requests of the first attempt.
+        let loaded = match self.load_if_complete() {
+            Ok(None) => self.load_if_complete(),
+            loaded => loaded,
+        };
+        let Some(series) = health.track(ArchiveTask::Read, loaded)? else {
+            return Ok(Some(Change::LostObjects));
+        };
+
+        let result = pruner.map_or(Ok(()), |pruner| pruner.prune(&series));
+        health.track(ArchiveTask::Prune, result).map(|()| None)
+    }
+
+    /// Returns the series, unless an object that its newest moment needs is missing.
+    fn load_if_complete(&self) -> Result<Option<Series>, Failure> {
+        let series = Series::load(self.archive, self.id, Scope::Newest)?;
+        let Some(full) = series.base_of_log() else { return Ok(None) };
+        Ok(self.has_parts(full)?.then_some(series))
+    }
+
+    /// Finding damaged content is the task of `verify`.
+    fn has_parts(&self, full: Manifest) -> Result<bool, Failure> {
+        let parts = self.archive.storage.list(&self.id.parts(full.number, full.attempt), None)?;
+        if parts.iter().map(|it| it.bytes).sum::<u64>() < full.bytes {
+            return Ok(false);
+        }
+
+        // A lifecycle rule may move only the large objects to cold storage, which no listing shows.
+        let first = self.id.part(full.number, full.attempt, 0);
+        Ok(self.archive.header::<IgnoredAny>(&first)?.is_some())
+    }
 }

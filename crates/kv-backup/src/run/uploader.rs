@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use kv_client::kv_proto::log_feed::ArchiveTask;
 use log::info;
+use object_store::PutPayload;
 
 use super::Retries;
 use super::cluster::Cluster;
@@ -18,6 +20,11 @@ use crate::signals;
 
 /// An idle cluster gets a segment after this many intervals, which proves that nothing has changed.
 const IDLE_INTERVALS: u32 = 5;
+
+/// Returns the silence after which another archiver may take over.
+pub(super) fn takeover_time(interval: Duration) -> Duration {
+    interval * (IDLE_INTERVALS + 1)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Uploaded {
@@ -45,7 +52,7 @@ impl Uploader<'_> {
         if self.defers {
             // The other archiver may also have gone on to another series.
             let before = self.archive.series();
-            signals::sleep(self.takeover_time());
+            signals::sleep(takeover_time(self.interval));
             if self.archive.series() != before {
                 return Ok(Uploaded::LostRace);
             }
@@ -95,37 +102,54 @@ impl Uploader<'_> {
             // An archiver that has written nothing may be standing by.
             if written_at.is_some() && !is_last {
                 self.fulls.poll(self.cluster, self.segment.number - 1, &self.segment.header);
+                self.status.health.set(ArchiveTask::FullBackup, self.fulls.problem());
                 if let (Some(at), false) = (self.segment.current_at, self.segment.has_entries()) {
-                    self.status.note(self.segment.header.end.index, at, self.fulls.base());
+                    self.status.note(&self.segment.header, at, self.fulls.base());
                 }
             }
         }
         Ok(Uploaded::All)
     }
 
-    /// Returns the silence after which another archiver may take over.
-    fn takeover_time(&self) -> Duration {
-        self.interval * (IDLE_INTERVALS + 1)
+    /// Makes one attempt at a segment. Returns false if another archiver has written that number.
+    fn create(
+        &self,
+        number: u64,
+        object: &PutPayload,
+        previous_at: Option<Instant>,
+    ) -> Result<bool, Failure> {
+        // The pause may also fall into the request itself, so the check is repeated.
+        Ok(!self.is_overtaken(number, previous_at)?
+            && self.archive.storage.create(&self.series.segment(number), object)?
+            && !self.is_overtaken(number, previous_at)?)
+    }
+
+    /// After a long pause, another archiver may have written segment `number` and pruned it again.
+    fn is_overtaken(&self, number: u64, previous_at: Option<Instant>) -> Result<bool, Failure> {
+        // The first segment of a session follows a wait of any length, as a standby.
+        let is_prompt = previous_at.is_some_and(|at| at.elapsed() <= takeover_time(self.interval));
+        if number == 1 || is_prompt {
+            return Ok(false);
+        }
+
+        match self.archive.storage.get(&self.series.segment(number - 1), Some(1)) {
+            Ok(previous) => Ok(previous.is_none()),
+            Err(failure) if failure.is_damage() => Ok(false),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Writes the open segment, however long that takes. Returns false if another archiver has.
     fn write(&mut self, previous_at: Option<Instant>) -> Result<bool, Failure> {
         let number = self.segment.number;
-        let (name, since) = (self.series.segment(number), previous_at.unwrap_or_else(Instant::now));
+        let name = self.series.segment(number);
         self.segment.header.full = self.segment.header.full.max(self.fulls.last_number());
         let object = self.archive.seal(&name, self.segment.header, self.segment.close())?;
         let mut retries = Retries::new();
         loop {
             let is_last_attempt = signals::is_stopping();
-            let (storage, previous) = (&self.archive.storage, self.series.segment(number - 1));
-            // After a long pause, the other archiver's segment may have been pruned already.
-            let may_be_pruned = number > 1 && since.elapsed() > self.takeover_time();
-            let result = match may_be_pruned.then(|| storage.get(&previous, Some(1))) {
-                Some(Ok(None)) => Ok(false),
-                Some(Err(failure)) if !failure.is_damage() => Err(failure),
-                _ => storage.create(&name, &object),
-            };
-            match result {
+            let result = self.create(number, &object, previous_at);
+            match self.status.health.track(ArchiveTask::Upload, result) {
                 Ok(is_created) => {
                     if retries.has_failed {
                         info!("writing to {} again", self.archive.storage.url());

@@ -16,7 +16,7 @@ use kv_proto::{
 use kv_store::snapshot;
 use kv_testkit::programs::{self, server};
 use kv_testkit::users::PASSWORD;
-use kv_testkit::{Cluster, TIMEOUT, is_free, rejected, run, wait_for, wait_until};
+use kv_testkit::{Cluster, Process, TIMEOUT, is_free, rejected, run, wait_for, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -391,6 +391,32 @@ fn an_encrypted_archive_of_feature_level_6_restores_earlier_moments() {
             pairs.iter().map(|it| (text(&it.key), text(&it.value))).collect();
         assert_eq!(found, expected, "{moment}");
     }
+}
+
+#[test]
+fn an_encrypted_archive_of_feature_level_6_is_continued() {
+    let _ports = reserve_ports();
+    let mut cluster = unpack_cluster(FORMAT_4);
+    verify_and_start(&mut cluster);
+    let addresses = MEMBERS.map(|id| cluster.client_address(id));
+    let mut root = log_in(&addresses, ROOT, "sample root");
+    let revision = root.put(b"continued", b"today").unwrap().header.revision.get();
+
+    let sample = cluster.directory();
+    let identity = fs::read_to_string(sample.join("sample-identity.txt")).unwrap();
+    let recipient = identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+    let mut command = programs::command(programs::path("kv-backup"));
+    command.current_dir(sample).args(["run", "archive", "--recipient", recipient]);
+    command.args(["--endpoints", &addresses[0], "--user", "root:sample root"]);
+    let mut archiver = Process::spawn(&mut command);
+    wait_until("the write", || kv_backup(sample, "list", &[]).contains(&format!(" {revision}\n")));
+    archiver.stop();
+    assert!(!archiver.log().contains("starting series"), "{}", archiver.log());
+
+    kv_backup(sample, "verify", &["--identity=sample-identity.txt"]);
+    let restored = start_from_archive(sample, &[]);
+    let mut root = log_in(&restored.endpoints(), ROOT, "sample root");
+    assert_eq!(root.range(&Range::prefix(b"continued")).unwrap().reply.kvs.len(), 1);
 }
 
 #[test]

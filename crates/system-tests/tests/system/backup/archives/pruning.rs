@@ -7,6 +7,7 @@ use kv_proto::{Compact, Setting};
 use kv_testkit::faults::SmallDisk;
 use kv_testkit::{Cluster, run, wait_for};
 
+use super::health::wait_for_doctor;
 use super::{Archive, pairs_at, put, remove_log};
 
 #[test]
@@ -48,6 +49,7 @@ fn the_last_good_backup_stays_however_old_it_is() {
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(archive.path(name), bytes).unwrap();
     }
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
     let mut archiver = archive.follow(&cluster, &["--keep", "1ms"]);
     archiver.wait_for_log("so older backups are kept");
     let last = put(&mut cluster.client(), "key");
@@ -125,4 +127,54 @@ fn a_series_goes_entirely_although_its_marker_never_finds_space() {
     let (code, _, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(archive.objects(&old), [format!("{old}/index/ballast")]);
+}
+
+#[test]
+fn a_much_shorter_keep_applies_only_after_a_prune_has_confirmed_it() {
+    const WARNING: &str = "--keep means 1 millisecond, but the archive keeps 7 days";
+    let mut archive = Archive::new();
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &["--keep", "7d"]).stop();
+
+    // Neither a restart nor a new series confirms the mistake.
+    let flags = ["--keep", "1ms", "--full-interval", "200ms"];
+    let mut archiver = archive.follow(&cluster, &flags);
+    archiver.wait_for_log("full backup 4 is complete");
+    archiver.stop();
+    archive.encrypt();
+    let mut archiver = archive.follow(&cluster, &flags);
+    archiver.wait_for_log(WARNING);
+    archiver.wait_for_log("full backup 4 is complete");
+    wait_for_doctor(&cluster, "warning: kv-backup does not apply its --keep");
+    assert_eq!(archive.objects("/index/0000000001").len(), 2);
+
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
+    archiver.wait_for_log("pruned series");
+    archiver.stop();
+
+    // The confirmation does not cover the same mistake after a return to the longer retention.
+    let mut archiver = archive.follow(&cluster, &["--keep", "7d"]);
+    archive.wait_for(put(&mut cluster.client(), "key"));
+    archiver.stop();
+    archive.follow(&cluster, &flags).wait_for_log(WARNING);
+}
+
+#[test]
+fn a_dry_run_predicts_a_prune_and_changes_nothing() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let mut archiver = archive.follow(&cluster, &["--keep", "1month", "--full-interval", "100ms"]);
+    archiver.wait_for_log("full backup 3 is complete");
+    archiver.stop();
+
+    let objects = archive.objects("");
+    let (code, plan, said) = run(&mut archive.command("prune", &["--keep", "1ms", "--dry-run"]));
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(archive.objects(""), objects);
+
+    let (_, out, said) = run(&mut archive.command("prune", &["--keep", "1ms"]));
+    let extent = plan.lines().next().unwrap().strip_prefix("would prune ").unwrap();
+    assert!(said.contains(&format!("pruned {extent}\n")), "{plan}{said}");
+    let size = out.trim().strip_suffix(" now").unwrap().rsplit_once("has ").unwrap().1;
+    assert!(plan.contains(&format!("would have {size} with")), "{plan}{out}");
 }

@@ -60,17 +60,79 @@ fn another_cluster_neither_changes_nor_prunes_an_archive_and_is_never_chosen_by_
 }
 
 #[test]
-fn an_archiver_with_a_shorter_keep_prunes_nothing_of_another() {
+fn archivers_with_different_keys_end_in_one_growing_series() {
     let mut archive = Archive::new();
     let cluster = Cluster::start(1);
-    let first = archive.follow(&cluster, &["--keep", "30d", "--full-interval", "200ms"]);
-    first.wait_for_log("full backup 3 is complete");
+    let mut client = cluster.client();
+    let first = archive.follow(&cluster, &["--interval", "300ms"]);
     let name = archive.series()[0]["series"].as_str().unwrap().to_owned();
+
+    archive.encrypt();
+    let mut second = archive.start(&cluster.client_address(1), &["--full-interval", "500ms"]);
+    first.wait_for_log("stands by");
+    let objects = archive.objects(&name);
+
+    // Ten full backups take longer than the first archiver waits for a silent series.
+    let enough = second.log().matches("is complete").count() + 10;
+    wait_until("the series to grow", || second.log().matches("is complete").count() >= enough);
+    assert_eq!(archive.objects(&name), objects);
+    assert_eq!(archive.series().len(), 2);
+
+    second.stop();
+    archive.wait_for(put(&mut client, "after"));
+}
+
+#[test]
+fn the_archiver_of_a_copied_cluster_does_not_replace_that_of_the_original() {
+    let archive = Archive::new();
+    let mut cluster = Cluster::start(1);
+    let copy = diverged_copy(&mut cluster, |cluster| _ = put(&mut cluster.client(), "copy"));
+    let mut clone = Cluster::unstarted(1);
+    fs::rename(copy, clone.data_dir(1)).unwrap();
+    clone.restart(1);
+    for _ in 0..50 {
+        put(&mut cluster.client(), "original");
+    }
+
+    let original = archive.follow(&cluster, &[]);
+    let other = archive.start(&clone.client_address(1), &["--full-interval", "200ms"]);
+    other.wait_for_log("full backup 5 is complete");
+    assert!(!original.log().contains("stands by"), "{}", original.log());
+}
+
+#[test]
+fn a_paused_standby_does_not_take_over_at_a_segment_that_was_pruned() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let active = archive.follow(&cluster, &["--keep", "1ms", "--full-interval", "200ms"]);
+
+    // With another --keep, an archiver waits before its first segment.
+    let flags = ["--keep", "1d", "--interval", "1s"];
+    let standby = archive.start(&cluster.client_address(1), &flags);
+    standby.wait_for_log("continuing series");
+    send_signal(standby.pid(), Signal::STOP);
+    for _ in 0..2 {
+        let newest = archive.path(&archive.objects("/log/").pop().unwrap());
+        wait_until("a pruning", || !newest.exists());
+    }
+
+    send_signal(standby.pid(), Signal::CONT);
+    standby.wait_for_log("archiver writes series");
+    assert!(!standby.log().contains("taking over"), "{}{}", active.log(), standby.log());
+}
+
+#[test]
+fn an_earlier_series_keeps_its_longer_retention() {
+    let mut archive = Archive::new();
+    let cluster = Cluster::start(1);
+    archive.follow(&cluster, &["--keep", "30d"]).stop();
+    let name = archive.series()[0]["series"].as_str().unwrap().to_owned();
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
+
     archive.encrypt();
     let second =
         archive.start(&cluster.client_address(1), &["--keep", "1ms", "--full-interval", "200ms"]);
     wait_until("prunings", || second.log().matches("pruned series").count() > 1);
-    assert!(!second.log().contains(&format!("pruned series {name}")), "{}", second.log());
     assert_eq!(archive.objects(&format!("{name}/index/0000000001")).len(), 1);
 }
 
@@ -324,6 +386,7 @@ fn neither_damage_nor_pruning_hides_an_old_copy() {
     let mut archive = Archive::new();
     let mut cluster = Cluster::start(1);
     roll_back(&archive, &mut cluster);
+    assert_eq!(run(&mut archive.command("prune", &["--keep", "1ms"])).0, Some(0));
     // The archiver has written one more segment at its end.
     fs::write(archive.path(archive.objects("/log/").last().unwrap()), "").unwrap();
     archive.follow(&cluster, &["--keep", "1ms"]).stop();
@@ -352,6 +415,9 @@ fn no_revision_mixes_two_histories_even_in_the_middle_of_an_entry() {
         let (code, said) = archive.restore_revision(revision).err().unwrap();
         assert!(code == 3 && said.contains("does not reproduce"), "{said}");
     }
+
+    let (code, out, _) = run(&mut archive.command("changes", &[""]));
+    assert!(code == Some(3) && out.contains("original") && !out.contains("copy"), "{out}");
 }
 
 #[test]
@@ -359,8 +425,8 @@ fn a_standby_takes_over_with_the_longer_keep_and_a_paused_archiver_returns_as_a_
     let archive = Archive::new();
     let cluster = Cluster::start_with(1, &["--log-keep-entries", "1"]);
     let mut client = cluster.client();
-    let mut first = archive.follow(&cluster, &[]);
-    let flags = ["--keep", "1ms", "--full-interval", "200ms", "--interval", "1s"];
+    let mut first = archive.follow(&cluster, &["--keep", "7d"]);
+    let flags = ["--keep", "4d", "--full-interval", "200ms", "--interval", "1s"];
     let second = archive.start(&cluster.client_address(1), &flags);
     second.wait_for_log("so this one does too");
     first.signal(Signal::STOP);
@@ -374,7 +440,10 @@ fn a_standby_takes_over_with_the_longer_keep_and_a_paused_archiver_returns_as_a_
         has_yielded.then_some(())
     });
     assert_eq!(archive.series().len(), 1);
-    assert!(!second.log().contains("pruned series"));
+    for name in archive.objects("/log/") {
+        let segment = fs::read(archive.path(&name)).unwrap();
+        assert!(String::from_utf8_lossy(&segment).contains(r#""keep":604800000"#), "{name}");
+    }
 }
 
 #[test]
