@@ -63,8 +63,9 @@ impl Launcher {
         let mut serve = server();
         serve.args(["--throwaway", "--secure", "--client-bind", &address.to_string()]);
         serve.args(["--bind", &raft_address, "--data-dir"]).arg(&data_dir);
-        // The copy inherits the cluster's settings, and would report that it has no backup.
-        serve.args(["--set", "backup-max-age=0"]);
+        // With the cluster's settings, the copy would report that it has no backup, and the copy
+        // of a full store would reject the writes of a Kubernetes API server.
+        serve.args(["--set", "backup-max-age=0", "--set", "quota=unlimited"]);
         drop(self.client_port);
         drop(self.raft_port);
 

@@ -107,6 +107,33 @@ fn a_served_moment_is_isolated_keeps_its_leases_and_is_removed() {
 }
 
 #[test]
+fn the_copy_of_a_full_store_accepts_writes() {
+    let archive = Archive::new();
+    let cluster = Cluster::start(1);
+    let mut archiver = archive.follow(&cluster, &[]);
+
+    let mut client = cluster.client();
+    put(&mut client, "kept");
+    let before_deletion = put(&mut client, "deleted");
+    for words in ["config set quota 1", "delete deleted"] {
+        cli(["--endpoints", &cluster.client_address(1)], words);
+    }
+    archive.wait_for(before_deletion + 1);
+    archiver.stop();
+
+    let mut served = Served::start(&mut archive.command("serve", &[]));
+    wait_until("the end of the quota", || served.cli("config get quota") == "unlimited");
+
+    // The node can raise the alarm just before it lifts the quota. The alarm then clears itself.
+    let mut write = programs::command(programs::path("kv-cli"));
+    write.arg("--credentials").arg(&served.credentials).args(["put", "scratch", "value"]);
+    wait_until("a write", || run(&mut write).0 == Some(0));
+
+    assert_eq!(served.cli("list"), "kept scratch");
+    served.process.stop();
+}
+
+#[test]
 fn a_served_node_has_fresh_credentials_and_exits_with_a_killed_parent() {
     let archive = Archive::new();
     let cluster = found(1);
