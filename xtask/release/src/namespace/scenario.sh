@@ -94,6 +94,8 @@ create_shop() {
 }
 
 delete_shop() {
+    shop create configmap early
+    shop delete configmap early
     shop patch configmap prices --patch 'data: {tea: "last write"}'
     contents > before.json
     kubectl apply --filename "$fixtures/absent-servers.yaml"
@@ -122,9 +124,10 @@ delete_shop() {
 
 recover_shop() {
     elsewhere > elsewhere.json
-    quorate-recover-namespace archive shop recovered --identity key.txt --since '1h ago' \
-        -- --encryption-provider-config encryption.yaml 2>&1 | tee recovery.log
+    quorate-recover-namespace archive shop recovered --identity key.txt --since='1h ago' \
+        --work-dir tmp -- --encryption-provider-config encryption.yaml 2>&1 | tee recovery.log
     fails grep 'further back' recovery.log
+    [ "$(sed -n 's/^  --revision [0-9]*: //p' recovery.log)" = '1 configmaps, first early' ]
     [ -z "$(kubectl get namespace shop --ignore-not-found)" ]
     [ "$(stat --format %a recovered)" = 700 ]
 
@@ -152,6 +155,10 @@ check_shop() {
 check_mistakes() {
     fails quorate-recover-namespace archive sho typo --identity key.txt 2> typo.log
     grep 'found no deletion' typo.log
+
+    fails quorate-recover-namespace archive shop live --identity key.txt \
+        -- --etcd-servers=http://127.0.0.1:9080 2> live.log
+    grep 'must use the copy' live.log
 
     # The moment is too late, and the key of the Secrets is missing.
     fails quorate-recover-namespace archive shop partial --identity key.txt \
