@@ -43,6 +43,8 @@ pub(crate) enum Failure {
     Source(String),
     /// A backup was not saved. Contains the reason and the remedy. No partial file is left.
     Save(String),
+    /// No node serves the web console. Contains the reason.
+    Console(String),
     Input(io::Error),
     Output(io::Error),
 }
@@ -86,9 +88,12 @@ impl Failure {
                 ExitCode::ComparisonFailed
             }
             Self::Bench(_, code) => *code,
-            Self::Save(_) | Self::Source(_) | Self::NoQuorum | Self::Lost | Self::Interrupted => {
-                ExitCode::Unavailable
-            }
+            Self::Save(_)
+            | Self::Console(_)
+            | Self::Source(_)
+            | Self::NoQuorum
+            | Self::Lost
+            | Self::Interrupted => ExitCode::Unavailable,
             Self::Partial(failure, _) | Self::Alarm(failure, _) | Self::Unfinished(failure) => {
                 failure.exit_code()
             }
@@ -128,6 +133,7 @@ impl fmt::Display for Failure {
                 "the lock was lost: its lease was not renewed in time or was revoked, or its key \
                  was deleted; another process may hold it now",
             ),
+            Self::Console(why) => write!(f, "cannot reach the console: {why}"),
             Self::Otherwise => f.write_str("a comparison failed"),
             Self::Incomplete(why) => f.write_str(why),
             Self::Partial(failure, rest) => match &**failure {

@@ -5,8 +5,8 @@
 //!
 //! 1. [`args`] defines the commands and options. Help, man pages and completions derive from it.
 //! 2. [`input`] splits scripts into lines and words, and [`shell`] dispatches each command.
-//! 3. [`keys`], [`coordination`], [`cluster`], [`auth`], [`transfer`] and [`mod@bench`] implement
-//!    them.
+//! 3. [`keys`], [`coordination`], [`cluster`], [`auth`], [`transfer`], [`console`] and
+//!    [`mod@bench`] implement them.
 //! 4. [`output`] prints results, and [`failure`] maps errors to messages and exit codes.
 //!
 //! It contains no server, and leaves retries to `kv-client`.
@@ -15,9 +15,11 @@ mod args;
 mod auth;
 mod bench;
 mod cluster;
+mod console;
 mod coordination;
 mod escape;
 mod failure;
+mod http2;
 mod input;
 mod interrupt;
 mod keys;
@@ -68,6 +70,8 @@ fn run(args: Args) -> Result<u8, Failure> {
         None if io::stdin().is_terminal() => prompt::run(&mut session)?,
         None => script::run(&mut session, io::stdin().lock()),
     };
+    session.check_endpoints(code);
+
     // Only now, because the variables may be meant for a real etcd.
     if [ExitCode::Unavailable, ExitCode::NotPermitted].map(ExitCode::code).contains(&code)
         && let Some(ignored) = args.connect.ignored_variables()

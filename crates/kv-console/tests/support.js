@@ -19,7 +19,7 @@ const BIN = process.env.KV_BIN ?? "../../target/debug";
 /** Only a test that fails waits this long. */
 const TIMEOUT_MILLIS = 90_000;
 
-const directory = mkdtempSync(join(tmpdir(), "quorate-console-"));
+export const directory = mkdtempSync(join(tmpdir(), "quorate-console-"));
 // No saved login or context of the person who runs the tests applies.
 const env = { PATH: process.env.PATH, HOME: directory, TMPDIR: directory, KV_TIMEOUT: "60s" };
 const processes = [];
@@ -34,9 +34,9 @@ export async function stopAll() {
   rmSync(directory, { recursive: true });
 }
 
-/** Starts kv-server. `next(pattern)` waits for a line of its output, and returns the match. */
-export function startServer(args) {
-  const child = spawn(join(BIN, "kv-server"), args, { env });
+/** Starts a server. `next(pattern)` waits for a line of its output, and returns the match. */
+export function startServer(args, binary = "kv-server") {
+  const child = spawn(join(BIN, binary), args, { env });
   processes.push(child);
   let log = "";
   child.stderr.on("data", (text) => (log += text));

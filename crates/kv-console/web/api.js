@@ -40,6 +40,11 @@ export function hasStatus(error, status) {
   return error instanceof CallError && error.status === status;
 }
 
+/** Without a token, a certificate or `kv-cli console` names the user, who cannot log out. */
+export function hasToken() {
+  return sessionStorage.getItem(TOKEN) !== null;
+}
+
 /** @param {string | null} token */
 export function setToken(token) {
   if (token === null) sessionStorage.removeItem(TOKEN);

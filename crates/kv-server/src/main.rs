@@ -253,11 +253,18 @@ fn print_addresses(server: &Server, settings: &Settings) {
         Some(dir) => format!("--credentials {}", dir.display()),
         None => format!("--endpoints {advertised}"),
     };
+    // A browser rarely trusts the node's CA, or has a client certificate.
+    let way_in = if scheme.is_empty() {
+        format!("open it with: kv-cli {connection} console\n")
+    } else {
+        String::new()
+    };
+
     stdio::print(&format_args!(
         "kv-server: node {node} ready: raft {}, clients {}\n\
          connect with: kv-cli {connection}\n\
          console: {scheme}{advertised}/\n\
-         data: {}",
+         {way_in}data: {}",
         server.raft_address(),
         Address::from(server.client_address()),
         server.data(),

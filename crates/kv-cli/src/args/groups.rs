@@ -7,7 +7,7 @@ use clap::Command;
 /// The headings of the help, each with its commands. A test fails if one is missing.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Keys", &["get", "put", "delete", "list", "tree", "du", "edit", "cp", "mv", "txn"]),
-    ("Changes", &["watch", "history", "diff", "undo", "compact"]),
+    ("Changes", &["watch", "history", "diff", "undo", "rollback", "compact"]),
     ("Import and backup", &["import", "export", "snapshot"]),
     ("Leases and locks", &["lease", "lock", "elect"]),
     (
@@ -15,6 +15,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &[
             "status",
             "doctor",
+            "console",
             "top",
             "member",
             "transfer-leader",

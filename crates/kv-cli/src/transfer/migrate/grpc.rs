@@ -4,29 +4,22 @@
 //! rejects every client certificate that has a Common Name.
 
 use std::fmt::Display;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
-use std::sync::{Arc, OnceLock};
-use std::thread;
+use std::io;
 use std::time::Duration;
 
-use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use kv_client::tls::ClientTls;
 use percent_encoding::percent_decode;
 use prost::Message;
-use prost::bytes::{Buf, Bytes, BytesMut};
+use prost::bytes::{Buf, BytesMut};
 use tokio::runtime::Runtime;
-use wire::transport::Transport;
+
+use crate::http2::{self, Connection};
 
 /// The longest silence within a call. Filtering millions of keys takes etcd seconds.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How much may arrive before it is read.
-const WINDOW_BYTES: u32 = 8 << 20;
 
 /// A message follows a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
@@ -63,43 +56,19 @@ impl Status {
 /// One connection, which never retries.
 pub(super) struct Channel {
     runtime: Runtime,
-    requests: SendRequest<Bytes>,
+    connection: Connection,
     url: String,
-    /// Why the connection has ended. For a rejected certificate, only this names the cause.
-    failure: Arc<OnceLock<String>>,
 }
 
 impl Channel {
     /// Connects to `HOST:PORT`.
     pub(super) fn open(address: &str, tls: Option<&ClientTls>) -> io::Result<Self> {
-        let mut socket = Err(io::ErrorKind::NotFound.into());
-        for address in address.to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
-        }
-        let socket = Arc::new(socket?);
-        socket.set_nodelay(true)?;
-        let (transport, url): (Arc<dyn Transport>, _) = match tls {
-            Some(tls) => {
-                (tls.connect(socket, address, CONNECT_TIMEOUT)?, format!("https://{address}"))
-            }
-            None => (socket, format!("http://{address}")),
-        };
-        transport.socket().set_read_timeout(None)?;
-        let failure = Arc::<OnceLock<String>>::default();
-        let pipe = relay(transport, Arc::clone(&failure))?;
+        let transport = http2::dial(address, tls, CONNECT_TIMEOUT)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let requests = runtime.block_on(async {
-            let mut client = h2::client::Builder::new();
-            client.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-            let handshake = client.handshake(tokio::net::UnixStream::from_std(pipe)?);
-            // A rejection may arrive before the first byte has been sent.
-            let cause = |why: h2::Error| failure.get().cloned().unwrap_or_else(|| why.to_string());
-            let (requests, connection) =
-                handshake.await.map_err(cause).map_err(io::Error::other)?;
-            tokio::spawn(connection);
-            Ok::<_, io::Error>(requests)
-        })?;
-        Ok(Self { runtime, requests, url, failure })
+        let connection = runtime.block_on(Connection::start(transport))?;
+
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        Ok(Self { runtime, connection, url: format!("{scheme}://{address}") })
     }
 
     /// Calls `method` of etcd's API, such as `KV/Range`, and passes each response to `take`.
@@ -119,7 +88,7 @@ impl Channel {
         let length = u32::try_from(request.encoded_len()).map_err(Status::broken)?.to_be_bytes();
         let message = [&[0], &length[..], &request.encode_to_vec()].concat();
         self.runtime.block_on(async {
-            let mut requests = self.wait(self.requests.clone().ready()).await?;
+            let mut requests = self.wait(self.connection.ready()).await?;
             let sent = requests.send_request(head, false);
             let (response, mut sender) = sent.map_err(|why| self.broken(&why))?;
             // If the server has ended the stream already, its status says why.
@@ -151,40 +120,6 @@ impl Channel {
     }
 
     fn broken(&self, why: &h2::Error) -> Status {
-        self.failure.get().map_or_else(|| Status::broken(why), Status::broken)
+        Status::broken(self.connection.cause(why))
     }
-}
-
-/// Returns a non-blocking socket with the bytes of a blocking transport. Two threads copy them
-/// until either side closes.
-fn relay(transport: Arc<dyn Transport>, failure: Arc<OnceLock<String>>) -> io::Result<UnixStream> {
-    let (near, mut far) = UnixStream::pair()?;
-    near.set_nonblocking(true)?;
-    let (outgoing, mut requests) = (Arc::clone(&transport), far.try_clone()?);
-    thread::Builder::new().name("to etcd".into()).spawn(move || {
-        let mut buffer = [0; 4096];
-        while let Ok(count @ 1..) = requests.read(&mut buffer) {
-            let mut rest = &buffer[..count];
-            // The other thread reports a failure, and may know more about it.
-            while let (false, Ok(sent @ 1..)) = (rest.is_empty(), outgoing.send(rest)) {
-                rest = &rest[sent..];
-            }
-        }
-        let _ = outgoing.socket().shutdown(Shutdown::Both);
-    })?;
-    thread::Builder::new().name("from etcd".into()).spawn(move || {
-        let mut buffer = vec![0; 64 << 10];
-        let why = loop {
-            match transport.receive(&mut buffer) {
-                Ok(0) => break "the server closed the connection".to_owned(),
-                Ok(count) if far.write_all(&buffer[..count]).is_ok() => {}
-                Ok(_) => return,
-                Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
-                Err(why) => break why.to_string(),
-            }
-        };
-        let _ = failure.set(why);
-        let _ = far.shutdown(Shutdown::Both);
-    })?;
-    Ok(near)
 }

@@ -216,6 +216,7 @@ fn a_normal_start_prints_the_address_of_the_console() {
         let (cluster, stdout) = start_with_separate_stdout(flags);
         let expected = format!("console: {scheme}://{}/", cluster.client_address(1));
         assert!(stdout.lines().any(|line| line == expected), "{stdout}");
+        assert_eq!(stdout.contains("/credentials console\n"), scheme == "https", "{stdout}");
     }
 }
 
