@@ -48,7 +48,7 @@ fn a_context_counts_unless_something_else_names_a_cluster() {
     desk.fails("kv context add secret --user root:pw", 2, "no password");
     desk.expect(
         "kv context rm away; kv context use",
-        "removed \"away\"\nfrom its next start, kv-cli uses no context\n",
+        "removed \"away\"\nkv-cli now uses no context\n",
     );
 }
 

@@ -19,6 +19,7 @@ mod progress;
 mod prompt;
 mod recipes;
 mod runs;
+mod sessions;
 mod snapshots;
 mod takeover;
 mod undo;

@@ -31,7 +31,7 @@ pub(crate) struct Person {
 }
 
 impl Person {
-    fn at(server: &Fake) -> Self {
+    pub(crate) fn at(server: &Fake) -> Self {
         Self::at_address(&server.address)
     }
 

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use kv_client::{Config, Credentials};
 
 use crate::context::{self, Context, Saved};
 use crate::password::LoginArgs;
-use crate::tls::TlsArgs;
+use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 use crate::{COMMON, endpoints, etcdctl, logins};
 
 /// Client address of a server that was started without flags.
@@ -57,6 +58,10 @@ pub struct ConnectArgs {
     /// The variables of `etcdctl` that are set, but not used.
     #[arg(skip)]
     ignored: Vec<String>,
+
+    /// The file in the directory of `--credentials`, if the addresses come from there.
+    #[arg(skip)]
+    pub endpoints_file: Option<PathBuf>,
 }
 
 /// What may complete options that name no cluster.
@@ -202,6 +207,25 @@ impl ConnectArgs {
         self.endpoints().map(drop).map_err(|why| format!("{why} (from {source})"))
     }
 
+    /// Returns the options of a saved context. No address or credential of `self` carries over.
+    pub fn switched_to(&self, name: &str) -> Result<Self, String> {
+        let mut switched = Self {
+            cluster: None,
+            endpoints: None,
+            context: Some(name.to_owned()),
+            client_port_offset: self.client_port_offset,
+            timeout: self.timeout,
+            login: LoginArgs::default(),
+            tls: TlsArgs::default(),
+            named_by: None,
+            ignored: Vec::new(),
+            endpoints_file: None,
+        };
+
+        switched.open_context(Fallbacks::ALL)?;
+        Ok(switched)
+    }
+
     /// Returns the options that a context would save.
     pub fn to_context(&self) -> Result<Context, String> {
         let Self { tls, login, .. } = self;
@@ -234,6 +258,8 @@ impl ConnectArgs {
     pub fn open_credentials(&mut self) {
         let listed = self.tls.open_credentials();
         if self.cluster.is_none() && self.endpoints.is_none() {
+            let dir = self.tls.credentials.as_ref().filter(|_| listed.is_some());
+            self.endpoints_file = dir.map(|dir| dir.join(ENDPOINTS_FILE));
             self.endpoints = listed;
         }
     }
@@ -281,23 +307,41 @@ impl ConnectArgs {
             ((ENDPOINTS, self.urls()?.into()), CLUSTER)
         };
         let set = [vec![cluster], self.tls.variables(), self.login.variables()].concat();
+
+        // Inherited credentials may belong to another cluster than the context's.
+        let mut removed = vec![removed, "KV_CONTEXT"];
+        if self.context.is_some() && self.tls.credentials.is_none() {
+            removed.extend(CREDENTIALS);
+        }
         Ok(Environment { set, removed })
     }
 }
 
 const CLUSTER: &str = "KV_CLUSTER";
 const ENDPOINTS: &str = "KV_ENDPOINTS";
+const CREDENTIALS: [&str; 7] = [
+    "KV_CREDENTIALS",
+    "KV_CACERT",
+    "KV_CERT",
+    "KV_CERT_KEY",
+    "KV_INSECURE_SKIP_TLS_VERIFY",
+    "KV_USER",
+    "KV_PASSWORD_FILE",
+];
 
 /// What a child process needs in its environment to reach the cluster.
 #[derive(Debug)]
 pub struct Environment {
     set: Vec<(&'static str, OsString)>,
-    removed: &'static str,
+    removed: Vec<&'static str>,
 }
 
 impl Environment {
     pub fn apply(&self, child: &mut Command) {
-        child.envs(self.set.iter().cloned()).env_remove(self.removed).env_remove("KV_CONTEXT");
+        for name in &self.removed {
+            child.env_remove(name);
+        }
+        child.envs(self.set.iter().cloned());
     }
 }
 

@@ -16,7 +16,7 @@ use crate::COMMON;
 const MAX_LINE_BYTES: u64 = 1024;
 
 /// Who to act as.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct LoginArgs {
     /// Act as this user. The password comes from --password-file, KV_PASSWORD or a prompt
     /// [default: the user from 'kv-cli login']

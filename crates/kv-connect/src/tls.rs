@@ -13,7 +13,7 @@ pub const CA_FILE: &str = "ca.crt";
 pub const IDENTITY_FILE: &str = "client.pem";
 pub const ENDPOINTS_FILE: &str = "endpoints";
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsArgs {
     /// Connect to a secure cluster with this directory, from 'kv-server --secure' or 'kv-cli cert
     /// client'. It has the defaults for --endpoints, --cacert and --cert

@@ -23,6 +23,8 @@ pub(crate) enum ContextAction {
         name: String,
     },
     /// Use NAME whenever no option or variable names a cluster
+    ///
+    /// At the prompt or in a script, the following commands go to NAME in any case.
     Use {
         /// The name of the context; omit it to use none
         name: Option<String>,
@@ -76,7 +78,7 @@ pub(crate) fn run(
                 name.as_deref().map(|name| saved.get(name)).transpose().map_err(Failure::Usage)?;
             let place = context.map_or("no context", |it| &it.endpoints);
             let done = match given.inherited_from() {
-                None => format!("from its next start, kv-cli uses {place}"),
+                None => format!("kv-cli now uses {place}"),
                 Some(origin) => format!("kv-cli uses {place} only where {origin} is not set"),
             };
             saved.current = name;

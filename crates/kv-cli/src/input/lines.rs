@@ -7,7 +7,7 @@ use kv_client::kv_proto::limits::MAX_FRAME_BYTES;
 use crate::failure::Failure;
 
 /// A longer line cannot be a valid request, even if every byte of it were escaped.
-const MAX_LINE_BYTES: u64 = 4 * MAX_FRAME_BYTES as u64;
+pub(crate) const MAX_LINE_BYTES: u64 = 4 * MAX_FRAME_BYTES as u64;
 
 /// Editors write it at the start of a file, so joined files have it between lines as well.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -1,6 +1,7 @@
 //! Reads what the user supplies: standard input, the [`lines`] of a file, the [`words`] of a line.
 
 pub(crate) mod lines;
+pub(crate) mod statements;
 pub(crate) mod words;
 
 use std::io::{self, Read};

@@ -1,5 +1,7 @@
 //! Splits a line into words. An unquoted word is taken exactly as typed.
 
+use super::lines::BYTE_ORDER_MARK;
+
 /// Advice for a word that [`split`] would split or change.
 const ADVICE: &str = "put the whole value in single quotes, as in '{\"name\": \"two words\"}'";
 
@@ -34,6 +36,40 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         rest = next;
     }
     Ok(words)
+}
+
+/// Returns the quote that is open after `line`, given the one that was open before it.
+///
+/// Unlike [`split`], this continues after an error such as an invalid escape, because the next line
+/// still belongs to the value.
+pub(crate) fn open_quote(mut open: Option<u8>, line: &[u8]) -> Option<u8> {
+    let mut rest = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
+    if open.is_none() && rest.starts_with(b"#") {
+        return None;
+    }
+
+    let mut is_word_start = true;
+    while let [byte, after @ ..] = rest {
+        rest = match (open, *byte, after) {
+            (
+                Some(b'\''),
+                b'\'',
+                [b'\\', b'\'', b'\'', after @ ..] | [b'"', b'\'', b'"', b'\'', after @ ..],
+            )
+            | (Some(b'"'), b'\\', [_, after @ ..])
+            | (None, b'\\', [b' ', after @ ..]) => after,
+            (None, b'\'' | b'"', _) if is_word_start => {
+                open = Some(*byte);
+                after
+            }
+            _ => {
+                open.take_if(|quote| quote == byte);
+                after
+            }
+        };
+        is_word_start = byte.is_ascii_whitespace();
+    }
+    open
 }
 
 /// Fails if text follows a carriage return. Otherwise a script with the line ends of old Macs would
@@ -191,6 +227,21 @@ mod tests {
         }
         assert!(split(&b"a ".repeat(MAX_WORDS)).is_ok());
         assert!(split(&b"a ".repeat(MAX_WORDS + 1)).is_err());
+    }
+
+    #[test]
+    fn a_quote_is_open_exactly_if_the_splitter_misses_its_end() {
+        let mut random = SmallRng::seed_from_u64(3);
+        for _ in 0..50_000 {
+            let line = [b"put ", &*tricky(&mut random, 12)].concat();
+            let expected = match split(&line) {
+                Ok(_) => None,
+                Err(why) if why == unclosed('"') => Some(b'"'),
+                Err(why) if why == unclosed('\'') => Some(b'\''),
+                Err(_) => continue,
+            };
+            assert_eq!(open_quote(None, &line), expected, "{}", line.escape_ascii());
+        }
     }
 
     #[test]

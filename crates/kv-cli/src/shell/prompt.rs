@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::mem;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,15 +19,16 @@ use crate::args::commands;
 use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
+use crate::input::statements::{self, Statement};
 use crate::input::words;
 use crate::interrupt;
 use crate::shell::script::{self, Next};
 use crate::shell::session::Session;
 
 /// Commands whose first argument is a key or the beginning of one.
-const COMMANDS_WITH_KEY: [&str; 18] = [
+const COMMANDS_WITH_KEY: [&str; 19] = [
     "get", "put", "delete", "del", "rm", "list", "ls", "keys", "history", "undo", "watch", "diff",
-    "export", "tree", "du", "edit", "cp", "mv",
+    "export", "tree", "du", "edit", "cp", "mv", "rollback",
 ];
 
 /// The most keys that are offered to complete a word.
@@ -37,7 +39,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reads and runs commands until the user leaves.
 pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
-    let mut editor = editor(session)?;
+    let mut editor = editor(DefaultHistory::new())?;
     session.invocation = Invocation::default();
     let mut history = kv_connect::state_directory().map(|state| state.join("history"));
     if let Some(path) = &history {
@@ -45,15 +47,29 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
         let _ = editor.load_history(path);
     }
     println!("Quorate prompt. Type 'help' for a list of commands, or 'quit' to exit.");
-    let prompt = format!("[{}] kv> ", escape::cell(session.place.as_bytes()));
+
     loop {
-        match editor.readline(&prompt) {
+        // Completion follows `context use`.
+        if editor.helper().is_none_or(|completion| completion.place != session.place) {
+            editor.set_helper(Some(Completion::new(session)?));
+        }
+        let place = session.place.as_deref().unwrap_or("no cluster");
+        let prompt = format!("[{}] kv> ", escape::cell(place.as_bytes()));
+
+        match read(&mut editor, &prompt) {
             Ok(line) => {
                 // Saved before the command runs, so that closing the terminal meanwhile loses
                 // nothing.
                 remember(&mut editor, &line, &mut history);
-                if carry_out(session, &line) == Next::Quit {
-                    break;
+                match execute(session, &line) {
+                    Ok(Next::Go(_)) => {}
+                    Ok(Next::Quit) => break,
+                    Err(failure) => {
+                        // An editor reads ahead, and has no other way to discard that input.
+                        editor = self::editor(mem::take(editor.history_mut()))?;
+                        drop_typed();
+                        script::with_rest_skipped(failure).report();
+                    }
                 }
             }
             // Ctrl-C discards the line. Ctrl-D leaves the prompt.
@@ -72,22 +88,47 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Runs a typed line, or several pasted ones. Ctrl-C ends the current command if possible, and
-/// skips the remaining lines.
-fn carry_out(session: &mut Session, lines: &str) -> Next {
+/// Reads lines until no quote is open.
+fn read(editor: &mut PromptEditor, prompt: &str) -> rustyline::Result<String> {
+    let mut text = editor.readline(prompt)?;
+    let mut open = text.lines().map(str::as_bytes).fold(None, words::open_quote);
+
+    while let Some(quote) = open {
+        // A tab must not complete a command inside the value.
+        editor.set_helper(None);
+        let more = editor.readline(&format!("{}> ", char::from(quote)))?;
+        open = more.lines().map(str::as_bytes).fold(open, words::open_quote);
+        text.push('\n');
+        text.push_str(&more);
+    }
+    Ok(text)
+}
+
+/// Runs a typed command, or several pasted ones. Ctrl-C ends the current command if possible, and
+/// skips the others. Fails only if it is unknown where a quoted value ends.
+fn execute(session: &mut Session, text: &str) -> Result<Next, Failure> {
     let _deferral = interrupt::defer();
-    for line in lines.lines() {
-        if script::line(session, line) == Next::Quit {
-            return Next::Quit;
+    let mut lines = text.split_inclusive('\n').map(|line| Ok(line.into()));
+
+    while let Some(Statement { words, line_count }) = statements::next(&mut lines) {
+        let command = match script::parse(words?) {
+            Err(failure) if line_count > 1 => return Err(failure),
+            command => command,
+        };
+
+        let next = command.and_then(|command| script::execute(session, command));
+        if next.unwrap_or_else(|failure| Next::Go(failure.report())) == Next::Quit {
+            return Ok(Next::Quit);
         }
         session.end_line();
+
         match interrupt::take() {
-            Some(signal) if interrupt::is_final(signal) => return Next::Quit,
+            Some(signal) if interrupt::is_final(signal) => return Ok(Next::Quit),
             Some(_) => break,
             None => {}
         }
     }
-    Next::Go(0)
+    Ok(Next::Go(0))
 }
 
 fn not_text() -> Failure {
@@ -98,8 +139,7 @@ fn not_text() -> Failure {
     )
 }
 
-/// Discards unread input. After a byte that is not UTF-8, the rest of the line or of the pasted
-/// text is still unread, and must not run as a command of its own.
+/// Discards the terminal's unread input, so that the rest of a value does not run as commands.
 fn drop_typed() {
     // If the terminal does not support this, reading continues, and the user sees the result.
     let _ = tcflush(io::stdin(), QueueSelector::IFlush);
@@ -107,20 +147,20 @@ fn drop_typed() {
 
 type PromptEditor = Editor<Completion, DefaultHistory>;
 
-fn editor(session: &Session) -> Result<PromptEditor, Failure> {
+fn editor(history: DefaultHistory) -> Result<PromptEditor, Failure> {
     let config = rustyline::Config::builder().auto_add_history(false).build();
-    let unusable =
-        |error: ReadlineError| Failure::Usage(format!("cannot use the terminal: {error}"));
-    let mut editor = PromptEditor::with_config(config).map_err(unusable)?;
-    let keys = session.kv()?.and_options(Options { timeout: COMPLETION_TIMEOUT });
-    editor.set_helper(Some(Completion { line: commands::definition(), keys }));
-    Ok(editor)
+    PromptEditor::with_history(config, history)
+        .map_err(|error| Failure::Usage(format!("cannot use the terminal: {error}")))
+}
+
+/// Returns whether a line may have the form `login NAME:PASSWORD` or `user add NAME:PASSWORD`.
+fn may_have_password(line: &str) -> bool {
+    line.contains(':') && matches!(line.split_ascii_whitespace().next(), Some("login" | "user"))
 }
 
 /// Adds a line to the history and to its file. Warns only once if the file cannot be written.
 fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>) {
-    // `login NAME:PASSWORD`
-    if line.trim_start().starts_with("login") && line.contains(':') {
+    if line.lines().any(may_have_password) {
         return;
     }
     let added = editor.add_history_entry(line);
@@ -137,6 +177,15 @@ fn remember(editor: &mut PromptEditor, line: &str, history: &mut Option<PathBuf>
 struct Completion {
     line: clap::Command,
     keys: Kv,
+    /// The cluster of `keys`.
+    place: Option<String>,
+}
+
+impl Completion {
+    fn new(session: &Session) -> Result<Self, Failure> {
+        let keys = session.kv()?.and_options(Options { timeout: COMPLETION_TIMEOUT });
+        Ok(Self { line: commands::definition(), keys, place: session.place.clone() })
+    }
 }
 
 impl Completer for Completion {
@@ -230,6 +279,15 @@ mod tests {
         assert_eq!(candidates(&names, "").1.len(), commands::names().len());
         assert_eq!(candidates(&names, "lease gr").1, ["grant "]);
         assert_eq!(candidates(&names, "del k --pre").1, ["--prefix ", "--prev "]);
+    }
+
+    #[test]
+    fn a_password_stays_out_of_the_history() {
+        let mut editor = editor(DefaultHistory::new()).unwrap();
+        for line in ["user add ann:secret", "get a\n login ann:secret", "get user:1"] {
+            remember(&mut editor, line, &mut None);
+        }
+        assert_eq!(editor.history().iter().collect::<Vec<_>>(), ["get user:1"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads commands from standard input, one per line.
+//! Reads commands from standard input, one per line unless a quoted value spans several.
 
 use std::io::{self, BufRead, Write};
 
@@ -7,8 +7,8 @@ use log::warn;
 use crate::args::commands::{self, Action, Parsed};
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::input::lines::{BYTE_ORDER_MARK, Lines};
-use crate::input::words;
+use crate::input::lines::Lines;
+use crate::input::statements::{self, Statement};
 use crate::interrupt;
 use crate::shell::session::Session;
 
@@ -20,12 +20,11 @@ pub(crate) enum Next {
     Quit,
 }
 
-/// Runs every line of `input`, also after a failure. Returns the highest exit code of all, so that
-/// a missing key does not hide a write with an unknown outcome.
+/// Runs the commands of `input`, also after a failure. Returns the highest exit code of all, so
+/// that a missing key does not hide a write with an unknown outcome.
 pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
-    let mut highest = 0;
     let mut is_text = true;
-    for (number, line) in (1..).zip(Lines::new(input)) {
+    let mut lines = (1_u64..).zip(Lines::new(input)).map(|(number, line)| {
         if is_text && line.as_ref().is_ok_and(|line| str::from_utf8(line).is_err()) {
             is_text = false;
             warn!(
@@ -33,7 +32,20 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
                  text, save the script as UTF-8"
             );
         }
-        match line.and_then(|line| carry_out(session, &line)) {
+        line
+    });
+
+    let mut highest = 0;
+    let mut number = 1;
+    while let Some(Statement { words, line_count }) = statements::next(&mut lines) {
+        let command = match words.and_then(parse) {
+            Err(failure) if line_count > 1 => {
+                return highest.max(with_rest_skipped(failure).report_line(number));
+            }
+            command => command,
+        };
+
+        match command.and_then(|command| execute(session, command)) {
             Ok(Next::Go(code)) => highest = highest.max(code),
             Ok(Next::Quit) => break,
             Err(failure) => highest = highest.max(failure.report_line(number)),
@@ -41,28 +53,29 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
         if interrupt::is_pending() {
             break;
         }
+        number += line_count;
     }
     highest
 }
 
-/// Runs one line of the prompt, and reports a failure on standard error.
-pub(crate) fn line(session: &mut Session, line: &str) -> Next {
-    carry_out(session, line.as_bytes()).unwrap_or_else(|failure| Next::Go(failure.report()))
+/// Extends a syntax error after which it is unknown where a quoted value ends.
+pub(super) fn with_rest_skipped(failure: Failure) -> Failure {
+    let rest = "any further lines were skipped, because they may belong to the value";
+    Failure::Partial(Box::new(failure), rest.into())
 }
 
-fn carry_out(session: &mut Session, line: &[u8]) -> Result<Next, Failure> {
-    // Trims only the start: a space at the end may be escaped.
-    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_start();
-    if line.is_empty() || line.starts_with(b"#") {
-        words::expect_one_line(line).map_err(Failure::Usage)?;
-        return Ok(Next::Go(0));
-    }
-    match words::split(line).map_err(Failure::Usage).and_then(commands::parse)? {
-        Parsed::Action(Action::Quit, _) => Ok(Next::Quit),
-        Parsed::Action(action, overrides) => {
+pub(super) fn parse(words: Vec<Vec<u8>>) -> Result<Option<Parsed>, Failure> {
+    (!words.is_empty()).then(|| commands::parse(words)).transpose()
+}
+
+pub(super) fn execute(session: &mut Session, command: Option<Parsed>) -> Result<Next, Failure> {
+    match command {
+        None => Ok(Next::Go(0)),
+        Some(Parsed::Action(Action::Quit, _)) => Ok(Next::Quit),
+        Some(Parsed::Action(action, overrides)) => {
             session.run_with(overrides, action, Input::Taken).map(Next::Go)
         }
-        Parsed::Help(help) => {
+        Some(Parsed::Help(help)) => {
             writeln!(io::stdout(), "{}", help.trim_end()).map_err(Failure::Output)?;
             Ok(Next::Go(0))
         }

@@ -1,0 +1,124 @@
+//! Tests that commands act on the cluster, the keys and the user that were meant.
+
+use kv_testkit::{Cluster, programs};
+
+use crate::desk::Desk;
+use crate::fake::Fake;
+use crate::prompt::Person;
+use crate::runs::{at, kv_cli};
+
+/// Returns a desk whose own server is the context `prod`, and the server of `staging`.
+fn two_contexts() -> (Desk, Cluster) {
+    let desk = Desk::new();
+    let staging = Cluster::in_process(1);
+    desk.sh(&format!(
+        "kv context add prod; kv context add staging --endpoints {}; kv context use prod; \
+         kv put k prod; kv --context staging put k staging",
+        staging.client_address(1)
+    ));
+    (desk, staging)
+}
+
+#[test]
+fn context_use_switches_a_script_and_the_commands_that_it_suggests() {
+    let (desk, _staging) = two_contexts();
+
+    let script = r"printf 'context use staging --timeout 9s\nmv k moved --prefix'";
+    let run = desk.sh(&format!("{script} | kv --endpoints $SERVER"));
+    desk.expect("kv --context prod get k", "prod\n");
+    desk.fails("kv --context staging get k", 1, "not found");
+    assert!(run.err.contains("kv-cli --context staging undo"), "{run:?}");
+}
+
+#[test]
+fn the_credentials_of_a_session_stay_with_their_cluster() {
+    let (desk, _staging) = two_contexts();
+
+    let script = r"printf 'context use staging\ncontext show\nlock l -- env'";
+    let run = desk.sh(&format!("{script} | KV_USER=of-prod:pw kv"));
+    assert!(run.out.contains("KV_ENDPOINTS=") && !run.out.contains("of-prod"));
+}
+
+#[test]
+fn after_a_failed_switch_no_command_reaches_the_previous_cluster() {
+    let (desk, _staging) = two_contexts();
+
+    for name in ["stagign", ""] {
+        let run =
+            desk.sh(&format!(r"printf 'context use {name}\ndel k\ncontext use prod\nget k' | kv"));
+        assert!(run.code == 2 && run.out.ends_with("\nprod\n"), "{run:?}");
+    }
+}
+
+#[test]
+fn the_prompt_shows_the_context_that_it_has_switched_to() {
+    let (desk, _staging) = two_contexts();
+    let mut program = programs::command("env");
+    program.arg(format!("XDG_STATE_HOME={}", desk.home.path().display()));
+    let mut person = Person::running(program.args([env!("CARGO_BIN_EXE_kv-cli"), "--timeout=20s"]));
+
+    person.sees("[prod] kv> ");
+    person.types(b"context use staging\rget k\r");
+    person.sees("[staging] kv> ");
+    person.sees("staging\r\n");
+}
+
+#[test]
+fn the_lines_of_a_quoted_value_in_a_script_are_never_commands() {
+    let server = Fake::store();
+    let script = |text: &str| kv_cli(&["--endpoints", &server.address], text.as_bytes());
+
+    let run = script("put k kept\n# 'tis\nput v 'one\n\ndel k\n# two'\nget v\nget none\n");
+    assert_eq!(run.out, "ok\nok\none\n\ndel k\n# two\n");
+    assert_eq!(run.err, "kv-cli: line 8: not found\n");
+
+    for value in ["'a\ndel k", "\"\\d\ndel k\n\"", "'a\nit's\ndel k\n'", "'a\nb' c\ndel k\n'"] {
+        assert_eq!(script(&format!("put v {value}\n")).code, 2, "{value}");
+        assert_eq!(at(&server, &["get", "k"]).out, "kept\n", "{value}");
+    }
+}
+
+#[test]
+fn the_lines_of_a_pasted_value_are_never_commands() {
+    // Not every terminal marks the start and the end of a paste.
+    for (start, end) in [("\x1b[200~", "\x1b[201~"), ("", "")] {
+        let server = Fake::store();
+        at(&server, &["put", "k", "kept"]);
+        let mut person = Person::at(&server);
+
+        person.sees("kv> ");
+        person.types(format!("{start}put v 'one\rdel k\rtwo'{end}\r").as_bytes());
+        person.sees("ok");
+        assert_eq!(at(&server, &["get", "v"]).out, "one\ndel k\ntwo\n");
+
+        person.sees("kv> ");
+        person.types(format!("{start}put v 'it's\rdel k\rtwo'{end}\r").as_bytes());
+        person.sees("were skipped");
+        person.sees("kv> ");
+        person.types(b"get k\r");
+        person.sees("kept");
+    }
+}
+
+#[test]
+fn a_password_never_becomes_part_of_a_name() {
+    let desk = Desk::new();
+
+    let run = desk.sh("echo secret | kv user add ann:secret");
+    assert!(run.code == 2 && !run.err.contains("secret"), "{run:?}");
+
+    desk.sh("kv user add a:1 --no-password; echo pw >f; kv user add b:2 --new-password-file f");
+    desk.expect("kv user list", "a:1\t\nb:2\t\n");
+}
+
+#[test]
+fn a_limited_user_sees_each_readable_key_once() {
+    let desk = Desk::new();
+    desk.sh("for key in a/1 a/2 b/1 c/1; do kv put $key v; done");
+    desk.limit_to("c/ a/1 a/");
+
+    desk.expect("kv tree --depth 1", ". (3 keys)\n├── a/ (2 keys)\n└── c/ (1 key)\n");
+    desk.expect("kv du | tail -1", "12 bytes\t3\ttotal\n");
+    desk.fails("kv tree", 0, "only the keys that you may read");
+    desk.fails("kv tree b/", 6, "permission denied");
+}
