@@ -72,7 +72,12 @@ pub(super) fn client(
     let issued = client.issue_certificate(user)?;
     // Its own addresses come first: they work from here, and the advertised ones may not.
     let mut addresses = client.endpoints().all().to_vec();
-    for advertised in members(client)?.into_iter().filter_map(|it| it.client_address) {
+    let members = members(client)?;
+    if members.len() == 1 {
+        let file = dir.join(ENDPOINTS_FILE);
+        output::note(&format!("when more nodes join, add their addresses to {}", file.display()));
+    }
+    for advertised in members.into_iter().filter_map(|it| it.client_address) {
         if !addresses.contains(&advertised) {
             addresses.push(advertised);
         }

@@ -7,6 +7,7 @@ pub(crate) mod doctor;
 mod health;
 pub(crate) mod keyring;
 pub(crate) mod leader;
+pub(crate) mod listed;
 pub(crate) mod members;
 pub(crate) mod refresh;
 pub(crate) mod settings;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::Client;
-use kv_client::kv_proto::Range;
+use kv_client::kv_proto::{Range, RpcError};
+use kv_client::{Client, Kv};
 use serde_json::json;
 
+use super::readable;
 use crate::args::commands::TreeArgs;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
@@ -63,23 +64,56 @@ impl Subtree {
     }
 }
 
-/// Reads page by page, so that only the levels which are shown take memory.
+/// Reads the keys under the prefix, or those of them that the user may read.
 fn read(
     args: &TreeArgs,
     depth: usize,
     keys_only: bool,
     client: &mut Client,
 ) -> Result<Subtree, Failure> {
-    let (prefix, mut root) = (args.prefix.as_bytes(), Subtree::default());
-    let (mut range, depth) = (Range::prefix(prefix), args.depth.unwrap_or(depth).min(MAX_DEPTH));
-    range.options.keys_only = keys_only;
-    for page in client.pages(range) {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
-        for pair in page?.reply.kvs {
-            let rest = pair.key.strip_prefix(prefix).unwrap_or(&pair.key);
-            root.add(rest, (pair.key.len() + pair.value.len()) as u64, depth);
+    let prefix = args.prefix.as_bytes();
+    let depth = args.depth.unwrap_or(depth).min(MAX_DEPTH);
+    let mut whole = Range::prefix(prefix);
+    whole.options.keys_only = keys_only;
+    match read_parts(vec![whole], prefix, depth, client) {
+        Err(Failure::Client(error)) if error.rpc_error() == Some(RpcError::NotPermitted) => {}
+        result => return result,
+    }
+
+    let kv = Kv::with_config(client.endpoints().all(), client.config())?;
+    let mut parts = readable::parts(&kv, prefix)?;
+    for part in &mut parts {
+        part.options.keys_only = keys_only;
+    }
+
+    output::note("only the keys that you may read are shown");
+    read_parts(parts, prefix, depth, client)
+}
+
+/// Reads page by page, so that only the levels which are shown take memory.
+fn read_parts(
+    mut parts: Vec<Range>,
+    prefix: &[u8],
+    depth: usize,
+    client: &mut Client,
+) -> Result<Subtree, Failure> {
+    // Parts may overlap. In this order, every key up to `last` has been counted.
+    parts.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut last = None;
+    let mut root = Subtree::default();
+
+    for part in parts {
+        for page in client.pages(part) {
+            if interrupt::is_pending() {
+                return Err(Failure::Interrupted);
+            }
+            for pair in page?.reply.kvs {
+                if Some(&pair.key) > last.as_ref() {
+                    let rest = pair.key.strip_prefix(prefix).unwrap_or(&pair.key);
+                    root.add(rest, (pair.key.len() + pair.value.len()) as u64, depth);
+                    last = Some(pair.key);
+                }
+            }
         }
     }
     Ok(root)

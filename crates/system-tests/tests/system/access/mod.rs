@@ -2,6 +2,7 @@
 
 mod audit;
 mod certificates;
+mod credentials;
 pub(crate) mod secure;
 mod tls;
 mod users;
