@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::{Configuration, ConfigurationError, ConfigurationFlags, Origin, whole};
 use kv_proto::FEATURE_LEVEL;
@@ -12,6 +13,7 @@ use kv_proto::FEATURE_LEVEL;
 use super::options::NodeOptions;
 use super::restore::{RestoreArguments, RestoreOptions};
 use super::service::{STATE_DIR, Service};
+use super::short_help;
 use super::timing::TimingMode;
 
 /// Replaces the default of `--data-dir`. Unlike `KV_DATA_DIR`, it yields to a configuration file,
@@ -61,6 +63,16 @@ impl Options {
     ) -> Result<(Self, Configuration), ConfigurationError> {
         let arguments: Vec<_> = arguments.into_iter().collect();
         let variables: Vec<_> = variables.into_iter().collect();
+
+        // A subcommand has its own help.
+        if arguments.get(1).is_some_and(|it| it.as_encoded_bytes().starts_with(b"-"))
+            && arguments.iter().any(|it| it == "-h")
+            && let Err(help) = short_help::shorten(Self::command()).try_get_matches_from(&arguments)
+            && help.kind() == ErrorKind::DisplayHelp
+        {
+            return Err(ConfigurationError::Flags(help));
+        }
+
         match RestoreArguments::split(&arguments) {
             Some(restore) => restore.load(&variables),
             None => Self::load_layers(Self::command(), &arguments, &variables),

@@ -19,6 +19,7 @@ mod place;
 mod restore;
 mod service;
 mod settings;
+mod short_help;
 mod timing;
 mod tls;
 
