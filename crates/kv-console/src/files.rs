@@ -6,11 +6,6 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
         ($($content_type:literal: [$($name:literal),*])*) => {
             match path {
                 "/" => Some(("text/html; charset=utf-8", include_str!("../web/index.html"))),
-                // A cluster may have no access to the internet, so the node serves this runbook.
-                "/console/deleted-namespace.txt" => Some((
-                    "text/plain; charset=utf-8",
-                    include_str!("../../../docs/repair/deleted-namespace.md"),
-                )),
                 $($(concat!("/console/", $name) => {
                     Some(($content_type, include_str!(concat!("../web/", $name))))
                 })*)*
@@ -20,6 +15,9 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
     }
     files! {
         "image/svg+xml": ["icon.svg"]
+        // A cluster may have no access to the internet, so the node serves this runbook. The file
+        // is a symbolic link into the manual, because `cargo vendor` copies only this crate.
+        "text/plain; charset=utf-8": ["deleted-namespace.txt"]
         "text/css; charset=utf-8": ["style.css"]
         "text/javascript; charset=utf-8": [
             "api.js", "bytes.js", "change.js", "changes.js", "cluster.js", "controls.js", "diff.js",

@@ -17,7 +17,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
 /// What cargo needs to build a member of the workspace.
-const COPIED: [&str; 5] = ["Cargo.toml", "Cargo.lock", "crates", "docs", "xtask"];
+const COPIED: [&str; 4] = ["Cargo.toml", "Cargo.lock", "crates", "xtask"];
 
 /// A part of the name of the test in which the simulations look for the bugs of etcd.
 const ETCD_TEST: &str = "bugs_of_etcd";
