@@ -24,7 +24,7 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     assert.deepEqual(await latest.locator("del, ins").allInnerTexts(), ["b", "B"]);
     assert.match(await first.innerText(), /created[^]*ago/);
 
-    await press(page, "Undo");
+    await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
     await sees(page, "has the value of");
     assert.equal(await text("app/config"), "a\nb\nc\n");
@@ -33,7 +33,7 @@ test("an edit appears in the history as a line diff, and can be undone", async (
     await press(page.getByRole("dialog"), "Delete");
     await sees(page, "This key does not exist");
     await sees(page.locator(".history"), "deleted");
-    await press(page, "Undo");
+    await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
     await page.locator(".history li").nth(4).waitFor();
     assert.equal(await text("app/config"), "a\nb\nc\n");
@@ -52,14 +52,14 @@ test("a restore keeps a live lease, and asks before a lock returns without one",
     assert.equal(await text("held"), "first");
     await node.etcd("lease/revoke", { ID: 2 });
     await page.locator(".history li").nth(4).waitFor();
-    await press(page, "Undo");
+    await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
     await sees(page.getByRole("dialog"), "held for ever");
     await press(page, "Cancel");
     assert.equal(await text("held"), undefined);
 
     // The key comes and goes while the question is open.
-    await press(page, "Undo");
+    await press(page, "Restore");
     await page.getByRole("dialog").waitFor();
     await node.put("held", "unseen");
     await node.etcd("kv/deleterange", { key: base64("held") });
@@ -137,7 +137,7 @@ test("Save stays in its place, and no click there or on Discard loses anything",
   });
 });
 
-test("Undo keeps its meaning under the pointer, and shows all that it would remove", async () => {
+test("Undo keeps its meaning under the pointer, and spares the later change", async () => {
   await node.put("moving", "one");
   await node.put("moving", "two");
   await openKey("moving", async (page) => {
@@ -146,9 +146,8 @@ test("Undo keeps its meaning under the pointer, and shows all that it would remo
     await sees(page, "paused");
     await page.mouse.down();
     await page.mouse.up();
-    const dialog = page.getByRole("dialog");
-    await sees(dialog, "This also undoes later changes");
-    assert.deepEqual(await dialog.locator("del, ins").allInnerTexts(), ["three", "one"]);
+    await sees(page, "a later revision has changed the key: moving");
+    await sees(page, "There is nothing to revert.");
   });
 });
 
@@ -176,7 +175,7 @@ test("a value above 1 MiB returns", async () => {
   await node.put("large", large);
   await node.etcd("kv/deleterange", { key: base64("large") });
   await openKey("large", async (page) => {
-    await press(page, "Undo");
+    await press(page, "Restore");
     await press(page.getByRole("dialog"), "Yes");
     await page.locator(".toast p").waitFor();
     assert.match(await page.locator(".toast").innerText(), /has the value of/);

@@ -37,16 +37,11 @@ test("an undo reverts one revision, and names a key that was written again", asy
   assert.deepEqual(found, ["good", "3", undefined, "unrelated"]);
 });
 
-test("no page discards a moved value in silence, and an undo moves it back", async () => {
+test("a rollback discards no moved value, and an undo moves it back", async () => {
   await node.put("old/a", "only copy");
   const move = await commit(remove("old/a"), put("new/a", "only copy"));
 
-  await withPage(`${node.url}#keys/new/a`, async (page) => {
-    await press(page, "Undo");
-    await sees(page.getByRole("dialog"), "has moved a value from old/a to new/a");
-    await press(page, "Cancel");
-
-    await page.goto(`${node.url}#changes/new/`);
+  await withPage(`${node.url}#changes/new/`, async (page) => {
     await press(entry(page, move), "Roll back prefix…");
     await sees(page, "has moved a value from old/a to new/a");
     assert.equal(await page.locator("button.danger").count(), 0);
@@ -56,6 +51,39 @@ test("no page discards a moved value in silence, and an undo moves it back", asy
     await sees(page, "Reverted 2 keys.");
   });
   assert.deepEqual(await values("old/a", "new/a"), ["only copy", undefined]);
+});
+
+test("Undo on the Keys page reverts both halves of a move", async () => {
+  await node.put("here", "only copy");
+  await commit(remove("here"), put("there", "only copy"));
+
+  await withPage(`${node.url}#keys/there`, async (page) => {
+    await page.getByRole("button", { name: "Undo" }).click();
+    await confirm(page, "Undo", "recreate 1 key and delete 1 key");
+    await sees(page, "This key does not exist");
+  });
+  assert.deepEqual(await values("here", "there"), ["only copy", undefined]);
+});
+
+test("Restore warns before it discards a moved value", async () => {
+  await commit(put("source", "only copy"), put("target", "old"));
+  await commit(remove("source"), put("target", "only copy"));
+
+  await withPage(`${node.url}#keys/target`, async (page) => {
+    await press(page, "Restore");
+    await sees(page.getByRole("dialog"), "has moved a value from source to target");
+  });
+});
+
+test("a lease with objects of Kubernetes cannot be revoked", async () => {
+  await node.etcd("lease/grant", { ID: 5, TTL: 3600 });
+  await node.put("/registry/masterleases/10.0.0.1", "k8s\0", 5);
+
+  await withPage(`${node.url}#operations/leases`, async (page) => {
+    await press(page, "Revoke");
+    await sees(page, "Lease 5 holds objects of Kubernetes");
+    assert.equal(await page.getByRole("dialog").count(), 0);
+  });
 });
 
 test("a key that keeps changing is named, and can be skipped", async () => {

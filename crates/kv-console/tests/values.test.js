@@ -84,18 +84,21 @@ test("a secret does not reach the browser until the user asks for it", async () 
 });
 
 test("a dialog hides the secrets of a manifest until the user asks for them", async () => {
+  await node.put("manifests/db", "empty");
   await node.put("manifests/db", '{"kind": "Secret", "data": {"password": "hunter2"}}');
   await withPage(node.url, async (page) => {
     const received = await recordResponses(page);
     await page.goto(`${node.url}#keys/manifests/db`);
-    for (const action of ["Delete", "Undo"]) {
+    for (const action of ["Delete", "Restore"]) {
       await press(page, action);
       await sees(page.getByRole("dialog"), "hidden");
       await press(page, "Cancel");
     }
+    await press(page, "Undo…");
+    await sees(page.locator(".undo"), "hidden");
     assert.doesNotMatch(received(), /hunter2/);
 
-    await press(page, "Undo");
+    await press(page, "Restore");
     await press(page.getByRole("dialog"), "Show secrets");
     await sees(page.getByRole("dialog"), "hunter2");
   });
@@ -192,21 +195,21 @@ test("a limited user sees a key's remaining TTL, and no button that cannot work"
     await logIn(page, "ann", "password");
     await sees(page, "expires in 50 d (TTL 50 d)");
     await sees(page, "read-only");
-    for (const name of ["Edit", "Delete", "Undo"])
+    for (const name of ["Edit", "Delete", "Undo…"])
       assert(await page.getByRole("button", { name, exact: true }).isDisabled(), name);
   });
 });
 
-test("undo says that a permanent value loses the lease of the mistake", async () => {
+test("a restore says that a permanent value loses the lease of the mistake", async () => {
   await node.etcd("lease/grant", { ID: 71, TTL: 3600 });
   await node.put("permanent", "good");
   await node.put("permanent", "oops", 71);
   await openKey("permanent", async (page) => {
-    await press(page, "Undo");
+    await press(page, "Restore");
     await sees(page, "The key loses its lease");
     await press(page.getByRole("dialog"), "Yes");
     await sees(page, "again.");
-    await press(page, "Undo");
+    await press(page, "Restore");
     await sees(page, "does not regain the lease");
   });
   await node.etcd("lease/revoke", { ID: 71 });

@@ -10,7 +10,7 @@ import { focus, h, redraw } from "./dom.js";
 import { Draft } from "./editor.js";
 import { duration, size, time } from "./format.js";
 import { kubernetesNotice } from "./kubernetes.js";
-import { describeLostMove } from "./undo.js";
+import { UndoPreview, describeLostMove, undo } from "./undo.js";
 import { Value, Viewer } from "./viewer.js";
 import {
   Pager,
@@ -69,6 +69,8 @@ class OpenKey {
   historyAt = 0;
   /** @type {Pager<string>} */
   pager = new Pager();
+  /** @type {UndoPreview | null} */
+  undoPreview = null;
   #wasRevealed = false;
 
   /** @param {Bytes} key */
@@ -288,15 +290,24 @@ async function remove(open) {
   }
 }
 
-/**
- * @param {OpenKey} open @param {string} question @param {bigint} revision
- * @param {bigint | null} undone The change that the user takes for the latest.
- */
-async function restore(open, question, revision, undone = null) {
+/** @param {OpenKey} open @param {string} revision */
+function previewUndo(open, revision) {
+  open.undoPreview = new UndoPreview(undo(revision), async () => {
+    open.undoPreview = null;
+    redraw();
+
+    await open.load();
+    await open.loadHistory();
+    redraw();
+  });
+  focus(".undo h1");
+}
+
+/** @param {OpenKey} open @param {string} question @param {bigint} revision */
+async function restore(open, question, revision) {
   const change = { revision: String(revision) };
-  const ask = (/** @type {Preview} */ { expected, deletes, lease, lostMove }) => [
+  const ask = (/** @type {Preview} */ { deletes, lease, lostMove }) => [
     visible(question),
-    undone !== null && BigInt(expected) > undone && " This also undoes later changes.",
     deletes && " The key will be deleted.",
     lease && ` ${LEASE_NOTES[lease]}`,
     lostMove &&
@@ -397,7 +408,6 @@ function renderChange(open, { revision, kind, user, time: at, ageMillis, diff },
     : ageMillis !== null &&
       `about ${duration(Math.max(1000, ageMillis + Date.now() - open.historyAt))} ago`;
   const what = `revision ${revision}${user === null ? "" : ` by ${user}`}`;
-  const undo = () => restore(open, `Undo ${what}?`, BigInt(revision) - 1n, BigInt(revision));
   const back = () => restore(open, `Restore the value of ${what}?`, BigInt(revision));
   const disabled = open.isBusy || open.isReadOnly;
   return h(
@@ -415,7 +425,7 @@ function renderChange(open, { revision, kind, user, time: at, ageMillis, diff },
         when && h("span.muted", {}, when),
       ),
       isLatest
-        ? button("Undo", undo, { disabled })
+        ? button("Undo…", () => previewUndo(open, revision), { disabled })
         : kind !== "deleted" && button("Restore", back, { disabled }),
     ),
     renderDiff(diff, () => open.setReveal(true)),
@@ -510,6 +520,7 @@ export function renderKey(key) {
                 disabled: open.isReadOnly,
               }),
             ),
+      open.undoPreview?.render(),
       history(open),
     ],
   );

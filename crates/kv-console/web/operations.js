@@ -11,8 +11,10 @@ import {
   button,
   confirm,
   empty,
+  explain,
   keyLink,
   loaded,
+  notify,
   table,
   visible,
   visibleBytes,
@@ -74,8 +76,23 @@ const leaseList = new Resource("leases");
 /** @type {Pager<string>} */
 const leasePager = new Pager();
 
-/** @param {string} id */
-async function revoke(id) {
+/** @param {string} key In base64. */
+async function isKubernetes(key) {
+  /** @type {{ pair: import("./viewer.js").Pair | null }} */
+  const { pair } = await call("get", { key });
+  return pair?.isKubernetes;
+}
+
+/** @param {string} id @param {string[]} keys The first keys of the lease. */
+async function revoke(id, keys) {
+  try {
+    // The API server shares no lease with other clients, so a few keys show who owns a lease.
+    if ((await Promise.all(keys.map(isKubernetes))).includes(true))
+      return notify(`Lease ${id} holds objects of Kubernetes, which are read-only here.`, true);
+  } catch (error) {
+    return notify(explain(error), true);
+  }
+
   if (
     !(await confirm(`Revoke lease ${id}? Its keys are deleted, and its locks released.`, "Revoke"))
   )
@@ -100,7 +117,7 @@ const leases = subject(
               duration(it.ttlMillis),
               duration(it.remainingMillis),
               [it.keys.map((key) => h("div", {}, keyLink(atob(key)))), it.hasMore && "and more"],
-              button("Revoke", () => revoke(it.id)),
+              button("Revoke", () => revoke(it.id, it.keys)),
             ],
           })),
         ),

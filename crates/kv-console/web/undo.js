@@ -107,6 +107,8 @@ function renderNotices(plan) {
     renderKeys("Skipped at your request", plan.excluded),
     renderKeys("Skipped, because a later revision has changed the key", plan.overwritten, "warn"),
     renderKeys("Skipped, because the key may be a lock or its lease has expired", plan.leased),
+    plan.overwritten.length + plan.leased.length > 0 &&
+      h("p.muted", {}, "To revert such a key anyway, use Restore in its history."),
     renderKeys("Skipped, because the key belongs to Kubernetes", plan.kubernetes),
     plan.kubernetes.length > 0 && kubernetesNotice(),
     renderKeys(
