@@ -328,3 +328,27 @@ fn an_undo_warns_about_the_objects_of_kubernetes_only() {
     let run = desk.sh("kv put /registry/billing/1 host; kv undo /registry/billing/1");
     assert!(run.code == 0 && !run.err.contains("Kubernetes"), "{run:?}");
 }
+
+#[test]
+fn one_revision_of_one_key_is_undone_unless_that_loses_a_value() {
+    let desk = Desk::new();
+    desk.sh("kv put db good; kv put db bad; kv put db-replica new");
+    desk.expect("kv undo db --revision 3-4", "5\tput\tdb\tgood\n");
+
+    desk.fails("kv put db later; kv undo db --revision 3-3", 3, "a later revision has changed db");
+    desk.fails("kv undo db --revision 4-4", 2, "nothing to revert");
+    desk.fails("kv mv db-replica d; kv undo d --revision 7-7", 3, "has moved the value");
+    desk.expect("kv list --values", "d\tnew\ndb\tlater\n");
+}
+
+#[test]
+fn a_rollback_has_its_own_command_and_undo_says_when_it_is_one() {
+    let desk = Desk::new();
+    desk.sh("kv put db good; kv put db bad; kv put db-replica new");
+    desk.fails("kv undo db --prefix --revision 3 --dry-run", 0, "--revision 3-3 means only");
+
+    desk.fails("kv rollback db", 2, "--to");
+    desk.fails("kv rollback '' --to 2", 2, "the prefix is empty");
+    desk.expect("kv rollback db --to 2 --skip db --dry-run", "delete\tdb-replica\n");
+    desk.expect("kv rollback db --to 2", "back at revision 2: 1 restored, 1 deleted\n");
+}

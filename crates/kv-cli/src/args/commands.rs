@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use flags::whole;
-use kv_client::kv_proto::{LeaseId, Setting};
+use kv_client::kv_proto::{LeaseId, Revision, Setting};
 use kv_connect::{COMMON, duration};
 use kv_undo::Revisions;
 
@@ -77,6 +77,10 @@ pub(crate) enum Action {
     },
     /// Revert the latest change to KEY, or to the keys with a prefix
     Undo(UndoArgs),
+    /// Return all keys with a prefix to an earlier revision or time
+    ///
+    /// Reverts all later changes, and so deletes the keys that were created since.
+    Rollback(RollbackArgs),
     /// Show what changed between two revisions
     Diff(DiffArgs),
     /// Export keys and values to standard output as JSON Lines
@@ -466,8 +470,8 @@ pub(crate) struct UndoArgs {
     /// The key
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// Roll back to before revision N, which also reverts all later changes. With --prefix, ranges
-    /// such as 7-9,12-12 undo only those revisions
+    /// Ranges, such as 7-7 or 7-9,12-12, undo exactly those revisions. A single number also reverts
+    /// all later changes
     #[arg(long, alias = "rev", value_name = "N")]
     pub(crate) revision: Option<Revisions>,
     /// Roll back to TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
@@ -487,6 +491,37 @@ pub(crate) struct UndoArgs {
     /// List what would be restored and deleted, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+/// Arguments of `rollback`.
+#[derive(Debug, Args)]
+pub(crate) struct RollbackArgs {
+    /// The prefix
+    #[arg(allow_negative_numbers = true)]
+    prefix: OsString,
+    /// Roll back to the state at revision N
+    #[arg(long, value_name = "N", value_parser = whole(1..=u64::MAX - 1))]
+    #[arg(required_unless_present = "since", conflicts_with = "since")]
+    to: Option<u64>,
+    /// Roll back to TIME, such as 10m (ago), 14:05 or 'yesterday 14:05'
+    #[arg(long, value_name = "TIME", value_parser = Since::parse_with_unit)]
+    since: Option<Since>,
+    /// Also discard a value that was moved here from a key that is not restored
+    #[arg(long)]
+    force: bool,
+    /// Leave this key as it is. Can be repeated
+    #[arg(long, value_name = "KEY")]
+    skip: Vec<OsString>,
+    /// List what would be restored and deleted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl From<RollbackArgs> for UndoArgs {
+    fn from(RollbackArgs { prefix, to, since, force, skip, dry_run }: RollbackArgs) -> Self {
+        let revision = to.map(|to| Revisions::From(Revision::new(to).next()));
+        Self { key: prefix, revision, since, prefix: true, force, skip, dry_run }
+    }
 }
 
 /// Arguments of `tree` and `du`.

@@ -19,7 +19,7 @@ const OTHER_NAMES: [(&str, &[&str]); 15] = [
     ("member", &["members"]),
     ("snapshot", &["backup", "save"]),
     ("export", &["dump"]),
-    ("undo", &["revert", "rollback"]),
+    ("undo", &["revert"]),
     ("help", &["?", "commands", "man", "usage"]),
     ("quit", &["bye", "close", "q"]),
     ("add", &["create", "new"]),

@@ -1,13 +1,13 @@
 //! `history` and `undo`: what the store remembers of a key.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::slice;
 
 use kv_client::kv_proto::{Event, EventKind, KeyValue, Range, Revision, Watch};
 use kv_client::{Client, Kv};
-use kv_undo::{Difference, History, Revisions};
+use kv_undo::{Difference, History, Plan, Reason, Request, Revisions, Rewrites};
 
 use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
@@ -15,7 +15,7 @@ use crate::auth::audit;
 use crate::failure::{Failure, is_lease_missing};
 use crate::keys::remote_history::RemoteHistory;
 use crate::keys::write::found;
-use crate::keys::{dry_run, latest, moved, restore, retained};
+use crate::keys::{dry_run, latest, moved, restore, retained, rollback};
 use crate::output::events;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
@@ -78,6 +78,49 @@ fn detach_lease(difference: &mut Difference, args: &UndoArgs) -> Result<(), Fail
     Ok(())
 }
 
+/// Says that `--revision 7` is a rollback, because it reads like an undo of only that revision.
+pub(crate) fn explain_single_revision(args: &UndoArgs) {
+    if let Some(Revisions::From(first)) = args.revision {
+        output::note(&format!(
+            "--revision {first} also reverts all later changes; --revision {first}-{first} means \
+             only that revision"
+        ));
+    }
+}
+
+/// Returns the step that reverts exactly these revisions of one key.
+fn exact_step(args: &UndoArgs, revisions: &Revisions, kv: &Kv) -> Result<Difference, Failure> {
+    let key = args.key.as_bytes();
+    let request = Request {
+        prefix: key.to_vec(),
+        parts: vec![Range::key(key)],
+        revisions: revisions.clone(),
+        now: kv.revision()?,
+        rewrites: if args.force { Rewrites::Revert } else { Rewrites::Keep },
+        excluded: BTreeSet::new(),
+    };
+    rollback::expect_retained(&request, retained::oldest(kv, &Range::key(key))?)?;
+
+    let mut plan = Plan::new(&RemoteHistory(kv), &request)?;
+    if let Some(step) = plan.steps.pop() {
+        return Ok(step);
+    }
+
+    let key = escape::abridged(key);
+    let why = match plan.skipped.first() {
+        Some((_, Reason::Overwritten)) => format!("a later revision has changed {key}"),
+        Some(_) => format!("{key} looks like a lock, or its lease has expired"),
+        None => {
+            return Err(Failure::Usage(format!(
+                "revisions {revisions} have left nothing to revert in {key}; for the keys that \
+                 begin with it, add --prefix"
+            )));
+        }
+    };
+    let first = revisions.first();
+    Err(Failure::Comparison(format!("{why}; to roll the key back, use --revision {first}")))
+}
+
 /// Runs `undo` for one key. Without `chosen` revisions, it reverts the latest change.
 pub(crate) fn undo(
     args: &UndoArgs,
@@ -89,11 +132,7 @@ pub(crate) fn undo(
     let key = args.key.as_bytes();
     let now = kv.get(key)?;
     let changed = match (chosen, &now) {
-        (Some(Revisions::From(revision)), _) => *revision,
-        (Some(Revisions::Only(_)), _) => {
-            let why = "ranges of revisions need --prefix: for one key, name the first revision";
-            return Err(Failure::Usage(why.into()));
-        }
+        (Some(revisions), _) => revisions.first(),
         (None, Some(pair)) => pair.mod_revision,
         // Only the history has the revision of a deletion.
         (None, None) => match changes(Range::key(key), kv)?.last() {
@@ -103,9 +142,12 @@ pub(crate) fn undo(
     };
 
     let history = RemoteHistory(kv);
-    let mut difference = Difference { before: value_before(key, changed, kv)?, after: now };
+    let revisions = chosen.cloned().unwrap_or(Revisions::From(changed));
+    let mut difference = match revisions {
+        Revisions::From(_) => Difference { before: value_before(key, changed, kv)?, after: now },
+        Revisions::Only(_) => exact_step(args, &revisions, kv)?,
+    };
     if !args.force {
-        let revisions = Revisions::From(changed);
         let steps = slice::from_ref(&difference);
         let lost =
             kv_undo::lost_moves(&history, &[Range::key(key)], &revisions, steps, |it| it == key)?;

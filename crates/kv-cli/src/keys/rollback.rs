@@ -1,4 +1,4 @@
-//! `undo --prefix`: returns the keys with a prefix to an earlier state.
+//! `undo --prefix` and `rollback`: return the keys with a prefix to an earlier state.
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -100,17 +100,9 @@ fn request(
         let latest = expect_whole(latest, prefix, oldest, kv, invocation)?;
         (Revisions::From(latest.revision), Some(latest))
     };
-    if revisions.first() <= oldest {
-        return Err(retained::too_old(revisions.first(), oldest));
-    }
 
     // A write that arrives after the latest change was found is no part of that change.
     let now = latest.as_ref().map_or_else(|| kv.revision(), |latest| Ok(latest.revision))?;
-    let last = revisions.last();
-    if matches!(revisions, Revisions::Only(_)) && last > now {
-        let why = format!("revision {last} does not exist yet: the current one is {now}");
-        return Err(Failure::Usage(why));
-    }
 
     let request = Request {
         prefix: prefix.to_vec(),
@@ -120,7 +112,23 @@ fn request(
         rewrites: if args.force { Rewrites::Revert } else { Rewrites::Keep },
         excluded: args.skip.iter().map(|key| key.as_bytes().to_vec()).collect(),
     };
+    expect_retained(&request, oldest)?;
     Ok((request, latest))
+}
+
+/// Fails if the request names revisions that were compacted, or that do not exist yet.
+pub(super) fn expect_retained(request: &Request, oldest: Revision) -> Result<(), Failure> {
+    let Request { revisions, now, .. } = request;
+    if revisions.first() <= oldest {
+        return Err(retained::too_old(revisions.first(), oldest));
+    }
+
+    let last = revisions.last();
+    if matches!(revisions, Revisions::Only(_)) && last > *now {
+        let why = format!("revision {last} does not exist yet: the current one is {now}");
+        return Err(Failure::Usage(why));
+    }
+    Ok(())
 }
 
 /// Fails unless there is a latest change, and it is all that its command has done.

@@ -198,7 +198,11 @@ impl Session {
                 format,
                 &mut out,
             ),
-            Action::Undo(args) => self.undo(&args, &mut out),
+            Action::Undo(args) => {
+                history::explain_single_revision(&args);
+                self.undo(&args, &mut out)
+            }
+            Action::Rollback(args) => self.undo(&args.into(), &mut out),
             Action::Diff(args) => {
                 diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
             }
