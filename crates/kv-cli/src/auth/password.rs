@@ -13,6 +13,7 @@ use super::shown;
 use crate::args::auth::NewPassword;
 use crate::failure::Failure;
 use crate::input::Input;
+use crate::output;
 
 /// Returns the credentials of a user who wants to log in.
 pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Credentials, Failure> {
@@ -37,19 +38,55 @@ pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, Strin
     Ok((user.into(), password))
 }
 
+/// As [`new`], but rejects etcdctl's `NAME:PASSWORD`. Splitting that word instead would give a name
+/// such as `system:admin` a password that anybody can guess.
+///
+/// A colon belongs to the name only if a file or a pipe supplies a different password.
+pub(super) fn for_new_user(
+    name: &str,
+    args: &NewPassword,
+    input: Input,
+) -> Result<Secret, Failure> {
+    let Some((_, after_colon)) = name.split_once(':') else { return new(name, args, input) };
+
+    let password = supplied(args, input)?.filter(|it| !it.is_empty() && it != after_colon);
+    let Some(password) = password else {
+        let why = "give only the name, not NAME:PASSWORD, and type the password when you are \
+                   asked; if the colon belongs to the name, put a different password in \
+                   --new-password-file";
+        return Err(Failure::Usage(why.into()));
+    };
+
+    // In a shell's loop, standard input may be something other than a password.
+    if args.new_password_file.is_none() {
+        output::warn("the colon is part of the name, and the password comes from standard input");
+    }
+    checked(password)
+}
+
 pub(super) fn new(user: &str, args: &NewPassword, input: Input) -> Result<Secret, Failure> {
     const INSTEAD: &str = "--new-password-file";
-    let password = match &args.new_password_file {
-        Some(file) => from_file(file)?,
-        None if input == Input::Free && !io::stdin().is_terminal() => from_standard_input()?,
-        None => {
-            let password = prompt(&format!("New password for {}: ", shown(user)), INSTEAD)?;
-            if prompt("Repeat it: ", INSTEAD)? != password {
-                return Err(Failure::Usage("the passwords differ; nothing was changed".into()));
-            }
-            password
-        }
-    };
+    if let Some(password) = supplied(args, input)? {
+        return checked(password);
+    }
+
+    let password = prompt(&format!("New password for {}: ", shown(user)), INSTEAD)?;
+    if prompt("Repeat it: ", INSTEAD)? != password {
+        return Err(Failure::Usage("the passwords differ; nothing was changed".into()));
+    }
+    checked(password)
+}
+
+/// Returns the new password from a file or a pipe, or `None` if a person must type it.
+fn supplied(args: &NewPassword, input: Input) -> Result<Option<String>, Failure> {
+    let is_piped = input == Input::Free && !io::stdin().is_terminal();
+    match &args.new_password_file {
+        Some(file) => from_file(file).map(Some),
+        None => is_piped.then(from_standard_input).transpose(),
+    }
+}
+
+fn checked(password: String) -> Result<Secret, Failure> {
     match password.len() {
         0 => Err(Failure::Usage("the password is empty, so nobody could log in with it".into())),
         1..=MAX_PASSWORD_BYTES => Ok(password.into()),

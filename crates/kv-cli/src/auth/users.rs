@@ -23,22 +23,13 @@ pub(crate) fn run(
         UserAction::List => return list(client, format, out),
         UserAction::Get { name } => return names(out, format, "role", &client.roles_of(&name)?),
         UserAction::Add { name, roles, no_password, password } => {
-            // etcdctl takes NAME:PASSWORD unless a flag settles the password. Splitting the word
-            // would give a name such as `system:admin` a password that anybody can guess.
-            if name.contains(':') && !no_password && password.new_password_file.is_none() {
-                let why = "give only the name, not NAME:PASSWORD: the password is read from a \
-                           prompt or from standard input; if the colon belongs to the name, add \
-                           --new-password-file or --no-password";
-                return Err(Failure::Usage(why.into()));
-            }
-
             // Before the prompt, and so that a mistyped role leaves no half-made user behind.
             let known = client.roles()?;
             if let Some(role) = roles.iter().find(|role| *role != ROOT && !known.contains(role)) {
                 let why = format!("the role {} does not exist: add it first", shown(role));
                 return Err(Failure::Usage(why));
             }
-            let password = (!no_password).then(|| password::new(&name, &password, input));
+            let password = (!no_password).then(|| password::for_new_user(&name, &password, input));
             client.add_user(&name, password.transpose()?).map_err(Failure::Write)?;
             for role in roles {
                 let grant = AuthCommand::GrantRole { user: name.clone(), role };
