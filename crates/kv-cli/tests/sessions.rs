@@ -51,6 +51,27 @@ fn after_a_failed_switch_no_command_reaches_the_previous_cluster() {
 }
 
 #[test]
+fn a_mistyped_switch_ends_a_script_or_a_paste() {
+    let server = Fake::store();
+    let script = |text: &str| kv_cli(&["--endpoints", &server.address], text.as_bytes());
+    assert_eq!(script("ptu k v\nput k 'it's'\nput use v\nput k kept\n").out, "ok\nok\n");
+
+    for line in ["contxt use b", "context sue b", "use b", "context use b # c", "context use 'b';"]
+    {
+        let run = script(&format!("{line}\ndel k\n"));
+        assert!(run.code == 2 && run.err.contains("another cluster"), "{line}: {run:?}");
+    }
+
+    let mut person = Person::at(&server);
+    person.sees("kv> ");
+    person.types(b"contxt use b\rdel k\r");
+    person.sees("another cluster");
+    person.sees("kv> ");
+    person.types(b"get k\r");
+    person.sees("kept");
+}
+
+#[test]
 fn the_prompt_shows_the_context_that_it_has_switched_to() {
     let (desk, _staging) = two_contexts();
     let mut program = programs::command("env");
@@ -72,7 +93,13 @@ fn the_lines_of_a_quoted_value_in_a_script_are_never_commands() {
     assert_eq!(run.out, "ok\nok\none\n\ndel k\n# two\n");
     assert_eq!(run.err, "kv-cli: line 8: not found\n");
 
-    for value in ["'a\ndel k", "\"\\d\ndel k\n\"", "'a\nit's\ndel k\n'", "'a\nb' c\ndel k\n'"] {
+    for value in [
+        "'it's\ndel k\n'",
+        "'a\ndel k",
+        "\"\\d\ndel k\n\"",
+        "'a\nit's\ndel k\n'",
+        "'a\nb' c\ndel k\n'",
+    ] {
         assert_eq!(script(&format!("put v {value}\n")).code, 2, "{value}");
         assert_eq!(at(&server, &["get", "k"]).out, "kept\n", "{value}");
     }
@@ -104,11 +131,26 @@ fn the_lines_of_a_pasted_value_are_never_commands() {
 fn a_password_never_becomes_part_of_a_name() {
     let desk = Desk::new();
 
-    let run = desk.sh("echo secret | kv user add ann:secret");
-    assert!(run.code == 2 && !run.err.contains("secret"), "{run:?}");
+    for line in [
+        "echo secret | kv user add ann:secret",
+        "echo secret >f; kv user add ann:secret --new-password-file f",
+        "kv user add ann:secret </dev/null",
+        "echo user add ann:secret | kv",
+    ] {
+        let run = desk.sh(line);
+        assert!(run.code == 2 && run.err.contains("NAME:PASSWORD"), "{run:?}");
+        assert!(!run.err.contains("secret"), "{run:?}");
+    }
+    desk.expect("kv user list", "");
+}
+
+#[test]
+fn a_name_may_contain_a_colon() {
+    let desk = Desk::new();
 
     desk.sh("kv user add a:1 --no-password; echo pw >f; kv user add b:2 --new-password-file f");
-    desk.expect("kv user list", "a:1\t\nb:2\t\n");
+    desk.fails("echo pw | kv user add c:3", 0, "part of the name");
+    desk.expect("kv user list", "a:1\t\nb:2\t\nc:3\t\n");
 }
 
 #[test]

@@ -9,6 +9,28 @@ pub(crate) struct Statement {
     /// A comment has no words.
     pub(crate) words: Result<Vec<Vec<u8>>, Failure>,
     pub(crate) line_count: u64,
+    /// Why the following lines must not run if this statement has a syntax error.
+    pub(crate) hazard: Option<Hazard>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Hazard {
+    /// The end of a quoted value is unknown.
+    RestOfValue,
+    /// The statement may be a mistyped `context use`.
+    WrongCluster,
+}
+
+impl Hazard {
+    /// Adds the reason for skipping the following lines to a syntax error.
+    pub(crate) fn explain(self, failure: Failure) -> Failure {
+        let why = match self {
+            Self::RestOfValue => "they may belong to the value",
+            Self::WrongCluster => "they may be meant for another cluster",
+        };
+        let rest = format!("any further lines were skipped, because {why}");
+        Failure::Partial(Box::new(failure), rest)
+    }
 }
 
 /// Reads the next statement from lines that include their newlines.
@@ -23,7 +45,9 @@ pub(crate) fn next(
         line_count += 1;
         let line = match line {
             Ok(line) => line,
-            Err(failure) => return Some(Statement { words: Err(failure), line_count }),
+            Err(failure) => {
+                return Some(Statement { words: Err(failure), line_count, hazard: None });
+            }
         };
 
         open = words::open_quote(open, &line);
@@ -34,7 +58,20 @@ pub(crate) fn next(
         }
     }
 
-    (line_count > 0).then(|| Statement { words: split(&text).map_err(Failure::Usage), line_count })
+    let hazard = match line_count {
+        0 => return None,
+        1 => resembles_context_use(&text).then_some(Hazard::WrongCluster),
+        _ => Some(Hazard::RestOfValue),
+    };
+    Some(Statement { words: split(&text).map_err(Failure::Usage), line_count, hazard })
+}
+
+/// A typo leaves one of the two words intact. `use-context` is kubectl's spelling.
+fn resembles_context_use(line: &[u8]) -> bool {
+    const WORDS: [&[u8]; 4] = [b"context", b"use", b"context-use", b"use-context"];
+
+    let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    words.take(2).any(|word| WORDS.iter().any(|it| word.eq_ignore_ascii_case(it)))
 }
 
 fn split(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {

@@ -58,6 +58,8 @@ pub(crate) fn open_quote(mut open: Option<u8>, line: &[u8]) -> Option<u8> {
             )
             | (Some(b'"'), b'\\', [_, after @ ..])
             | (None, b'\\', [b' ', after @ ..]) => after,
+            // An apostrophe, as in `'it's`, is an error, but hardly the end of the value.
+            (Some(b'\''), b'\'', [next, ..]) if next.is_ascii_alphanumeric() => after,
             (None, b'\'' | b'"', _) if is_word_start => {
                 open = Some(*byte);
                 after

@@ -19,7 +19,7 @@ use crate::args::commands;
 use crate::args::invocation::Invocation;
 use crate::escape;
 use crate::failure::Failure;
-use crate::input::statements::{self, Statement};
+use crate::input::statements::{self, Hazard, Statement};
 use crate::input::words;
 use crate::interrupt;
 use crate::shell::script::{self, Next};
@@ -68,7 +68,7 @@ pub(crate) fn run(session: &mut Session) -> Result<u8, Failure> {
                         // An editor reads ahead, and has no other way to discard that input.
                         editor = self::editor(mem::take(editor.history_mut()))?;
                         drop_typed();
-                        script::with_rest_skipped(failure).report();
+                        failure.report();
                     }
                 }
             }
@@ -105,15 +105,16 @@ fn read(editor: &mut PromptEditor, prompt: &str) -> rustyline::Result<String> {
 }
 
 /// Runs a typed command, or several pasted ones. Ctrl-C ends the current command if possible, and
-/// skips the others. Fails only if it is unknown where a quoted value ends.
+/// skips the others. Fails only if the rest of a paste must not run.
 fn execute(session: &mut Session, text: &str) -> Result<Next, Failure> {
     let _deferral = interrupt::defer();
     let mut lines = text.split_inclusive('\n').map(|line| Ok(line.into()));
 
-    while let Some(Statement { words, line_count }) = statements::next(&mut lines) {
-        let command = match script::parse(words?) {
-            Err(failure) if line_count > 1 => return Err(failure),
-            command => command,
+    while let Some(Statement { words, hazard, .. }) = statements::next(&mut lines) {
+        let words = words.map_err(|failure| Hazard::RestOfValue.explain(failure))?;
+        let command = match (script::parse(words), hazard) {
+            (Err(failure), Some(hazard)) => return Err(hazard.explain(failure)),
+            (command, _) => command,
         };
 
         let next = command.and_then(|command| script::execute(session, command));
@@ -155,7 +156,9 @@ fn editor(history: DefaultHistory) -> Result<PromptEditor, Failure> {
 
 /// Returns whether a line may have the form `login NAME:PASSWORD` or `user add NAME:PASSWORD`.
 fn may_have_password(line: &str) -> bool {
-    line.contains(':') && matches!(line.split_ascii_whitespace().next(), Some("login" | "user"))
+    // A line from a manual starts with the name of a program.
+    let mut start = line.split_ascii_whitespace().take(2);
+    line.contains(':') && start.any(|word| matches!(word, "login" | "user"))
 }
 
 /// Adds a line to the history and to its file. Warns only once if the file cannot be written.
@@ -284,7 +287,9 @@ mod tests {
     #[test]
     fn a_password_stays_out_of_the_history() {
         let mut editor = editor(DefaultHistory::new()).unwrap();
-        for line in ["user add ann:secret", "get a\n login ann:secret", "get user:1"] {
+        for line in
+            ["user add a:pw", "kv-cli user add a:pw", "get a\n login ann:secret", "get user:1"]
+        {
             remember(&mut editor, line, &mut None);
         }
         assert_eq!(editor.history().iter().collect::<Vec<_>>(), ["get user:1"]);

@@ -37,12 +37,12 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
 
     let mut highest = 0;
     let mut number = 1;
-    while let Some(Statement { words, line_count }) = statements::next(&mut lines) {
-        let command = match words.and_then(parse) {
-            Err(failure) if line_count > 1 => {
-                return highest.max(with_rest_skipped(failure).report_line(number));
+    while let Some(Statement { words, line_count, hazard }) = statements::next(&mut lines) {
+        let command = match (words.and_then(parse), hazard) {
+            (Err(failure), Some(hazard)) => {
+                return highest.max(hazard.explain(failure).report_line(number));
             }
-            command => command,
+            (command, _) => command,
         };
 
         match command.and_then(|command| execute(session, command)) {
@@ -56,12 +56,6 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
         number += line_count;
     }
     highest
-}
-
-/// Extends a syntax error after which it is unknown where a quoted value ends.
-pub(super) fn with_rest_skipped(failure: Failure) -> Failure {
-    let rest = "any further lines were skipped, because they may belong to the value";
-    Failure::Partial(Box::new(failure), rest.into())
 }
 
 pub(super) fn parse(words: Vec<Vec<u8>>) -> Result<Option<Parsed>, Failure> {
