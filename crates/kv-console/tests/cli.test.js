@@ -80,6 +80,9 @@ test("a browser without a certificate uses a node that demands one, but only by 
   assert.deepEqual(await call(`${origin}/${"0".repeat(32)}/`, "session"), denied);
   assert.deepEqual(await call(url, "session", { origin: new URL(node.url).origin }), denied);
   assert.deepEqual(await call(url, "session", { host: "other.example" }), denied);
+
+  // On Linux, a listener on all interfaces would also respond at this address.
+  await assert.rejects(call(url.replace("127.0.0.1", "127.0.0.2"), "session"));
 });
 
 test("the console has the rights of --user, and never those of the certificate", async () => {
