@@ -145,18 +145,23 @@ fn observe(node: &impl Node) -> Result<Observation> {
     if seen.survey.has_two_leaders() {
         seen = ask_members(node)?;
     }
-    if seen.needs_read() {
-        // This is linearizable, and unlike a range needs no permission for a key. One attempt is
-        // enough, because the page asks again.
-        // This node may be the only one that is cut off from the leader.
-        let led = seen.voters().filter(|it| it.leader.is_some()).max_by_key(|it| it.term);
-        seen.has_read =
-            led.is_some_and(|it| node.with_member(&it.member, settings_in_force).is_ok());
+    if seen.needs_read() && serves_reads(node, &seen) {
+        // The read may have waited for an election, so the reports may name a former leader.
+        seen = ask_members(node)?;
+        seen.has_read = true;
     }
     if seen.needs_settings() {
         add_settings(node, &mut seen);
     }
     Ok(seen)
+}
+
+/// Reads the settings, which is linearizable and needs no permission for a key. One attempt is
+/// enough, because the page asks again.
+fn serves_reads(node: &impl Node, seen: &Observation) -> bool {
+    // This node may be the only one that is cut off from the leader.
+    let led = seen.voters().filter(|it| it.leader.is_some()).max_by_key(|it| it.term);
+    led.is_some_and(|it| node.with_member(&it.member, settings_in_force).is_ok())
 }
 
 fn ask_members(node: &impl Node) -> Result<Observation> {

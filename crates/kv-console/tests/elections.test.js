@@ -45,6 +45,29 @@ async function depose(page, control) {
   return told.jsonValue();
 }
 
+/** Returns the problems that are reported as soon as two nodes have elected a leader. */
+async function problemsAfterStop(page) {
+  const problems = [];
+  const ask = async () => {
+    const response = await page.request.post(`${url}console/api/cluster`, { data: {} });
+    const { state, members, findings } = await response.json();
+    if (state === "degraded" && members.some((it) => !it.status)) {
+      problems.push(...findings.map((it) => it.problem));
+    }
+  };
+
+  // The calls overlap, so that one begins in each phase of the election.
+  const calls = [];
+  while (problems.length === 0) {
+    assert(calls.length < 300, "no leader was elected");
+    // The stopped node may have been serving the call.
+    calls.push(ask().catch(() => {}));
+    await page.waitForTimeout(300);
+  }
+  await Promise.all(calls);
+  return problems.join("\n");
+}
+
 test("timers run out after a partition, and a stop is explained as a fast failover", async () => {
   await withPage(url, async (page) => {
     await sees(page.locator(".headline"), /^Available$/);
@@ -59,12 +82,13 @@ test("timers run out after a partition, and a stop is explained as a fast failov
     const ring = rings.findLast((it) => it.node === first && it.elapsed > it.length / 2);
     assert(ring?.length >= 5000, "no ring of a full timeout has run down");
 
-    await sees(page.locator(".story"), "is the leader of term");
+    await sees(page.locator(".headline"), /^Degraded$/);
     await press(page, "Heal");
     await sees(page.locator(".headline"), /^Available$/);
     await page.locator(".node.follower").nth(1).waitFor();
 
-    const stop = await depose(page, "Stop");
+    const [stop, problems] = await Promise.all([depose(page, "Stop"), problemsAfterStop(page)]);
+    assert.doesNotMatch(problems, /it has no leader/);
     assert.match(stop, /closed.*shortens its election timer[^]*starts a fast failover/);
     assert.doesNotMatch(stop, /silence/);
   });

@@ -28,6 +28,10 @@ const CLEARING_PART: f64 = 0.95;
 const LINK_REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
                            the nodes have the reason";
 
+/// After each election, restart or partition, a healthy node lacks a leader for a moment.
+const LEADERLESS_REMEDY: &str = "wait for the leader's next heartbeat; if none arrives, check that \
+                                 the leader can reach this node";
+
 #[derive(Debug)]
 pub struct Verdict {
     pub state: State,
@@ -258,7 +262,8 @@ fn examine_links(
         findings.push(Finding::new(Some(id), problem, "press Heal, or type 'demo heal'"));
     } else if leader.is_some() && node.leader.is_none() {
         // Without a quorum that is true of every node, and has been said.
-        findings.push(Finding::new(Some(id), "it has no leader, unlike the others", LINK_REMEDY));
+        let problem = "it has no leader, unlike the others";
+        findings.push(Finding::new(Some(id), problem, LEADERLESS_REMEDY));
     }
     findings.extend(seen.awaited_by(id).map(|peer| {
         Finding::new(

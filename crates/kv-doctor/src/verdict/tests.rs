@@ -123,7 +123,7 @@ fn trouble_on_a_minority_only_degrades() {
     degraded("unreachable: connection refused", |it| it.nodes.truncate(2));
     degraded("the disk is full", |it| it.status(3).disk = DiskState::Full);
     degraded("a disk write took longer", |it| it.status(3).disk = DiskState::Slow);
-    degraded("it has no leader", |it| it.follow(3, None, 2));
+    degraded("it has no leader, unlike the others; wait for", |it| it.follow(3, None, 2));
     degraded("has not caught up", |it| it.health(3).has_complete_state = false);
     degraded("lagging by 19991", |it| it.status(1).commit_index = 20_000);
     degraded("cannot connect to node 2", |it| it.metrics(3, "kv_peer_connected{peer=\"2\"} 0"));
