@@ -52,12 +52,19 @@ test("each update counts once, also with more busy keys than a page has rows", a
   const node = await startNode();
   await renew(node, 25, 1);
   const edit = await node.put("rare", "1");
-  await renew(node, 25, 20);
+  await renew(node, 25, 4);
 
   await withPage(`${node.url}#changes`, async (page) => {
-    await press(page, "Older");
+    // The click counts even while the page waits for a new change.
+    await rows(page).first().waitFor();
+    const clickMeanwhile = async (route) => {
+      await press(page, "Older");
+      await route.continue();
+    };
+    await page.route("**/api/changes", clickMeanwhile, { times: 1 });
+    await node.put("new/first", "1");
     await row(page, edit).waitFor();
-    assert.equal(await rows(page, "20 updates").count(), 25);
+    assert.equal(await rows(page, "4 updates").count(), 25);
 
     // New rows push folded rows off the page, so the next search covers counted revisions again.
     await page.mouse.move(0, 0);
@@ -69,7 +76,7 @@ test("each update counts once, also with more busy keys than a page has rows", a
     assert.equal(await row(page, edit).count(), 0);
     await press(page, "Older");
     await row(page, edit).waitFor();
-    assert.equal(await rows(page, "20 updates").count(), 25);
+    assert.equal(await rows(page, "4 updates").count(), 25);
   });
 });
 

@@ -73,6 +73,7 @@ class Timeline {
   /** @type {unknown} */
   error = null;
   isLoading = false;
+  #wantsOlder = false;
   #wanted = PAGE_REVISIONS;
 
   /**
@@ -106,6 +107,7 @@ class Timeline {
     }
     this.isLoading = false;
     redraw();
+    if (this.#wantsOlder) this.older();
   }
 
   async #fill() {
@@ -155,8 +157,10 @@ class Timeline {
   }
 
   older() {
+    // On a busy cluster, the click often comes while new changes are being loaded.
+    this.#wantsOlder = this.isLoading;
     this.#wanted = (this.found?.entries.length ?? 0) + PAGE_REVISIONS;
-    return this.#load(() => this.#fill());
+    void this.#load(() => this.#fill());
   }
 }
 
