@@ -1,5 +1,6 @@
 //! Writes the keys of a restored moment as JSON Lines, in the format of `kv-cli export`.
 
+use std::fmt::Write as _;
 use std::io::{self, Write};
 
 use base64::Engine;
@@ -35,6 +36,26 @@ fn encode(bytes: &[u8]) -> (String, Option<&'static str>) {
         Ok(text) => (text.to_owned(), None),
         Err(_) => (STANDARD.encode(bytes), Some("base64")),
     }
+}
+
+/// Returns true if the character can control a terminal, end a line, or change the text direction.
+pub(crate) fn is_control(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns JSON that is safe to print. `serde_json` escapes only the controls below U+0020.
+pub(crate) fn json_line(value: &impl Serialize) -> io::Result<String> {
+    let json = serde_json::to_string(value)?;
+
+    let mut line = String::with_capacity(json.len());
+    for char in json.chars() {
+        if is_control(char) {
+            let _ = write!(line, "\\u{:04x}", u32::from(char));
+        } else {
+            line.push(char);
+        }
+    }
+    Ok(line)
 }
 
 #[derive(Debug, Serialize)]
@@ -75,8 +96,7 @@ pub(crate) fn write(
                 lease: pair.lease.map(|id| id.to_string()),
                 lease_ttl_ms: place.map(|place| leases[place].1),
             };
-            serde_json::to_writer(&mut *out, &record)?;
-            out.write_all(b"\n")?;
+            writeln!(out, "{}", json_line(&record)?)?;
 
             exported.keys += 1;
             exported.leased_keys += u64::from(pair.lease.is_some());

@@ -49,13 +49,16 @@ pub(crate) fn rebuild(
 
     let mut job = Job { archive, series, span, target, work_dir, zone, progress };
     job.run(&all).map_err(|failure| {
-        let is_pruned = failure.missing.is_some()
-            && Pruned::read(archive, series).is_ok_and(|it| it.explains(&failure));
-        if !is_pruned {
+        if !is_pruned(archive, series, &failure) {
             return failure;
         }
         Failure::not_found("that moment was pruned while it was being read: see 'kv-backup list'")
     })
+}
+
+/// Returns true if the failure only says that a pruning has overtaken the replay.
+fn is_pruned(archive: &Archive, series: SeriesId, failure: &Failure) -> bool {
+    failure.missing.is_some() && Pruned::read(archive, series).is_ok_and(|it| it.explains(failure))
 }
 
 /// The replay of a target whose span is chosen.
@@ -71,11 +74,15 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run(&mut self, all: &[Series]) -> Result<Rebuilt, Failure> {
-        let Self { series, span, target, zone, .. } = *self;
+        let Self { archive, series, span, target, zone, .. } = *self;
         let mut replay = self.load_base()?;
         let replayed = replay_to(&mut replay, span, target, zone, &mut self.progress);
-        for problem in &replay.skipped {
-            warn!("{problem}");
+
+        // A pruning that covers the last skipped segment also covers the earlier ones.
+        if replay.skipped.last().is_some_and(|it| !is_pruned(archive, series, it)) {
+            for problem in &replay.skipped {
+                warn!("{problem}");
+            }
         }
         let (mut snapshot, moment) = replayed?;
 
@@ -108,6 +115,10 @@ impl Job<'_> {
         // The span may have only the few manifests that the search has read.
         for number in (span.fulls[0].number..best.number).rev() {
             let Some(damage) = result.as_ref().err().filter(|it| it.is_damage()) else { break };
+            if is_pruned(archive, series, damage) {
+                break;
+            }
+
             let older = archive.manifest(series, number);
             if older.as_ref().is_ok_and(|it| !target.includes(it.moment)) {
                 continue;

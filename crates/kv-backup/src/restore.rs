@@ -33,6 +33,7 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let keys = Keys::for_reading(&args.replay.identity)?;
     let archive = Archive { storage: args.location.open(false)?, keys };
     signals::catch()?;
+    signals::catch_hangup()?;
 
     let partial = file.map(|file| create_partial(file, args.force)).transpose()?;
     let default_dir = file.map_or_else(env::temp_dir, |file| durable_fs::parent(file).into());

@@ -36,6 +36,7 @@ pub(crate) fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<(), Failure
     let work_dir = &args.replay.work_dir.clone().unwrap_or_else(env::temp_dir);
     let depth = if args.checksums_only { Depth::Checksums } else { Depth::Replay { work_dir } };
     signals::catch()?;
+    signals::catch_hangup()?;
 
     let mut progress = Progress::new(READING_INDEX);
     let all = Series::load_all(&archive)?;

@@ -25,7 +25,7 @@ use self::period::{Period, WriteTime};
 use self::printer::{Format, Printer};
 use crate::archive::Archive;
 use crate::archive::encryption::Keys;
-use crate::archive::format::{Manifest, Moment};
+use crate::archive::format::{Manifest, Moment, Name};
 use crate::archive::pruned::Pruned;
 use crate::archive::series::{Scope, Series};
 use crate::archive::storage::Location;
@@ -82,6 +82,7 @@ pub(crate) fn run(args: &ChangesArgs, out: &mut impl Write) -> Result<(), Failur
     let archive = &Archive { storage: args.location.open(false)?, keys };
     let work_dir = &args.replay.work_dir.clone().unwrap_or_else(env::temp_dir);
     signals::catch()?;
+    signals::catch_hangup()?;
 
     let progress = Progress::new(READING_INDEX);
     let all = Series::load_each(archive, Scope::Around(period.start()))?;
@@ -131,7 +132,12 @@ impl Search<'_> {
 
         // Only the first full backup is needed, unless the replay fails.
         let mut listed_index = 0;
+        let mut pruned = Pruned::Nothing;
         for number in first.number..series.next_full() {
+            if pruned.covers(Name::Manifest(number)) {
+                continue;
+            }
+
             let result = match self.archive.manifest(series.id, number) {
                 Ok(full) if full.moment.index < listed_index => continue,
                 Ok(full) if self.period.ends_before(full.moment.millis) => break,
@@ -145,7 +151,10 @@ impl Search<'_> {
             };
 
             match result {
-                Err(failure) if failure.is_damage() => self.note(series, &failure)?,
+                Err(failure) if failure.is_damage() => {
+                    pruned = Pruned::read(self.archive, series.id)?;
+                    self.note(series, pruned, &failure);
+                }
                 result => return result,
             }
         }
@@ -156,14 +165,13 @@ impl Search<'_> {
         Replay::begin(self.archive, series.id, full, last, self.work_dir, &mut self.progress)
     }
 
-    fn note(&mut self, series: &Series, failure: &Failure) -> Result<(), Failure> {
-        if Pruned::read(self.archive, series.id)?.explains(failure) {
-            warn!("the oldest changes of series {} were pruned meanwhile", series.id);
+    fn note(&mut self, series: &Series, pruned: Pruned, failure: &Failure) {
+        if pruned.explains(failure) {
+            warn!("the list lacks changes of series {} that were pruned meanwhile", series.id);
         } else {
             warn!("{failure}");
             self.is_damaged = true;
         }
-        Ok(())
     }
 
     /// Prints the changes from the replay's state to the end of the period or of the log.

@@ -11,7 +11,7 @@ use tempfile::SpooledTempFile;
 use super::ChangesArgs;
 use super::period::WriteTime;
 use crate::archive::format::SeriesId;
-use crate::export::JsonPair;
+use crate::export::{JsonPair, is_control, json_line};
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::time::{Zone, rfc_3339};
@@ -124,23 +124,19 @@ impl<'a> Printer<'a> {
             version: kv.version,
             size: kv.value.len(),
         });
-        Ok(serde_json::to_string(&JsonChange {
+        json_line(&JsonChange {
             series: series.to_string(),
             revision: kv.mod_revision.get(),
             time: time.exact().map(rfc_3339),
             event: name,
             pair: JsonPair::new(&kv.key, value),
             put,
-        })?)
+        })
     }
 }
 
 /// Returns plain text unchanged. Anything that could forge a line or control a terminal is quoted.
 fn field(bytes: &[u8]) -> String {
-    // The ranges have the line separators, and the characters that change the text direction.
-    let is_control = |char: char| {
-        char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
     match str::from_utf8(bytes) {
         Ok(text) if !text.starts_with('"') && !text.contains(is_control) => text.to_owned(),
         _ => format!("\"{}\"", bytes.escape_ascii()),

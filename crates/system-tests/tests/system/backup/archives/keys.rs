@@ -11,6 +11,7 @@ use super::{Archive, put, revision};
 pub(super) fn changes(archive: &Archive, flags: &[&str]) -> Vec<Value> {
     let (code, out, said) = run(archive.command("changes", flags).args(["-o", "json"]));
     assert_eq!(code, Some(0), "{said}");
+    assert!(!out.contains('\u{9b}'), "a value controls the terminal: {out:?}");
     out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
@@ -30,7 +31,8 @@ fn deleted_keys_are_found_and_brought_back_after_a_compaction() {
 
     let id = LeaseId::new(26);
     client.change_leases(&LeaseCommand::Grant { id: Some(id), ttl_millis: 600_000 }).unwrap();
-    client.put(b"app/a", b"secret").unwrap();
+    let value = "secret\u{9b}2J\u{202e}\x7f";
+    client.put(b"app/a", value.as_bytes()).unwrap();
     client.put_with(Put { lease: LeaseChange::Attach(id), ..Put::new(b"app/b", b"") }).unwrap();
     client.put(b"app/\xff", b"\xfe\n").unwrap();
     let before = put(&mut client, "apple");
@@ -49,7 +51,7 @@ fn deleted_keys_are_found_and_brought_back_after_a_compaction() {
     let deletions = ["delete\tapp/b", "delete\tapp/a", "delete\t\"app/\\xff\""];
     assert_eq!(events(&listed), [puts, deletions].concat());
     assert_eq!(changes(&archive, &["app/a"])[0].get("value"), None);
-    assert_eq!(changes(&archive, &["app/a", "--values"])[0]["value"], "secret");
+    assert_eq!(changes(&archive, &["app/a", "--values"])[0]["value"], value);
 
     let deleted = changes(&archive, &["app/", "--deleted"]);
     let revisions: Vec<_> = deleted.iter().map(|it| it["revision"].as_u64().unwrap()).collect();
