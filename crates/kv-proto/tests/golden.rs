@@ -2,11 +2,13 @@
 //! these bytes, so their meaning must never change. A failing test has found a change of the
 //! format.
 
+use kv_proto::log_feed::{ArchiveProblem, ArchiveTask, Archived, LogCall, ProblemCause};
 use kv_proto::{
     BackupPiece, BackupRequest, Call, ClientHello, Command, Compact, CompactReply, Consistency,
     Delete, DeleteReply, Difference, DigestsReply, DiskState, Error, Header, KeyValue, LeaseChange,
     LeaseId, Limits, Member, NodeStatus, Put, PutReply, Range, RangeReply, Reply, Request,
-    Response, Revision, Role, Sending, ServerHello, StateDigest, StatusReply, Welcome,
+    Response, Revision, Role, Rpc, RpcRequest, Sending, ServerHello, StateDigest, StatusReply,
+    Welcome,
 };
 use wire::frame::HEADER_BYTES;
 
@@ -264,6 +266,52 @@ fn replies_of_version_2() {
         "060000004600000000000000d10000000000000001000000000000004000000000000000 \
          d100000000000000014000000000000000020000000000000001000000000000000200000000000000 01",
     );
+}
+
+#[test]
+fn reports_of_an_archiver() {
+    use ArchiveTask::{Follow, FullBackup, Open, Prune, Read, Retention, Upload};
+    use ProblemCause::{
+        Damaged, Denied, Full, NotFound, Other, Region, Token, Unconfirmed, Unreachable,
+    };
+
+    const EXTENDED: &str = "0000000000000000 00000000 05000000";
+    const CALL: &str =
+        "01 0300000000000000 0400000000000000 02000000 01 0700000000000000 0900000000000000 01";
+
+    let mut archived = Archived::default();
+    archived.index = 7;
+    archived.age_millis = 9;
+    archived.is_restorable = true;
+
+    let mut call = LogCall::default();
+    call.after = Some(3);
+    call.last = 4;
+    call.consistency = Consistency::Stale;
+    call.archived = Some(archived);
+
+    let encode = |call| {
+        let call = Rpc::Log(Box::new(call));
+        let body = call.to_body().expect("the request is short");
+        assert_eq!(RpcRequest::decode(&body).expect("the request is valid").call, call);
+        body
+    };
+    expect(&encode(call), &format!("{EXTENDED} 0b000000 {CALL}"));
+
+    for (task, cause, problem) in [
+        (Open, Region, "00000000 03000000"),
+        (Open, NotFound, "00000000 02000000"),
+        (Follow, Other, "01000000 00000000"),
+        (Upload, Unreachable, "02000000 01000000"),
+        (Upload, Token, "02000000 04000000"),
+        (Read, Damaged, "03000000 07000000"),
+        (FullBackup, Full, "04000000 06000000"),
+        (Prune, Denied, "05000000 05000000"),
+        (Retention, Unconfirmed, "06000000 08000000"),
+    ] {
+        call.problem = Some(ArchiveProblem::new(task, cause));
+        expect(&encode(call), &format!("{EXTENDED} 0c000000 {CALL} {problem}"));
+    }
 }
 
 #[test]
