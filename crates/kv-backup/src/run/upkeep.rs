@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::log_feed::{ArchiveTask, ProblemCause};
 use log::warn;
-use pacing::Backoff;
+use pacing::{Backoff, LogThrottle};
 use serde::de::IgnoredAny;
 
 use super::cluster::Cluster;
@@ -21,6 +21,8 @@ use crate::signals;
 /// The time between two quick looks, and between two listings of the series, in upload intervals.
 const INTERVALS_PER_LOOK: u32 = 5;
 const INTERVALS_PER_LISTING: u32 = 150;
+
+const WARNING_PAUSE: Duration = Duration::from_secs(30);
 
 /// Why the upkeep has ended its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +54,9 @@ impl Upkeep<'_> {
         let mut pruner = self.keep.millis().map(|keep| Pruner::new(self.archive.clone(), keep));
         let mut backoff = Backoff::new(look_pause, listing_pause);
         let mut next_listing = Instant::now();
-        let mut pause = look_pause;
+        let mut throttle = LogThrottle::with_max_keys(WARNING_PAUSE, 2);
 
-        while self.status.sleep(pause) {
+        while self.status.sleep(look_pause) {
             // An archiver that stands by must not prune.
             if !self.status.has_written() {
                 continue;
@@ -64,10 +66,10 @@ impl Upkeep<'_> {
             let result = match self.look() {
                 Ok(None) if is_due || self.is_base_in_doubt() => {
                     next_listing = Instant::now() + listing_pause;
-                    self.check_and_prune(pruner.as_mut())
+                    self.check_and_prune(pruner.as_mut()).inspect(|_| backoff.reset())
                 }
                 Ok(change) => Ok(change),
-                failed => self.status.health.track(ArchiveTask::Read, failed),
+                Err(failure) => Err((ArchiveTask::Read, failure)),
             };
 
             match result {
@@ -75,16 +77,20 @@ impl Upkeep<'_> {
                     self.status.finish();
                     return Some(change);
                 }
-                Ok(None) => {
-                    backoff.reset();
-                    pause = look_pause;
-                }
+                Ok(None) => {}
                 Err(_) if signals::is_stopping() => {}
-                Err(failure) => {
-                    warn!("cannot check or prune the archive: {failure}");
-                    // The backup is not fresh until a complete check has succeeded.
+                Err((task, failure)) => {
+                    self.status.health.set(task, Some(failure.cause));
+                    if throttle.is_due(task.name(), Instant::now()) {
+                        warn!("cannot check or prune the archive: {failure}");
+                    }
+
+                    // The backup is not fresh until a complete check has succeeded, so a wait would
+                    // prolong an outage. Only a pruning backs off, because it lists the whole log.
                     next_listing = Instant::now();
-                    pause = backoff.next_wait();
+                    if task == ArchiveTask::Prune {
+                        next_listing += backoff.next_wait();
+                    }
                 }
             }
         }
@@ -115,7 +121,11 @@ impl Upkeep<'_> {
         })
     }
 
-    fn check_and_prune(&self, pruner: Option<&mut Pruner>) -> Result<Option<Change>, Failure> {
+    /// Records each task that works, and returns the first that fails.
+    fn check_and_prune(
+        &self,
+        pruner: Option<&mut Pruner>,
+    ) -> Result<Option<Change>, (ArchiveTask, Failure)> {
         let health = &self.status.health;
 
         // A `prune` command may delete objects between two requests of the first attempt.
@@ -123,12 +133,15 @@ impl Upkeep<'_> {
             Ok(None) => self.load_if_complete(),
             loaded => loaded,
         };
-        let Some(series) = health.track(ArchiveTask::Read, loaded)? else {
-            return Ok(Some(Change::LostObjects));
-        };
+        let loaded = loaded.map_err(|failure| (ArchiveTask::Read, failure))?;
+        health.set(ArchiveTask::Read, None);
+        let Some(series) = loaded else { return Ok(Some(Change::LostObjects)) };
 
-        let result = pruner.map_or(Ok(()), |pruner| pruner.prune(&series));
-        health.track(ArchiveTask::Prune, result).map(|()| None)
+        if let Some(pruner) = pruner {
+            pruner.prune(&series).map_err(|failure| (ArchiveTask::Prune, failure))?;
+        }
+        health.set(ArchiveTask::Prune, None);
+        Ok(None)
     }
 
     /// Returns the series, unless an object that its newest moment needs is missing.
