@@ -48,6 +48,11 @@ impl Keep {
         }
     }
 
+    /// Returns true from `1m` to `59m`.
+    pub(crate) fn may_mean_months(self) -> bool {
+        matches!(self, Self::Millis(60_000..3_600_000))
+    }
+
     /// Returns true if this retention is below half of the recorded one.
     pub(crate) fn needs_confirmation(self, recorded: Self) -> bool {
         self.millis().is_some_and(|millis| Self::Millis(millis.saturating_mul(2)) < recorded)

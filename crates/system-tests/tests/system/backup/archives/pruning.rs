@@ -160,6 +160,17 @@ fn a_much_shorter_keep_applies_only_after_a_prune_has_confirmed_it() {
 }
 
 #[test]
+fn a_keep_in_minutes_causes_a_warning_in_a_new_archive_too() {
+    let cluster = Cluster::start(1);
+    for (keep, has_warning) in [("3m", true), ("3months", false)] {
+        let archive = Archive::new();
+        let archiver = archive.start(&cluster.client_address(1), &["--keep", keep]);
+        archiver.wait_for_log("starting series");
+        assert_eq!(archiver.log().contains("--keep is only"), has_warning, "{}", archiver.log());
+    }
+}
+
+#[test]
 fn a_dry_run_predicts_a_prune_and_changes_nothing() {
     let archive = Archive::new();
     let cluster = Cluster::start(1);
