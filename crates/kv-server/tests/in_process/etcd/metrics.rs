@@ -54,7 +54,6 @@ fn every_series_of_the_dashboards_and_alerts_exists() {
     // The system tests of certificates, archives and rejoins show these metrics.
     let optional = "kv_authority_expiry_timestamp_seconds \
         kv_user_certificate_expiry_timestamp_seconds kv_backup_stale kv_backup_age_seconds \
-        kv_backup_problem \
         kv_rejoin_timestamp_seconds";
     assert_eq!(wanted, names(optional));
 }
