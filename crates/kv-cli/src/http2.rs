@@ -80,7 +80,9 @@ pub(crate) fn dial(
 fn relay(transport: Arc<dyn Transport>, failure: Arc<OnceLock<String>>) -> io::Result<UnixStream> {
     let (near, mut far) = UnixStream::pair()?;
     near.set_nonblocking(true)?;
-    let (outgoing, mut requests) = (Arc::clone(&transport), far.try_clone()?);
+
+    let outgoing = Arc::clone(&transport);
+    let mut requests = far.try_clone()?;
     thread::Builder::new().name("to server".into()).spawn(move || {
         let mut buffer = [0; 4096];
         while let Ok(count @ 1..) = requests.read(&mut buffer) {
