@@ -2,8 +2,8 @@
 
 mod clocks;
 mod damage;
-mod keys;
 mod health;
+mod keys;
 mod large_values;
 mod logins;
 mod memory;
