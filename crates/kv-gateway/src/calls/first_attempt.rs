@@ -1,4 +1,4 @@
-//! [`FirstAttempt`]: an attempt on this node that no task waits for.
+//! [`FirstAttempt`]: an attempt that no task waits for, on this node or on the leader.
 //!
 //! Its callback either [concludes](Calls::conclude) the operation, or executes it as usual with the
 //! calls [after](Calls::after) the attempt. These use its write ID, its deadline and its result in
@@ -7,10 +7,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_proto::{Header, Range, Rpc, RpcResult, Write, WriteId};
+use kv_proto::{Header, Range, Rpc, RpcError, RpcRequest, RpcResult, Write, WriteId};
 use tokio::time::Instant;
 
 use super::{Calls, raise};
+use crate::leader::{Callback, Target, Waiter, timed_out};
 use crate::node::Node;
 
 /// Room for the rest of a usual write, so that encoding it moves no value twice.
@@ -19,7 +20,46 @@ const STRUCTURE_BYTES: usize = 64;
 pub(crate) struct FirstAttempt {
     pub(crate) began: Instant,
     pub(crate) write_id: Option<WriteId>,
+    /// The node to which the attempt was forwarded, if any.
+    pub(crate) leader: Option<Target>,
     pub(crate) result: RpcResult,
+}
+
+/// The callback of a first attempt. Its methods must not block.
+pub(crate) trait Continuation: Send + 'static {
+    /// Returns whether the client has left.
+    fn is_cancelled(&self) -> bool;
+
+    fn finish(self, first: FirstAttempt);
+}
+
+/// A first attempt that waits for the leader.
+struct Forwarded<F> {
+    began: Instant,
+    timeout: Duration,
+    write_id: WriteId,
+    leader: Target,
+    continuation: F,
+}
+
+impl<F: Continuation> Callback for Forwarded<F> {
+    fn is_waiting(&self, now: Instant) -> bool {
+        now < self.began + self.timeout && !self.continuation.is_cancelled()
+    }
+
+    fn call(self: Box<Self>, result: RpcResult) {
+        let Self { began, timeout, write_id, leader, continuation } = *self;
+        let result = match result {
+            // The backlog fails an expired request as if its connection had closed.
+            Err(RpcError::NoLeader | RpcError::LeadershipLost) if began.elapsed() >= timeout => {
+                Err(timed_out(timeout))
+            }
+            result => result,
+        };
+
+        let first = FirstAttempt { began, write_id: Some(write_id), leader: Some(leader), result };
+        continuation.finish(first);
+    }
 }
 
 /// Holds a first attempt until its operation asks for it.
@@ -28,7 +68,7 @@ pub(super) type Made = Option<Box<Mutex<Option<FirstAttempt>>>>;
 impl<N: Node> Calls<N> {
     /// Begins a read that may take `max_timeout` at most. Returns `None`, and does not create the
     /// callback, if that would have to wait or is not admitted.
-    pub(crate) fn begin_read<F: FnOnce(FirstAttempt) + Send + 'static>(
+    pub(crate) fn begin_read<F: Continuation>(
         &self,
         range: Range,
         max_timeout: Option<Duration>,
@@ -38,36 +78,37 @@ impl<N: Node> Calls<N> {
         self.begin(Rpc::Range(range), (Instant::now(), timeout), callback)
     }
 
-    /// Does the same for a write, if it can have an ID and this node seems to lead. Its keys
-    /// and values have at most `size_bytes`.
-    pub(crate) fn begin_write<F: FnOnce(FirstAttempt) + Send + 'static>(
+    /// Does the same for a write, if it can have an ID. Its keys and values have at most
+    /// `size_bytes`.
+    pub(crate) fn begin_write<F: Continuation>(
         &self,
         (write, size_bytes): (&Write<'_>, usize),
         max_timeout: Option<Duration>,
         callback: impl FnOnce() -> F,
     ) -> Option<()> {
         let now = Instant::now();
-        let id = {
-            let mut state = self.state();
-            let must_wait = state.named_leader.fresh().is_some()
-                || state.write_ids.needs_time(now - self.shared.started_at);
-            if must_wait || !write.can_have_id() {
-                return None;
-            }
-            state.write_ids(self.caller).allocate()?
-        };
+        let mut state = self.state();
+        if state.write_ids.needs_time(now - self.shared.started_at) || !write.can_have_id() {
+            return None;
+        }
+        let id = state.write_ids(self.caller).allocate()?;
+        let leader = state.route_write(now);
+        drop(state);
+
         let timeout = self.shared.timeout.min(max_timeout.unwrap_or(Duration::MAX));
         let mut bytes = Vec::with_capacity(size_bytes + STRUCTURE_BYTES);
-        let encoded = write.encode(&mut bytes).ok();
-        let begun =
-            encoded.and_then(|()| self.begin(Rpc::WriteOnce(id, &bytes), (now, timeout), callback));
+        let begun = write.encode(&mut bytes).ok().and_then(|()| match leader {
+            Some(leader) => self.begin_forward(leader, (id, &bytes), (now, timeout), callback),
+            None => self.begin(Rpc::WriteOnce(id, &bytes), (now, timeout), callback),
+        });
+
         if begun.is_none() {
             self.release(Some(id));
         }
         begun
     }
 
-    fn begin<F: FnOnce(FirstAttempt) + Send + 'static>(
+    fn begin<F: Continuation>(
         &self,
         call: Rpc<'_>,
         (began, timeout): (Instant, Duration),
@@ -76,13 +117,43 @@ impl<N: Node> Calls<N> {
         let write_id = if let Rpc::WriteOnce(id, _) = call { Some(id) } else { None };
         self.dispatcher().try_send(self.caller, call, timeout, || {
             let callback = callback();
-            Box::new(move |result| callback(FirstAttempt { began, write_id, result }))
+            Box::new(move |result| {
+                callback.finish(FirstAttempt { began, write_id, leader: None, result });
+            })
         })
     }
 
-    /// Ends an operation whose first attempt has succeeded with this header.
-    pub(crate) fn conclude(&self, write_id: Option<WriteId>, header: &Header) {
-        raise(&self.shared.revisions.applied, header.revision.get());
+    fn begin_forward<F: Continuation>(
+        &self,
+        leader: Target,
+        (write_id, bytes): (WriteId, &[u8]),
+        (began, timeout): (Instant, Duration),
+        callback: impl FnOnce() -> F,
+    ) -> Option<()> {
+        let call = Rpc::WriteOnce(write_id, bytes);
+        self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone())).ok()?;
+
+        let backlog = self.backlog_for(&leader);
+        let waiter = || {
+            let continuation = callback();
+            Waiter::Callback(Box::new(Forwarded { began, timeout, write_id, leader, continuation }))
+        };
+        // The leader gets the node's timeout. An overdue response can close the connection, and one
+        // client's short deadline must not cause that for all.
+        backlog.push((self.caller, call), (began, self.shared.timeout), waiter).ok()
+    }
+
+    /// Ends an operation whose first attempt has succeeded with this header, at `leader` or else on
+    /// this node.
+    pub(crate) fn conclude(
+        &self,
+        write_id: Option<WriteId>,
+        leader: Option<&Target>,
+        header: &Header,
+    ) {
+        let revisions = &self.shared.revisions;
+        let maximum = if leader.is_some() { &revisions.written } else { &revisions.applied };
+        raise(maximum, header.revision.get());
         self.release(write_id);
     }
 

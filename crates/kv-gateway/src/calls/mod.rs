@@ -28,9 +28,9 @@ use kv_proto::{
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub(crate) use self::first_attempt::FirstAttempt;
+pub(crate) use self::first_attempt::{Continuation, FirstAttempt};
 use crate::dispatch::Dispatcher;
-use crate::leader::{Leader, Target};
+use crate::leader::{Backlog, Leader, Target};
 use crate::message_limit::MessageLimit;
 use crate::node::{Answer, Audited, Node};
 
@@ -88,10 +88,31 @@ struct State {
     /// The store gives each client number to one user.
     of_users: HashMap<u32, WriteIds>,
     named_leader: Recent<Target>,
+    /// Whether a write has gone to this node to renew `named_leader`.
+    is_renewing_leader: bool,
     had_leader: Recent<()>,
 }
 
 impl State {
+    fn name_leader(&mut self, leader: Target) {
+        self.named_leader = Recent::new(leader);
+        self.is_renewing_leader = false;
+    }
+
+    /// Returns the leader for a write's first attempt, or `None` if the attempt goes to this node.
+    fn route_write(&mut self, now: Instant) -> Option<Target> {
+        let (leader, named_at) = self.named_leader.0.as_ref()?;
+        let age = now - *named_at;
+
+        // A write that this node redirects needs a task. If one write renews the name early, a
+        // whole batch need not do so when the name expires.
+        if age >= LEADER_KNOWN / 4 && !self.is_renewing_leader {
+            self.is_renewing_leader = true;
+            return None;
+        }
+        (age < LEADER_KNOWN).then(|| leader.clone())
+    }
+
     fn write_ids(&mut self, caller: Caller) -> &mut WriteIds {
         let Some(user) = caller.principal().user_id() else { return &mut self.write_ids };
         if self.of_users.len() >= MAX_IDLE_USERS && !self.of_users.contains_key(&user) {
@@ -158,6 +179,7 @@ impl<N: Node> Calls<N> {
                 write_ids: WriteIds::default(),
                 of_users: HashMap::new(),
                 named_leader,
+                is_renewing_leader: false,
                 had_leader,
             }),
             known_leader: AsyncMutex::new(Recent(None)),
@@ -371,7 +393,11 @@ impl<N: Node> Calls<N> {
         // Under load, this saves most writes at a follower the trip through its own event loop.
         let known =
             if has_id && first.is_none() { self.state().named_leader.fresh() } else { None };
-        let leader = if let Some(leader) = known {
+        let mut forwarded = None;
+        let leader = if let Some(leader) = first.as_ref().and_then(|first| first.leader.clone()) {
+            forwarded = first;
+            leader
+        } else if let Some(leader) = known {
             self.node().admit(self.caller, RpcRequest::new(0, 0, call.clone()))?;
             leader
         } else {
@@ -386,13 +412,14 @@ impl<N: Node> Calls<N> {
                 return result;
             };
             let leader = Target { id, client_address: client_address.map(Arc::from) };
-            self.state().named_leader = Recent::new(leader.clone());
+            self.state().name_leader(leader.clone());
             leader
         };
         // Boxed, so that requests at the leader do not carry its memory.
-        Box::pin(self.forward(leader, call, retry, deadline, abandon)).await
+        Box::pin(self.forward(leader, call, retry, deadline, abandon, forwarded)).await
     }
 
+    /// Sends a request to the leader, unless its `first` attempt has done so.
     async fn forward(
         &self,
         leader: Target,
@@ -400,6 +427,7 @@ impl<N: Node> Calls<N> {
         retry: Retry,
         deadline: Instant,
         abandon: Abandon,
+        first: Option<Box<FirstAttempt>>,
     ) -> RpcResult {
         // A frozen or partitioned leader closes no connection, so only this node's own view tells
         // that waiting is useless.
@@ -412,9 +440,15 @@ impl<N: Node> Calls<N> {
         let ask = |call| {
             let request = (self.caller, call);
             let timeout = deadline.saturating_duration_since(Instant::now());
-            self.shared.leader.ask(self.node(), &leader, request, timeout, superseded())
+            let backlog = self.backlog_for(&leader);
+            let superseded = &superseded;
+            async move { backlog.ask(request, timeout, superseded()).await }
         };
-        let (header, reply) = ask(call.clone()).await?;
+
+        let (header, reply) = match first {
+            Some(first) => first.result?,
+            None => ask(call.clone()).await?,
+        };
         raise(&self.shared.revisions.written, header.revision.get());
         if let RpcReply::Outcome(WriteOutcome::NotApplied | WriteOutcome::Forgotten) = reply {
             // This node may take long to reach the leader's time, and the next ID needs it.
@@ -423,21 +457,43 @@ impl<N: Node> Calls<N> {
         Ok((header, reply))
     }
 
+    fn backlog_for(&self, leader: &Target) -> Arc<Backlog> {
+        let supervise = |backlog| self.as_node().supervise(leader.id, backlog);
+        self.shared.leader.connect(self.node(), leader, supervise)
+    }
+
+    /// Watches for a successor of the leader with this id, on behalf of all writes without a task.
+    /// These have write IDs, so they may start over immediately.
+    async fn supervise(self, id: u64, backlog: Arc<Backlog>) {
+        loop {
+            backlog.wait_for_delay(LEADER_KNOWN).await;
+            if self.has_leader_changed(id, Abandon::OnSuccessor).await {
+                backlog.fail_callbacks();
+            }
+        }
+    }
+
     /// Waits until a request to the leader with this id should be abandoned.
     async fn wait_for_leader_change(&self, id: u64, abandon: Abandon) {
         loop {
             // Nearly all calls are over before this.
             sleep(LEADER_KNOWN).await;
-
-            let has_changed = match Box::pin(self.known_leader()).await {
-                Some(leader) => leader != id,
-                None => abandon == Abandon::OnLeaderLoss,
-            };
-            if has_changed {
-                self.state().named_leader.0.take_if(|(named, _)| named.id == id);
+            if self.has_leader_changed(id, abandon).await {
                 return;
             }
         }
+    }
+
+    /// Returns whether to abandon the leader with this id. New writes then avoid that leader too.
+    async fn has_leader_changed(&self, id: u64, abandon: Abandon) -> bool {
+        let has_changed = match Box::pin(self.known_leader()).await {
+            Some(leader) => leader != id,
+            None => abandon == Abandon::OnLeaderLoss,
+        };
+        if has_changed {
+            self.state().named_leader.0.take_if(|(named, _)| named.id == id);
+        }
+        has_changed
     }
 
     async fn known_leader(&self) -> Option<u64> {

@@ -9,6 +9,7 @@ use kv_proto::{
     Command, DiskState, FrameReader, LeaseCommand, LeaseReply, Limits, Member, NodeStatus, Outcome,
     PROTOCOL_VERSION, Put, PutReply, Revision, Role, RpcResponse, Welcome,
 };
+use tokio::sync::oneshot;
 
 use super::*;
 use crate::node::stub_other_methods;
@@ -81,7 +82,10 @@ impl Node for Follower {
                 };
                 RpcReply::Status(StatusReply { node, members: Vec::new() })
             }
-            _ => return Err(RpcError::NotLeader { leader, client_address: None }),
+            _ => {
+                let redirect = RpcError::NotLeader { leader, client_address: None };
+                return Ok(RpcResponse::new(request.id, Err(redirect)));
+            }
         };
         Ok(RpcResponse::new(request.id, Ok((HEADER, reply))))
     }
@@ -184,7 +188,6 @@ async fn a_renewal_leaves_a_silent_leader_and_is_repeated_until_it_has_an_answer
 
 #[tokio::test]
 async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
-    let stored = || RpcReply::Put(PutReply::default());
     let put = Command::Put(Put::new(b"k", b"v"));
     let without_identity = Command::Compact(kv_proto::Compact::Keep(1));
     for (command, right) in [(put, Ok(stored())), (without_identity, Err(RpcError::LeadershipLost))]
@@ -199,7 +202,6 @@ async fn no_write_waits_for_a_silent_leader_once_its_successor_is_known() {
 async fn a_write_with_the_time_of_a_node_far_behind_is_sent_again_unless_it_may_be_applied() {
     use WriteOutcome::{Forgotten, NotApplied};
     const NOW_MILLIS: u64 = 10 * MAX_VALID_MILLIS;
-    let stored = || RpcReply::Put(PutReply::default());
     for (too_late, mut loses_answer, right) in [
         (NotApplied, false, Ok(stored())),
         (NotApplied, true, Ok(stored())),
@@ -258,8 +260,8 @@ async fn a_write_keeps_the_id_of_its_first_attempt_until_it_ends_or_is_cancelled
     calls.state().write_ids.learn_time(Some(0), Duration::ZERO);
     let put = Write::Command(Command::Put(Put::new(b"k", b"v")));
     let attempt = async || {
-        let (sender, first) = tokio::sync::oneshot::channel();
-        calls.begin_write((&put, 2), None, || move |first| drop(sender.send(first))).unwrap();
+        let (sender, first) = oneshot::channel::<FirstAttempt>();
+        calls.begin_write((&put, 2), None, || sender).unwrap();
         calls.after(first.await.unwrap())
     };
     let test = async {
@@ -323,4 +325,143 @@ impl Node for Lagging {
 #[tokio::test]
 async fn a_follower_that_redirects_every_read_still_confirms_its_own_state() {
     assert_eq!(at_node(|_| Lagging, async |calls| calls.confirm_here().await).await, Ok(()));
+}
+
+impl Continuation for oneshot::Sender<FirstAttempt> {
+    fn is_cancelled(&self) -> bool {
+        self.is_closed()
+    }
+
+    fn finish(self, first: FirstAttempt) {
+        let _ = self.send(first);
+    }
+}
+
+const LEADER: Target = Target { id: 2, client_address: None };
+
+fn put() -> Write<'static> {
+    Write::Command(Command::Put(Put::new(b"k", b"v")))
+}
+
+fn stored() -> RpcReply {
+    RpcReply::Put(PutReply::default())
+}
+
+fn led_by(address: String) -> Led {
+    Arc::new(Mutex::new((LEADER.id, address)))
+}
+
+/// Begins a put that goes to [`LEADER`] without a task.
+fn begin_put<N: Node>(
+    calls: &Calls<N>,
+    timeout: Option<Duration>,
+) -> Option<oneshot::Receiver<FirstAttempt>> {
+    calls.state().write_ids.learn_time(Some(0), calls.shared.started_at.elapsed());
+    // A name from the future does not expire on a slow machine.
+    calls.state().named_leader = Recent(Some((LEADER, Instant::now() + TIMEOUT)));
+
+    let (sender, first) = oneshot::channel::<FirstAttempt>();
+    calls.begin_write((&put(), 2), timeout, || sender).map(|()| first)
+}
+
+#[tokio::test]
+async fn forwarded_writes_share_one_task_and_make_stale_reads_wait() {
+    let led = led_by(start_leader(|_| Some(Ok(stored()))));
+    let test = async |calls: &Calls<Follower>| {
+        let count = 2 * Limits::default().max_in_flight;
+        let attempts: Vec<_> = (0..count).map(|_| begin_put(calls, None).unwrap()).collect();
+        assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 1);
+
+        for first in attempts {
+            let FirstAttempt { write_id, leader, result, .. } = first.await.unwrap();
+            assert_eq!(result, Ok((HEADER, stored())));
+            let ahead = Header { revision: Revision::new(9), ..HEADER };
+            calls.conclude(write_id, leader.as_ref(), &ahead);
+        }
+        assert!(!calls.is_caught_up());
+        assert!(!calls.state().write_ids.has_pending());
+    };
+    at_node(|it| Follower(it, led), test).await;
+}
+
+#[tokio::test]
+async fn a_write_without_a_task_leaves_a_silent_leader_and_keeps_its_id() {
+    let (sender, ids) = std::sync::mpsc::channel();
+    let led = led_by_silent_leader(start_leader(move |call| {
+        let Rpc::WriteOnce(id, _) = call else { panic!("{call:?}") };
+        sender.send(id).unwrap();
+        Some(Ok(stored()))
+    }));
+
+    let test = async |calls: &Calls<Follower>| {
+        let first = begin_put(calls, None).unwrap().await.unwrap();
+        let id = first.write_id.unwrap();
+        assert_eq!(first.result, Err(RpcError::LeadershipLost));
+
+        assert_eq!(calls.after(first).write(&put()).await, Ok((HEADER, stored())));
+        assert_eq!(ids.try_iter().collect::<Vec<_>>(), [id]);
+    };
+    at_node(|it| Follower(it, led), test).await;
+}
+
+#[tokio::test]
+async fn a_write_without_a_task_times_out_at_a_silent_leader() {
+    let led = led_by(start_leader(|_| None));
+    let test = async |calls: &Calls<Follower>| begin_put(calls, Some(POLL_INTERVAL)).unwrap().await;
+
+    let first = at_node(|it| Follower(it, led), test).await.unwrap();
+
+    assert!(matches!(first.result, Err(RpcError::Timeout { outcome: Outcome::Unknown, .. })));
+}
+
+#[tokio::test]
+async fn a_write_without_a_task_follows_no_redirect_of_another_node() {
+    // The redirect names the follower itself, which must not connect to its own port.
+    let mut redirect = Some(RpcError::NotLeader { leader: HEADER.node_id, client_address: None });
+    let led =
+        led_by(start_leader(move |_| Some(redirect.take().map_or_else(|| Ok(stored()), Err))));
+
+    let test = async |calls: &Calls<Follower>| {
+        let first = begin_put(calls, None).unwrap().await.unwrap();
+        let backlog = calls.backlog_for(&LEADER);
+
+        assert_eq!(calls.after(first).write(&put()).await, Ok((HEADER, stored())));
+        assert!(Arc::ptr_eq(&backlog, &calls.backlog_for(&LEADER)));
+    };
+    at_node(|it| Follower(it, led), test).await;
+}
+
+#[tokio::test]
+async fn a_write_that_the_follower_does_not_admit_is_not_forwarded() {
+    let calls = Calls::new(Arc::new(Failing(Mutex::new(vec![RpcError::NotPermitted]))), TIMEOUT);
+
+    assert!(begin_put(&calls, None).is_none());
+    assert!(!calls.state().write_ids.has_pending());
+}
+
+#[test]
+fn a_thread_that_stops_drops_the_callbacks_of_forwarded_writes() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let calls = Calls::new(Arc::new(Follower(crate::connections(1).0, Led::default())), TIMEOUT);
+    let entered = runtime.enter();
+    let mut first = begin_put(&calls, None).unwrap();
+
+    drop(entered);
+    drop(runtime);
+
+    assert!(matches!(first.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+}
+
+#[test]
+fn one_write_renews_the_name_of_the_leader_before_it_expires() {
+    let calls = Calls::new(Arc::new(Lagging), TIMEOUT);
+    let mut state = calls.state();
+
+    for _ in 0..2 {
+        state.name_leader(LEADER);
+        let named_at = state.named_leader.0.as_ref().unwrap().1;
+        let ages = [Duration::ZERO, LEADER_KNOWN / 2, LEADER_KNOWN / 2, LEADER_KNOWN];
+        let is_forwarded = ages.map(|age| state.route_write(named_at + age).is_some());
+        assert_eq!(is_forwarded, [true, false, true, false]);
+    }
 }

@@ -7,7 +7,7 @@
 //!
 //! This file knows only success. After any other result, the ordinary handler starts from the
 //! beginning, with the request that its stream still has, and finds its [`FirstAttempt`] made. So
-//! retries, forwarding and errors have one implementation.
+//! retries, redirects and errors have one implementation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::long_answers::returns_ranges;
 use super::messages::{PutRequest, RangeRequest, RangeResponse, TxnRequest};
 use super::meters::Metered;
 use super::{CallLimits, Etcd, GET, PUT, TXN};
-use crate::calls::FirstAttempt;
+use crate::calls::{Continuation, FirstAttempt};
 use crate::http2::StreamHandle;
 use crate::node::Node;
 
@@ -58,8 +58,7 @@ impl<N: Node> Etcd<N> {
             let callback = || {
                 let (etcd, stream) = (Arc::clone(self), call.messages.stream().clone());
                 let metered = self.meters().start(path);
-                let pending = Pending { etcd, stream, path, timeout, request_bytes, metered };
-                move |first| pending.finish(first)
+                Pending { etcd, stream, path, timeout, request_bytes, metered }
             };
             match path {
                 GET => {
@@ -86,7 +85,11 @@ impl<N: Node> Etcd<N> {
     }
 }
 
-impl<N: Node> Pending<N> {
+impl<N: Node> Continuation for Pending<N> {
+    fn is_cancelled(&self) -> bool {
+        !self.stream.is_open()
+    }
+
     fn finish(self, mut first: FirstAttempt) {
         let etcd = &self.etcd;
         let (header, message): (_, Bytes) = match first.result {
@@ -106,12 +109,14 @@ impl<N: Node> Pending<N> {
                 return self.start_over(first);
             }
         };
-        etcd.calls.conclude(first.write_id, &header);
+        etcd.calls.conclude(first.write_id, first.leader.as_ref(), &header);
         etcd.meters().received_bytes.inc_by(self.request_bytes as u64);
         let answer = Ok(Unary::new(message, &etcd.shared.memory));
         self.stream.answer(etcd.respond(self.path, answer, self.metered));
     }
+}
 
+impl<N: Node> Pending<N> {
     #[cold]
     fn start_over(self, first: FirstAttempt) {
         let Self { etcd, stream, path, timeout, metered, .. } = self;

@@ -248,6 +248,11 @@ impl StreamHandle {
         self.session.lock().start(self.id, || tokio::spawn(send).abort_handle());
     }
 
+    /// Returns whether the stream can still take a response.
+    pub(crate) fn is_open(&self) -> bool {
+        self.session.lock().has_stream(self.id)
+    }
+
     /// Shows `look` the content of the request, if all of it has arrived. It stays unread.
     pub(crate) fn peek_whole<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
         let content = Bytes::from(std::mem::take(self.session.lock().whole_content(self.id)?));

@@ -607,6 +607,10 @@ impl Session {
         self.streams.get_mut(&id).filter(|it| it.is_request_whole).map(|it| &mut it.unread)
     }
 
+    pub(super) fn has_stream(&self, id: StreamId) -> bool {
+        self.streams.contains_key(&id)
+    }
+
     /// Sends all of a successful answer of gRPC. Returns false, and sends nothing, if its message
     /// would have to wait.
     pub(super) fn send_message(&mut self, id: StreamId, message: &[u8]) -> bool {

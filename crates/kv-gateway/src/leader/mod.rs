@@ -1,0 +1,200 @@
+//! [`Leader`]: forwards requests to the node that leads, in the native protocol. The node opens the
+//! connection ([`Node::connect`]) and makes sure that it leads to that member.
+//!
+//! One task serves the connection. The runtime polls that task after those that were ready before
+//! it, so the requests that they have added to the [`Backlog`] leave in one write.
+
+mod backlog;
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
+use std::io::{self, Read};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use kv_proto::{FrameReader, RpcError, RpcResponse, RpcResult, Welcome};
+use log::debug;
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::backlog::{Backlog, Callback, Waiter, timed_out};
+use crate::node::{Answer, MemberConnection, Node};
+use crate::socket::Socket;
+
+/// How long a connection may be silent while a response is overdue. It must exceed a round trip.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+
+/// Another node that leads.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) id: u64,
+    /// Needed only if it runs an earlier release.
+    pub(crate) client_address: Option<Arc<str>>,
+}
+
+/// The connection to the leader. It is opened when it is needed.
+#[derive(Default)]
+pub(crate) struct Leader(Mutex<Option<Link>>);
+
+struct Link {
+    leader: u64,
+    backlog: Arc<Backlog>,
+}
+
+/// Drops the waiters when the thread ends. A callback may own the [`Leader`], and the node.
+struct Closer(Arc<Backlog>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        self.0.discard();
+    }
+}
+
+impl Leader {
+    /// Returns the backlog of the connection to `leader`. A new connection runs the future from
+    /// `supervise` for as long as it is open.
+    pub(crate) fn connect<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        node: &Arc<impl Node>,
+        leader: &Target,
+        supervise: impl FnOnce(Arc<Backlog>) -> F,
+    ) -> Arc<Backlog> {
+        let mut link = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = link.take_if(|it| it.leader != leader.id || !it.backlog.is_open()) {
+            old.backlog.mark_replaced();
+        }
+
+        let link = link.get_or_insert_with(|| {
+            let backlog = Arc::default();
+            let closer = Closer(Arc::clone(&backlog));
+            let supervisor = supervise(Arc::clone(&backlog));
+            tokio::spawn(serve(Arc::clone(node), leader.clone(), closer, supervisor));
+            Link { leader: leader.id, backlog }
+        });
+        Arc::clone(&link.backlog)
+    }
+}
+
+async fn serve(
+    node: Arc<impl Node>,
+    leader: Target,
+    closer: Closer,
+    supervisor: impl Future<Output = ()>,
+) {
+    let backlog = &closer.0;
+    tokio::select! {
+        // A task's request that is written immediately then starts no further timer.
+        biased;
+        () = exchange(node, leader, backlog) => {}
+        () = backlog.sweep() => {}
+        () = supervisor => {}
+    }
+    backlog.close();
+}
+
+/// Opens the connection, and moves requests and responses until it closes.
+async fn exchange(node: Arc<impl Node>, leader: Target, backlog: &Backlog) {
+    let Target { id, client_address } = leader;
+    let client_address = client_address.as_deref().map(str::to_owned);
+    let connection = Answer::to(|answer| node.connect(id, client_address, answer)).await;
+    let Some(MemberConnection { stream, welcome }) = connection else { return };
+    let Ok(stream) = Socket::new(stream) else { return };
+    backlog.is_connected.store(true, Ordering::Relaxed);
+
+    let (reader, writer) = split(stream);
+    let frames = FrameReader::new(welcome.max_response_frame_bytes());
+    let has_received = AtomicBool::new(false);
+    let ended = tokio::select! {
+        ended = read(reader, frames, backlog, &has_received) => ended,
+        ended = write(writer, &welcome, backlog) => ended,
+        () = silence(backlog, &has_received) => Err(io::ErrorKind::TimedOut.into()),
+    };
+    debug!("the connection to the leader, node {id}, was closed: {ended:?}");
+}
+
+/// Waits until a response is overdue, and nothing else arrives either. The leader responds to every
+/// request by its deadline, but on a thin link that response may be behind others.
+async fn silence(backlog: &Backlog, has_received: &AtomicBool) {
+    loop {
+        let before = Instant::now();
+        sleep(MAX_SILENCE).await;
+
+        let is_silent = !has_received.swap(false, Ordering::Relaxed);
+        if is_silent && backlog.has_response_due_before(before) {
+            return;
+        }
+    }
+}
+
+async fn read(
+    mut reader: ReadHalf<Socket>,
+    mut frames: FrameReader,
+    backlog: &Backlog,
+    has_received: &AtomicBool,
+) -> io::Result<()> {
+    loop {
+        while let Some(body) = frames.next_frame().map_err(io::Error::other)? {
+            let response = RpcResponse::decode(body).map_err(io::Error::other)?;
+            let Some(id) = response.id() else {
+                return response.into_result().map(|_| ()).map_err(io::Error::other);
+            };
+            backlog.respond(id, answered(response));
+        }
+        fill(&mut frames, &mut reader).await?;
+        has_received.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns the result in an answer of the leader. While it stops, another one will soon lead.
+fn answered(response: RpcResponse) -> RpcResult {
+    response.into_result().map_err(|error| match error {
+        RpcError::ShuttingDown => RpcError::NoLeader,
+        error => error,
+    })
+}
+
+async fn write(
+    mut writer: WriteHalf<Socket>,
+    welcome: &Welcome,
+    backlog: &Backlog,
+) -> io::Result<()> {
+    let mut frames = Vec::new();
+    while backlog.wait_for_batch(welcome).await {
+        frames.clear();
+        backlog.encode_batch(welcome, &mut frames)?;
+        writer.write_all(&frames).await?;
+    }
+
+    // Another connection has taken the place of this one. Its last responses are still to come.
+    while backlog.expects_response() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
+/// Reads once from the connection.
+async fn fill(frames: &mut FrameReader, reader: &mut ReadHalf<Socket>) -> io::Result<()> {
+    poll_fn(|context| match frames.fill(&mut Ready(reader, context)) {
+        Ok(0) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+        read => Poll::Ready(read.map(drop)),
+    })
+    .await
+}
+
+/// Reads what has arrived. If nothing has, the task is woken when something does.
+struct Ready<'a, 'b>(&'a mut ReadHalf<Socket>, &'a mut Context<'b>);
+
+impl Read for Ready<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut buffer = ReadBuf::new(buffer);
+        match Pin::new(&mut *self.0).poll_read(self.1, &mut buffer)? {
+            Poll::Ready(()) => Ok(buffer.filled().len()),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The backlog and the timers of a connection, without its socket.
+
+use kv_proto::{Caller, Limits, Principal, Rpc, RpcRequest};
+use tokio::sync::oneshot::{Receiver, Sender, channel};
+
+use super::*;
+
+impl Callback for Sender<RpcResult> {
+    fn is_waiting(&self, _: Instant) -> bool {
+        !self.is_closed()
+    }
+
+    fn call(self: Box<Self>, result: RpcResult) {
+        let _ = self.send(result);
+    }
+}
+
+/// Queues a write of this size for the client with this port. Its response is due immediately.
+fn push(backlog: &Backlog, port: u16, bytes: usize) -> Receiver<RpcResult> {
+    let caller = Caller::Client(([127, 0, 0, 1], port).into(), Principal::Anonymous);
+    let (sender, result) = channel::<RpcResult>();
+    let waiter = || Waiter::Callback(Box::new(sender));
+    let time = (Instant::now(), Duration::ZERO);
+    backlog.push((caller, Rpc::Write(&vec![0; bytes])), time, waiter).unwrap();
+    result
+}
+
+fn welcome(max_in_flight: u32) -> Welcome {
+    let limits = Limits { max_in_flight, ..Limits::default() };
+    Welcome { version: 6, cluster_id: 0, node_id: 0, limits, server: String::new() }
+}
+
+/// Returns the IDs in the next write to the socket.
+fn next_batch(backlog: &Backlog, max_in_flight: u32) -> Vec<u64> {
+    let mut bytes = Vec::new();
+    backlog.encode_batch(&welcome(max_in_flight), &mut bytes).unwrap();
+
+    let mut unread = bytes.as_slice();
+    let mut frames = FrameReader::new(1 << 20);
+    let mut ids = Vec::new();
+    while frames.fill(&mut unread).unwrap() > 0 {
+        while let Some(body) = frames.next_frame().unwrap() {
+            ids.push(RpcRequest::decode(body).unwrap().id);
+        }
+    }
+    ids
+}
+
+#[tokio::test]
+async fn an_overdue_response_closes_only_a_silent_connection() {
+    let backlog = Backlog::default();
+    let has_received = AtomicBool::new(false);
+    let _result = push(&backlog, 1, 10);
+    next_batch(&backlog, 1);
+
+    let receiving = poll_fn(|_| {
+        has_received.store(true, Ordering::Relaxed);
+        Poll::Pending
+    });
+    tokio::select! {
+        biased;
+        () = receiving => {}
+        () = silence(&backlog, &has_received) => panic!("the connection makes progress"),
+        () = sleep(MAX_SILENCE * 3 / 2) => {}
+    }
+
+    has_received.store(false, Ordering::Relaxed);
+    let silent = silence(&backlog, &has_received);
+    tokio::time::timeout(60 * MAX_SILENCE, silent).await.expect("it is silent");
+}
+
+#[test]
+fn a_small_request_is_written_before_the_backlog_of_another_client() {
+    let backlog = Backlog::default();
+    let _large: Vec<_> = (0..20).map(|_| push(&backlog, 1, 70_000)).collect();
+    assert_eq!(next_batch(&backlog, 100), [1, 2, 3, 4]);
+
+    let _small = push(&backlog, 2, 10);
+    assert_eq!(next_batch(&backlog, 100), [21, 5, 6, 7, 8]);
+}
+
+#[test]
+fn a_cancelled_request_is_not_written() {
+    let backlog = Backlog::default();
+    drop(push(&backlog, 1, 10));
+    let _result = push(&backlog, 1, 10);
+
+    assert_eq!(next_batch(&backlog, 100), [2]);
+}
+
+#[test]
+fn only_a_request_that_was_never_written_fails_as_not_applied() {
+    for fail in [Backlog::close, Backlog::fail_callbacks] {
+        let backlog = Backlog::default();
+        let mut written = push(&backlog, 1, 10);
+        let mut queued = push(&backlog, 1, 10);
+        assert_eq!(next_batch(&backlog, 1), [1]);
+
+        fail(&backlog);
+
+        assert_eq!(written.try_recv(), Ok(Err(RpcError::LeadershipLost)));
+        assert_eq!(queued.try_recv(), Ok(Err(RpcError::NoLeader)));
+    }
+}
+
+#[test]
+fn an_abandoned_request_counts_as_in_flight_until_its_response() {
+    let backlog = Backlog::default();
+    let _abandoned = push(&backlog, 1, 10);
+    next_batch(&backlog, 1);
+    backlog.fail_callbacks();
+
+    let _next = push(&backlog, 1, 10);
+    assert!(next_batch(&backlog, 1).is_empty());
+
+    backlog.respond(1, Err(RpcError::Busy));
+    assert_eq!(next_batch(&backlog, 1), [2]);
+}
+
+#[tokio::test]
+async fn a_cancelled_request_leaves_the_queue_of_a_stalled_connection() {
+    let backlog = Backlog::default();
+    let _stalled = push(&backlog, 1, 10);
+    next_batch(&backlog, 1);
+    drop(push(&backlog, 1, 10));
+    backlog.mark_replaced();
+
+    let welcome = welcome(1);
+    tokio::select! {
+        has_more = backlog.wait_for_batch(&welcome) => assert!(!has_more),
+        () = backlog.sweep() => unreachable!(),
+        () = sleep(Duration::from_secs(30)) => panic!("the request is still queued"),
+    }
+}
