@@ -2,7 +2,8 @@
 //!
 //! The network's pings are too coarse for that: their replies are read once per interval. Instead,
 //! the greeting on each connection for requests is timed. It is one exchange that waits neither for
-//! a disk nor for the event loop, and the comparison of digests causes one every two seconds.
+//! a disk nor for the event loop. The comparison of digests times a similar exchange on its open
+//! connections every two seconds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

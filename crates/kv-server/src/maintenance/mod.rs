@@ -16,6 +16,7 @@
 //! * A node without a leader asks the others whether the members have changed.
 
 mod announce;
+mod connections;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,6 +40,7 @@ use kv_proto::{
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
 
+use self::connections::Connections;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
@@ -125,6 +127,8 @@ impl Maintenance {
         on_change: &impl Fn(Option<Difference>),
     ) {
         let mut known: Option<Difference> = None;
+        let mut connections = Connections::new(self.calls.clone(), self.timeout());
+
         // Member lists are wrong until a move is recorded, and earlier releases cannot connect.
         let interval = |is_unsure| if is_unsure { MOVED_INTERVAL } else { INTERVAL };
         while stop.recv_timeout(interval(self.news.own_address.is_some()))
@@ -148,7 +152,7 @@ impl Maintenance {
             self.propose_flags();
             self.announce_memory();
             self.reset_root();
-            let now = self.compare(&status.reply.members).after(known.as_ref());
+            let now = self.compare(&mut connections, &status.reply.members).after(known.as_ref());
             if is_news(known.as_ref(), now.as_ref()) {
                 log_difference(self.node_id, now.as_ref());
                 known.clone_from(&now);
@@ -273,26 +277,27 @@ impl Maintenance {
         self.calls.call_leader(members, &Rpc::Write(&bytes), timeout).map(drop)
     }
 
-    fn compare(&self, members: &[Member]) -> Comparison {
+    fn compare(&self, connections: &mut Connections, members: &[Member]) -> Comparison {
+        connections.retain(members);
         if members.len() < 2 {
             return Comparison::default();
         }
-        let said: BTreeMap<_, _> = members.iter().filter_map(|member| self.ask(member)).collect();
+        let said: BTreeMap<_, _> =
+            members.iter().filter_map(|member| request_digests(connections, member)).collect();
 
         let responses = members.iter().map(|member| (member.id, said.contains_key(&member.id)));
         self.shared.running.observe(self.shared.clock.now(), &responses.collect());
 
         compare(self.node_id, members.len(), &said)
     }
+}
 
-    fn ask(&self, member: &Member) -> Option<(u64, DigestsReply)> {
-        let answer = self.calls.call_member(member, Rpc::Digests, self.timeout());
-        let answer =
-            answer.inspect_err(|why| debug!("node {} returned no digest: {why}", member.id));
-        match answer.ok()?.reply {
-            RpcReply::Digests(digests) => Some((member.id, digests)),
-            _ => None,
-        }
+fn request_digests(connections: &mut Connections, member: &Member) -> Option<(u64, DigestsReply)> {
+    let result = connections.call(member, Rpc::Digests);
+    let result = result.inspect_err(|why| debug!("node {} returned no digest: {why}", member.id));
+    match result.ok()?.reply {
+        RpcReply::Digests(digests) => Some((member.id, digests)),
+        _ => None,
     }
 }
 

@@ -20,6 +20,11 @@ impl Cluster {
         cluster
     }
 
+    /// Returns how many connections the nodes have opened to each other through their relays.
+    pub fn opened_peer_connections(&self) -> u64 {
+        self.relays.as_ref().expect("the cluster has relays").accepted_connections()
+    }
+
     /// Injects a fault into the leader, until another node leads and `meanwhile` has returned.
     pub fn fail_leader(&mut self, fault: Fault, meanwhile: impl FnOnce()) {
         let leader = self.leader();

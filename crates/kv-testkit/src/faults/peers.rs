@@ -44,6 +44,10 @@ impl PeerRelays {
         &self.targets[node - 1]
     }
 
+    pub(crate) fn accepted_connections(&self) -> u64 {
+        self.relays.iter().map(Relay::accepted_connections).sum()
+    }
+
     /// Holds back all traffic from and to a node.
     pub(crate) fn isolate(&self, node: usize) {
         self.isolated.store(node as u64, Ordering::SeqCst);

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use kv_proto::FrameReader;
 pub(super) struct Relay {
     pub(super) port: u16,
     is_closed: Arc<AtomicBool>,
+    accepted: Arc<AtomicU64>,
 }
 
 impl Relay {
@@ -23,11 +24,15 @@ impl Relay {
         carry: impl Fn(&TcpStream, &TcpStream) -> io::Result<()> + Clone + Send + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let relay = Self { port: listener.local_addr().unwrap().port(), is_closed: Arc::default() };
+        let port = listener.local_addr().unwrap().port();
+        let relay = Self { port, is_closed: Arc::default(), accepted: Arc::default() };
+
+        let accepted = Arc::clone(&relay.accepted);
         let is_closed = Arc::clone(&relay.is_closed);
         thread::spawn(move || {
             let callers = listener.incoming().take_while(|_| !is_closed.load(Ordering::SeqCst));
             for caller in callers.flatten() {
+                accepted.fetch_add(1, Ordering::SeqCst);
                 let target = target.clone();
                 let carry = carry.clone();
                 thread::spawn(move || {
@@ -39,6 +44,10 @@ impl Relay {
             }
         });
         relay
+    }
+
+    pub(super) fn accepted_connections(&self) -> u64 {
+        self.accepted.load(Ordering::SeqCst)
     }
 
     pub(super) fn address(&self) -> String {

@@ -88,6 +88,27 @@ fn a_renewal_at_a_follower_outlives_a_frozen_leader() {
 }
 
 #[test]
+fn idle_members_measure_round_trips_without_new_connections_also_after_a_restart() {
+    let mut cluster = Cluster::start_with_relays();
+    let address = cluster.client_address(1);
+    let trips = || metrics(&address).value("kv_peer_round_trip_seconds_count{peer=\"2\"}");
+    let wait_for_two_trips = || {
+        let before = trips();
+        wait_for("two round trips", || (trips() > before + 1.5).then_some(()));
+    };
+
+    wait_for_two_trips();
+    cluster.kill(2);
+    cluster.restart(2);
+
+    wait_for("a round without a new connection", || {
+        let before = cluster.opened_peer_connections();
+        wait_for_two_trips();
+        (cluster.opened_peer_connections() == before).then_some(())
+    });
+}
+
+#[test]
 fn round_trips_are_measured_and_an_election_is_one_leader_change() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();

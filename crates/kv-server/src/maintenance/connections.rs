@@ -1,0 +1,78 @@
+//! [`Connections`]: the connections on which a node polls the other members.
+//!
+//! The connections stay open between rounds, because a TLS handshake costs several times the
+//! traffic of a poll.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kv_client::{Answer, Connection, ConnectionError, Deadline};
+use kv_proto::{AdminCall, Member, Rpc, RpcReply};
+
+use crate::cluster::node_calls::NodeCalls;
+
+/// At most one connection to each member.
+#[derive(Debug)]
+pub(super) struct Connections {
+    calls: NodeCalls,
+    timeout: Duration,
+    open: BTreeMap<u64, Connection>,
+}
+
+impl Connections {
+    pub(super) fn new(calls: NodeCalls, timeout: Duration) -> Self {
+        Self { calls, timeout, open: BTreeMap::new() }
+    }
+
+    /// Closes the connections to all nodes but these.
+    pub(super) fn retain(&mut self, members: &[Member]) {
+        self.open.retain(|id, _| members.iter().any(|member| member.id == *id));
+    }
+
+    /// Sends a call to a member, which may be this node. Makes one attempt.
+    pub(super) fn call(
+        &mut self,
+        member: &Member,
+        call: Rpc<'_>,
+    ) -> Result<Answer<RpcReply>, ConnectionError> {
+        if member.id == self.calls.node_id {
+            return self.calls.call(&call, self.timeout);
+        }
+
+        let mut connection = self.take(member)?;
+        let response = connection.call(call, &Deadline::after(self.timeout))?;
+
+        // A member without a timeline would not respond to the probe.
+        if connection.timeline().is_some() {
+            self.open.insert(member.id, connection);
+        }
+        Ok(response)
+    }
+
+    /// Returns the open connection to a member if it still works, or else a new connection.
+    fn take(&mut self, member: &Member) -> Result<Connection, ConnectionError> {
+        if let Some(mut connection) = self.open.remove(&member.id) {
+            match self.probe(member.id, &mut connection) {
+                Ok(()) => return Ok(connection),
+                // A second wait for this member would delay the polls of the others.
+                Err(error @ ConnectionError::TimedOut) => return Err(error),
+                // The member may have restarted since the last round.
+                Err(_) => {}
+            }
+        }
+
+        self.calls.connect(member.id, member.client_address.as_deref(), self.timeout)
+    }
+
+    /// Measures the round trip, with a request that waits for neither a disk nor the event loop.
+    fn probe(&self, id: u64, connection: &mut Connection) -> Result<(), ConnectionError> {
+        let sent_at = Instant::now();
+        let deadline = Deadline::after(self.timeout);
+        let result = connection.call(Rpc::Admin(AdminCall::Timeline), &deadline);
+
+        if matches!(result, Ok(_) | Err(ConnectionError::TimedOut)) {
+            self.calls.round_trips.of(id).add(sent_at.elapsed());
+        }
+        result.map(drop)
+    }
+}
