@@ -104,7 +104,8 @@ fn check_length(name: &'static str, value: Duration) -> Result<(), StartError> {
 /// Intervals and timeouts, each at most one day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The interval between pings on a connection.
+    /// The minimum interval between pings on a connection. Networks with discovery slow down to
+    /// ten pings per silence timeout.
     pub keepalive_interval: Duration,
     /// A connection that is silent for this long is closed. At least twice the interval.
     pub silence_timeout: Duration,

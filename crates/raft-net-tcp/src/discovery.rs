@@ -311,6 +311,7 @@ impl Discoverer {
             reaches_majority: shared.links.reach_majority(),
             token: self.token(),
             name_on_record,
+            silence_timeout_millis: shared.timing.silence_timeout.as_millis().try_into().ok(),
         }
     }
 

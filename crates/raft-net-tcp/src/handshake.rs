@@ -142,6 +142,9 @@ pub(crate) struct Details {
     /// The checksum of the name that the sender has on record for the receiver.
     #[serde(skip)]
     pub(crate) name_on_record: Option<u32>,
+    /// How long a connection to the sender may be silent. Version 0.2.0 does not send this field.
+    #[serde(skip)]
+    pub(crate) silence_timeout_millis: Option<u32>,
 }
 
 /// What the other side of a handshake has said about itself.
@@ -331,7 +334,7 @@ impl Identity {
     ) -> Vec<u8> {
         match (protocol.version, details) {
             (FIRST_WITH_PROFILE.., Some(details)) => {
-                let later = (details.token, details.name_on_record);
+                let later = (details.token, details.name_on_record, details.silence_timeout_millis);
                 encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, later))
             }
             (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
@@ -505,8 +508,11 @@ fn read_rest(
 /// Decodes the bytes after a profile. Like an earlier release, this one ignores what it cannot use.
 fn read_details(rest: &[u8]) -> Option<Details> {
     let (details, rest): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
-    let (token, name_on_record) = codec::decode(rest).map(|(later, _)| later).unwrap_or_default();
-    is_address(&details.address).then_some(Details { token, name_on_record, ..details })
+    let ((token, name_on_record), rest) = codec::decode(rest).unwrap_or_default();
+    let (silence_timeout_millis, _) = codec::decode(rest).unwrap_or_default();
+
+    let details = Details { token, name_on_record, silence_timeout_millis, ..details };
+    is_address(&details.address).then_some(details)
 }
 
 /// Decodes a frame that [`encode`] has made for this purpose. Also returns the bytes that follow.

@@ -377,7 +377,7 @@ fn read_messages(
     mut stream: &dyn Transport,
     frames: &mut FrameReader,
 ) -> CloseReason {
-    // Longer than the pause between two keepalives, so that a healthy connection has no timeouts.
+    // Silence is counted in read timeouts, so that a pause of this process adds only one of them.
     let interval = 2 * shared.timing.keepalive_interval;
     let socket = stream.socket();
     let set_up = socket

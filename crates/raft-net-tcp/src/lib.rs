@@ -40,6 +40,9 @@
 //! ping is outstanding. The reader replies to each ping, and also without one while it is busy
 //! receiving, because the ping may be waiting behind a large message.
 //!
+//! Networks with discovery announce their silence timeouts in the handshake. Once the round trip to
+//! such a peer is measured, the writer sends only ten pings within the shorter of the two timeouts.
+//!
 //! The reader closes a connection on which nothing has arrived for [`Timing::silence_timeout`]. The
 //! writer closes it after as many intervals without a reply as fit into that time. Both allow a
 //! distant peer two extra round trips, because a slow link is not a dead one. The writer closes

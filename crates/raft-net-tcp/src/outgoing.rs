@@ -112,10 +112,17 @@ impl AttemptEnd {
 
 fn attempt(shared: &Shared, link: &Link, address: &str) -> AttemptEnd {
     match open_connection(shared, link, address, Purpose::Messages, &link.socket_shutdown) {
-        Ok(OpenConnection { stream, frames, client_address, reads_compressed }) => {
+        Ok(OpenConnection {
+            stream,
+            frames,
+            client_address,
+            reads_compressed,
+            silence_timeout,
+        }) => {
             on_connected(shared, link, address, client_address);
             link.outbox.open(Arc::clone(&stream));
-            let mut writer = Writer::new(shared, link, &*stream, frames, reads_compressed);
+            let pings = Pings::new(&shared.timing, silence_timeout);
+            let mut writer = Writer::new(shared, link, &*stream, frames, pings, reads_compressed);
             let why = writer.run();
             if matches!(why, CloseReason::Silent(_) | CloseReason::HostUnreachable) {
                 link.distance.back_off();
@@ -137,6 +144,8 @@ pub(crate) struct OpenConnection {
     /// Where clients reach the peer, if it has such an address.
     pub(crate) client_address: Option<String>,
     pub(crate) reads_compressed: bool,
+    /// The peer's silence timeout, if the peer has announced it.
+    pub(crate) silence_timeout: Option<Duration>,
 }
 
 /// Why there is no connection.
@@ -223,6 +232,9 @@ fn open_at(
                 drop(met.map_err(ConnectError::NotWanted)?);
                 link.resolver.confirm(host_port, address);
                 link.note_release(details.as_ref());
+
+                let silence_millis = details.as_ref().and_then(|it| it.silence_timeout_millis);
+                let silence_timeout = silence_millis.map(|it| Duration::from_millis(it.into()));
                 if purpose == Purpose::Messages {
                     let announced = details.map(|details| details.address);
                     *lock(&link.process) = profile.map(|profile| (profile.run, announced));
@@ -230,7 +242,13 @@ fn open_at(
                 shared.introduce(link.peer);
                 let client_address = client_address.map(|it| reachable(&it, address.ip()));
                 let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
-                return Ok(OpenConnection { stream, frames, client_address, reads_compressed });
+                return Ok(OpenConnection {
+                    stream,
+                    frames,
+                    client_address,
+                    reads_compressed,
+                    silence_timeout,
+                });
             }
             Answer::Refused(refusal) => {
                 // A peer that is starting rejects connections for requests with the same code.
@@ -360,7 +378,7 @@ struct Writer<'a> {
     buffer: Vec<u8>,
     /// `None` if the peer does not read compressed frames.
     compressor: Option<Compressor>,
-    /// When the current interval between two pings ends.
+    /// When the current keepalive interval ends.
     next_ping: Instant,
     pings: Pings,
     was_answered: bool,
@@ -374,6 +392,7 @@ impl<'a> Writer<'a> {
         link: &'a Link,
         stream: &'a dyn Transport,
         mut frames: FrameReader,
+        pings: Pings,
         reads_compressed: bool,
     ) -> Self {
         frames.set_max_body_bytes(MAX_PONG_BYTES);
@@ -386,7 +405,7 @@ impl<'a> Writer<'a> {
             buffer: Vec::new(),
             compressor: reads_compressed.then(Compressor::default),
             next_ping: Instant::now(),
-            pings: Pings::default(),
+            pings,
             was_answered: false,
             received_bytes: 0,
         }
@@ -456,6 +475,7 @@ impl<'a> Writer<'a> {
         let (timing, distance) = (&self.shared.timing, &self.link.distance);
         self.listen_for_answers()?;
         match self.pings.next(distance, timing) {
+            Due::Nothing => {}
             Due::Ping => format::encode_ping(&mut self.buffer)?,
             // With a second ping in flight, an answer would not show which ping it belongs to.
             Due::Keepalive => format::encode_messages(&mut self.buffer, &[])?,

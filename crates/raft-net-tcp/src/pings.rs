@@ -1,6 +1,6 @@
 //! Detects a dead peer by its missing answers to pings, and measures the round trip.
 //!
-//! Both count in intervals between two pings rather than in time, so that a pause of this process
+//! Both count in keepalive intervals rather than in time, so that a pause of this process
 //! is not mistaken for the silence of the peer. Only one ping is in flight at a time, so that each
 //! answer belongs to a known ping.
 //!
@@ -19,6 +19,10 @@ const ANSWERS_PER_FIGURE: u32 = 8;
 /// How many round trips longer a distant peer may be silent: TCP needs that long to notice a lost
 /// packet and send it again.
 const ROUND_TRIPS_OF_SILENCE: u32 = 2;
+
+/// How many pings a responsive peer gets within the silence timeout. With a ping in every interval,
+/// pings would be most of the traffic of an idle cluster.
+const PINGS_PER_SILENCE: u32 = 10;
 
 /// How often the limits are doubled, at most.
 const MAX_DOUBLINGS: u32 = 3;
@@ -65,6 +69,11 @@ impl Distance {
 /// The pings on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pings {
+    /// The time between two pings once the round trip is measured.
+    period: Duration,
+    /// What is left of the period since the last ping.
+    until_ping: Duration,
+    is_measured: bool,
     /// Intervals since the ping in flight; 0 if there is none.
     waited: u32,
     /// How many of the latest of these intervals had no bytes from the peer on any connection.
@@ -78,6 +87,8 @@ pub(crate) struct Pings {
 /// What to do at the end of an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
+    /// Send nothing: the peer has replied, and the next ping is not due yet.
+    Nothing,
     /// Send a ping.
     Ping,
     /// Send an empty frame: a ping is still in flight.
@@ -89,6 +100,13 @@ pub(crate) enum Due {
 }
 
 impl Pings {
+    /// A peer whose silence timeout is unknown gets a ping in every interval: version 0.2.0 closes
+    /// a connection after four silent intervals.
+    pub(crate) fn new(timing: &Timing, peer_silence_timeout: Option<Duration>) -> Self {
+        let silence_timeout = peer_silence_timeout.unwrap_or_default().min(timing.silence_timeout);
+        Self { period: silence_timeout / PINGS_PER_SILENCE, ..Self::default() }
+    }
+
     /// Records the answer to the ping in flight. Returns a new measurement of the round trip, in
     /// intervals, rounded up, if it is complete.
     pub(crate) fn answered(&mut self, distance: &Distance) -> Option<u32> {
@@ -100,7 +118,10 @@ impl Pings {
             self.fastest = Some(fastest);
             return None;
         }
-        *self = Self::default();
+
+        self.answers = 0;
+        self.fastest = None;
+        self.is_measured = true;
         distance.doublings.store(0, Ordering::Relaxed);
         distance.intervals.store(fastest.saturating_sub(1), Ordering::Relaxed);
         Some(fastest)
@@ -116,6 +137,11 @@ impl Pings {
     /// Ends an interval, and returns what to do now.
     pub(crate) fn next(&mut self, distance: &Distance, timing: &Timing) -> Due {
         let interval = timing.keepalive_interval;
+        self.until_ping = self.until_ping.saturating_sub(interval);
+        if self.is_measured && self.waited == 0 && !self.until_ping.is_zero() {
+            return Due::Nothing;
+        }
+
         if interval * self.waited >= distance.silence_timeout(timing) {
             return Due::End;
         }
@@ -126,7 +152,12 @@ impl Pings {
 
         self.waited += 1;
         self.quiet += 1;
-        if self.waited == 1 { Due::Ping } else { Due::Keepalive }
+        if self.waited > 1 {
+            return Due::Keepalive;
+        }
+
+        self.until_ping = self.period;
+        Due::Ping
     }
 }
 
@@ -183,6 +214,47 @@ mod tests {
         assert_eq!(figure, Some(7));
         let (dues, _) = talk(&distance, 300, 1);
         assert_eq!(dues.iter().position(|due| *due == Due::End), Some(201 + 2 * 6));
+    }
+
+    /// Returns how many pings a prompt peer gets in this many intervals.
+    fn count_pings(pings: &mut Pings, timing: &Timing, intervals: u32) -> u32 {
+        let distance = Distance::default();
+        let mut count = 0;
+        for _ in 0..intervals {
+            match pings.next(&distance, timing) {
+                Due::Ping => {
+                    count += 1;
+                    pings.answered(&distance);
+                }
+                due => assert_eq!(due, Due::Nothing),
+            }
+        }
+        count
+    }
+
+    #[test]
+    fn pings_slow_down_as_far_as_both_silence_timeouts_allow() {
+        let timing = Timing::for_heartbeat(Duration::from_millis(50));
+        for (peer_seconds, expected) in [(None, 200), (Some(1), 50), (Some(5), 10), (Some(60), 10)]
+        {
+            let mut pings = Pings::new(&timing, peer_seconds.map(Duration::from_secs));
+            assert_eq!(count_pings(&mut pings, &timing, ANSWERS_PER_FIGURE), ANSWERS_PER_FIGURE);
+            assert_eq!(count_pings(&mut pings, &timing, 200), expected, "{peer_seconds:?}");
+        }
+    }
+
+    #[test]
+    fn a_peer_that_falls_silent_between_pings_is_noticed_within_one_more_period() {
+        let timing = Timing::for_heartbeat(Duration::from_millis(50));
+        let mut pings = Pings::new(&timing, Some(timing.silence_timeout));
+        count_pings(&mut pings, &timing, ANSWERS_PER_FIGURE);
+
+        let dues = (0..=220).map(|at| (at, pings.next(&Distance::default(), &timing)));
+        let steps = dues.filter(|(_, due)| !matches!(due, Due::Nothing | Due::Keepalive));
+        assert_eq!(
+            steps.collect::<Vec<_>>(),
+            [(19, Due::Ping), (40, Due::CheckHost), (220, Due::End)]
+        );
     }
 
     #[test]

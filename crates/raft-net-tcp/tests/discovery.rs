@@ -13,7 +13,7 @@ use raft_net_tcp::{
 };
 use tempfile::TempDir;
 
-use crate::common::{Node, PATIENCE, config, id, listener};
+use crate::common::{Node, PATIENCE, config, id, listener, pair};
 
 struct Discovering {
     node: Node,
@@ -194,4 +194,26 @@ fn only_a_node_that_dials_a_recovered_voter_is_told_of_the_recovery() {
     // This inquiry names no member, like those of version 0.2.0.
     let roster = inquire(&address.to_string(), &Security::default(), PATIENCE).unwrap();
     assert_eq!(roster.recovered_from.points(), []);
+}
+
+#[test]
+fn peers_that_announce_their_silence_timeouts_are_pinged_less_often() {
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
+    let one = start_on(first, 1, &[(2, at_2)], 7, 1);
+    let _two = start_on(second, 2, &[(1, at_1)], 7, 1);
+    one.node.wait_connected(id(2));
+
+    // A network without discovery writes in every interval, and so serves as the clock.
+    let (plain, _peer) = pair(|_| {});
+    let writes = |node: &Node| node.network.stats().peers[&id(2)].sent_writes;
+    let has_paused = (0..20).any(|_| {
+        let before = writes(&one.node);
+        let end = writes(&plain) + 10;
+        plain.wait_stats(id(2), |stats| stats.sent_writes >= end);
+        writes(&one.node) == before
+    });
+
+    assert!(has_paused);
+    assert!(one.node.network.stats().peers[&id(2)].connected);
 }
