@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use kv_proto::{
     Bytes, Command, Compact, Delete, Event, EventKind, KeyValue, Operation, Put, Range, Revision,
@@ -314,6 +315,47 @@ fn rule_23_a_reader_that_is_behind_reads_from_the_file() -> Result<(), FeedError
     assert!(feed.read_memory(behind, 1).is_none(), "nothing stays in memory for it");
     assert_eq!(read(&feed, behind, 1)?.len(), 5);
     Ok(())
+}
+
+#[test]
+fn compacted_changes_leave_memory_and_current_values_stay_readable() -> Result<(), FeedError> {
+    let store = Store::open_on(new_disk(), &Options::default());
+    let mut replica = Fed { store: store.expect("it is empty") };
+    let feed = replica.store.feed().expect("it has a file");
+    replica.put("constant", "1");
+
+    let mut positions = Vec::new();
+    for _ in 0..30 {
+        positions.push(feed.end());
+        replica.put("updated", &"long".repeat(50_000));
+    }
+    replica.store.flush()?;
+    let count_cached = || positions.iter().filter_map(|at| feed.read_memory(*at, 1)).count();
+    assert_eq!(count_cached(), 30);
+
+    replica.apply(Command::Compact(Compact::Keep(19)));
+    assert_eq!(count_cached(), 20);
+    assert_eq!(replica.get("constant").map(|pair| pair.value.to_vec()), Some(b"1".to_vec()));
+    Ok(())
+}
+
+#[test]
+fn a_compacted_value_leaves_the_read_cache() {
+    let (mut replica, _) = two_puts_and_a_delete();
+    replica.put("constant", "1");
+    replica.put("updated", "1");
+    replica.store.flush().expect("the disk works");
+    replica.skip();
+
+    let values = ["constant", "updated"].map(|key| replica.get(key).expect("it exists").value);
+    let cached = || values.each_ref().map(|value| Arc::strong_count(value) > 1);
+    assert_eq!(cached(), [true, true]);
+
+    replica.put("updated", "2");
+    replica.put("later", "3");
+    replica.apply(Command::Compact(Compact::Keep(0)));
+    replica.store.flush().expect("the disk works");
+    assert_eq!(cached(), [true, false]);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use kv_proto::Revision;
 use kv_store::{Change, Previous, PreviousPairs, StoreError};
 
 use super::handle::Signal;
@@ -18,6 +19,7 @@ const CHANGE_BYTES: usize = 512;
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) number: u64,
+    revision: Revision,
     /// The event without the previous pair.
     pub(super) event: SharedEvent,
     with_previous: OnceLock<SharedEvent>,
@@ -89,6 +91,7 @@ impl EventCache {
         }
         let found = Arc::new(Found {
             number: change.number,
+            revision: change.revision(),
             event: SharedEvent::new(change.event(None), self.signal.encodings()),
             with_previous: OnceLock::new(),
             reading: Mutex::new(()),
@@ -119,11 +122,50 @@ impl EventCache {
         *self = Self::new(self.max_bytes, Arc::clone(&self.signal));
     }
 
+    /// Evicts the changes that were added first, as long as they are older than `revision`.
+    pub(super) fn evict_before(&mut self, revision: Revision) {
+        while let Some(number) = self.order.pop_front_if(|number| {
+            self.changes.get(number).is_none_or(|(found, _)| found.revision < revision)
+        }) {
+            self.bytes -= self.changes.remove(&number).map_or(0, |(_, bytes)| bytes);
+        }
+    }
+
     fn evict(&mut self) {
         while self.bytes > self.max_bytes
             && let Some(number) = self.order.pop_front()
         {
             self.bytes -= self.changes.remove(&number).map_or(0, |(_, bytes)| bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_proto::{Command, Put};
+    use kv_store::{Options, Position, Store};
+
+    use super::*;
+
+    #[test]
+    fn only_the_events_before_a_revision_are_evicted() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::open(&directory.path().join("state"), &Options::default()).unwrap();
+        let feed = store.feed().unwrap();
+        let start = feed.end();
+
+        let mut put = Vec::new();
+        Command::Put(Put::new(b"key", b"value")).encode(&mut put).unwrap();
+        for index in 1..=3 {
+            store.apply(Position { term: 1, index }, &put).unwrap();
+        }
+
+        let mut cache = EventCache::new(usize::MAX, Arc::default());
+        let changes = feed.read(start, usize::MAX).unwrap();
+        let events: Vec<_> = changes.iter().map(|change| cache.get(&change)).collect();
+        cache.evict_before(store.revision());
+
+        assert_eq!(events.iter().map(Arc::strong_count).collect::<Vec<_>>(), [1, 1, 2]);
+        assert_eq!(cache.bytes, events[2].memory_bytes());
     }
 }

@@ -273,6 +273,7 @@ impl Hub {
         let stalled = self.clients.values().flat_map(|client| &client.stalled);
         self.stalled_at = stalled.filter_map(|id| Some(self.watches.get(id)?.at.revision)).min();
         self.kept.tick(self.feed.compacted());
+        self.cache.evict_before(self.feed.oldest_changes());
 
         // Not as soon as the last watch ends: a client that pauses a watch creates it again soon.
         if self.watches.is_empty() {

@@ -207,6 +207,8 @@ impl Queue {
         // next entry.
         let unwritten = inner.written_seq;
         inner.recent.evict(unwritten);
+        inner.recent.evict_compacted(unwritten, changes.oldest_kept);
+
         if changes.held.is_some() {
             inner.add_held(changes, checkpoint);
         }

@@ -64,6 +64,17 @@ impl ReadCache {
         self.values.get(&seq)
     }
 
+    /// Removes the values of records that have become garbage.
+    pub(super) fn discard(&self, garbage: &[u64]) {
+        if self.values.is_empty() {
+            return;
+        }
+
+        for seq in garbage {
+            self.values.remove(seq);
+        }
+    }
+
     /// Adds a value, and evicts less used ones for it.
     pub(crate) fn keep(&self, seq: u64, value: &Bytes) {
         if size_bytes(value) <= self.max_bytes.load(Ordering::Relaxed) / LARGEST_PART {

@@ -7,12 +7,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kv_proto::Bytes;
+use kv_proto::{Bytes, Revision};
 
 use super::record::Record;
 
 /// A chunk is frozen at this size.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// A compaction does not shrink the cache below this size. Even with a very short history, the
+/// latest values are likely to be read.
+const KEPT_BYTES: usize = 2 << 20;
 
 /// Records with consecutive numbers.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +78,12 @@ impl Chunk {
     pub(super) fn nth(&self, at: u64) -> Option<Record<'_>> {
         let at = usize::try_from(at).ok().filter(|at| *at < self.ends.len())?;
         Record::decode(self.record(at))
+    }
+
+    /// Returns whether the last record is older than `revision`.
+    fn ends_before(&self, revision: Revision) -> bool {
+        let last = self.len().checked_sub(1).and_then(|at| Record::decode(self.record(at)));
+        last.is_none_or(|record| record.modified < revision)
     }
 
     /// Returns a copy whose first record has the number `first`.
@@ -201,6 +211,19 @@ impl Recent {
         }
     }
 
+    /// Drops the chunks before the revision `oldest_kept`, but no record from `unwritten` on. No
+    /// watch can start there, and the read cache takes over the values that are still in use.
+    pub(super) fn evict_compacted(&mut self, unwritten: u64, oldest_kept: Revision) {
+        let is_compacted =
+            |chunk: &mut Arc<Chunk>| chunk.end() <= unwritten && chunk.ends_before(oldest_kept);
+
+        while self.frozen_bytes > KEPT_BYTES
+            && let Some(oldest) = self.frozen.pop_front_if(is_compacted)
+        {
+            self.frozen_bytes -= oldest.held_bytes();
+        }
+    }
+
     /// The number of the first record in memory, or of the next record if there is none.
     pub(crate) fn first(&self) -> u64 {
         self.frozen.front().map_or(self.open.first, |chunk| chunk.first)
@@ -232,8 +255,6 @@ impl Recent {
 
 #[cfg(test)]
 mod tests {
-    use kv_proto::Revision;
-
     use super::super::record::PutRecord;
     use super::*;
 
@@ -265,6 +286,19 @@ mod tests {
         recent.evict(20);
         assert_eq!(present(&recent), (18..20).collect::<Vec<_>>(), "what is open stays");
         assert_eq!(recent.get(19).map(|value| value.to_vec()), Some(vec![19; 20_000]));
+    }
+
+    #[test]
+    fn a_compaction_spares_the_unwritten_and_the_latest_records() {
+        let mut recent = Recent::new(0, usize::MAX);
+        add(&mut recent, 0..40, KEPT_BYTES / 10);
+
+        recent.evict_compacted(40, Revision::new(1));
+        assert_eq!(recent.first(), 0, "their revision is kept");
+        recent.evict_compacted(5, Revision::new(2));
+        assert_eq!(recent.first(), 5);
+        recent.evict_compacted(40, Revision::new(2));
+        assert_eq!(recent.first(), 31);
     }
 
     /// A store with few writes freezes a chunk for each of them. If each kept the capacity for 64

@@ -152,6 +152,7 @@ impl Writer {
                 match self.write_with_reserve(&mut batch) {
                     Ok(bytes) => {
                         written_bytes = bytes;
+                        sources.read.discard(&batch.garbage);
                         sources.queue.written(batch.checkpoint);
                     }
                     Err(error) if is_closing => return Err(error),
