@@ -17,7 +17,7 @@ use super::Retries;
 use super::cluster::Cluster;
 use super::segment::{CLOCK_TOLERANCE_MILLIS, Received};
 use super::status::Status;
-use crate::archive::format::{Batch, LogEnd, Moment, SegmentHeader};
+use crate::archive::format::{Batch, LogEnd, MAX_BLIND_MILLIS, Moment, SegmentHeader};
 use crate::args::RunArgs;
 use crate::failure::Failure;
 use crate::signals;
@@ -191,7 +191,16 @@ impl<'a> Follower<'a> {
         let mut call = LogCall::default();
         call.after = self.end.map(|end| end.index);
         call.last = u64::MAX;
-        let (header, mut reply) = self.cluster.read(address, connection, call)?;
+
+        let asked_millis = now_millis();
+        let mut response = self.cluster.read(address, connection, call)?;
+        // A response may have waited in the socket while this process was paused. Recording that
+        // old state as current would hide the gap. One retry cannot starve a slow connection.
+        if now_millis() > asked_millis + MAX_BLIND_MILLIS {
+            response = self.cluster.read(address, connection, call)?;
+        }
+        let (header, mut reply) = response;
+
         let (now, at) = (now_millis(), Instant::now());
         if now + CLOCK_TOLERANCE_MILLIS < self.newest.millis {
             return Err(Break::End(End::Closed("the clock was set back")));

@@ -106,7 +106,13 @@ fn a_time_that_no_archiver_has_seen_is_an_error_but_its_revisions_are_there() {
     let mut archiver = archive.follow(&cluster, &[]);
     wait_for_metric(&cluster, "kv_backup_age_seconds ");
     wait_for_metric(&cluster, "kv_backup_stale 0");
+
+    // The archiver pauses with a request in flight, and so wakes up to an outdated response.
+    cluster.signal(1, Signal::STOP);
+    std::thread::sleep(Duration::from_millis(500));
     archiver.signal(Signal::STOP);
+    cluster.signal(1, Signal::CONT);
+
     wait_for_metric(&cluster, "kv_backup_stale 1");
     let (unseen, time) = (put(&mut client, "a"), jiff::Timestamp::now().to_string());
     let last = put(&mut client, "b");
