@@ -10,8 +10,9 @@ use crate::{Difference, Events, History, Spans};
 /// What an undo does with a key to which a later revision has written the same value again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rewrites {
-    /// The later write may be a corrected import, which has some of the same values.
+    /// Skips the key: the later write may be a corrected import with some of the same values.
     Keep,
+    /// Reverts the key as if the later write had not happened.
     Revert,
 }
 
@@ -24,6 +25,7 @@ pub(crate) enum Later {
     Overwritten,
 }
 
+/// A key that the chosen revisions have changed.
 pub(crate) struct ChangedKey {
     pub(crate) difference: Difference,
     pub(crate) later: Later,
@@ -31,7 +33,7 @@ pub(crate) struct ChangedKey {
 
 impl ChangedKey {
     fn add_chosen(&mut self, event: Event) {
-        // A write between two chosen revisions stays.
+        // Another revision wrote the key between two chosen ones. The undo restores that write.
         if self.later != Later::Untouched {
             self.difference.before = event.prev;
         }
@@ -81,5 +83,6 @@ pub(crate) fn changed_keys<H: History>(
 
     history.scan(keys, &Spans::from(first..=last), Events::WithPrevious, &mut visit)?;
     history.scan(keys, &Spans::from(last.next()..=now), Events::All, &mut visit)?;
+
     Ok(changed)
 }

@@ -8,7 +8,7 @@
 
 const DEFAULT_PREFIX: &[u8] = b"/registry/";
 
-/// The keys of these resources count whatever their value is, and also while they do not exist.
+/// Keys of these resources belong to Kubernetes whatever their value, even if they do not exist.
 const RESOURCES: [&[u8]; 5] =
     [b"configmaps/", b"deployments/", b"namespaces/", b"pods/", b"secrets/"];
 
@@ -21,9 +21,8 @@ const DOCUMENTS: [&[u8]; 2] = [b"{", b"\xd9\xd9\xf7"];
 /// Returns whether a key belongs to Kubernetes. A key that does not exist has an empty `value`.
 pub fn is_object(key: &[u8], value: &[u8]) -> bool {
     let resource = key.strip_prefix(DEFAULT_PREFIX);
-    if resource.is_some_and(|it| starts_with_any(it, &RESOURCES))
-        || starts_with_any(value, &ENVELOPES)
-    {
+    let is_known_resource = resource.is_some_and(|path| starts_with_any(path, &RESOURCES));
+    if is_known_resource || starts_with_any(value, &ENVELOPES) {
         return true;
     }
 

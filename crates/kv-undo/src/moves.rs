@@ -33,8 +33,10 @@ struct Candidate {
     keys: Vec<Bytes>,
 }
 
-/// Returns those `revisions` that have moved a value to a `selected` key, if the `steps` discard
-/// the value, and its old key neither has the value now nor `is_restored`. The oldest comes first.
+/// Returns the moves among `revisions` whose value the undo would lose, oldest first.
+///
+/// A value that was moved to a `selected` key is lost if the `steps` discard it, and its old key
+/// neither has the value now nor `is_restored`.
 pub fn lost_moves<H: History>(
     history: &H,
     selected: &[Range],
@@ -48,23 +50,21 @@ pub fn lost_moves<H: History>(
         return Ok(Vec::new());
     }
 
-    // Each scan narrows the revisions, so that few values of the whole store are read.
-    let store = history.readable()?;
+    // Each of the three scans narrows the revisions, so that few values of the whole store are
+    // read. The first finds the revisions that deleted a key which the undo does not restore.
+    let readable = history.readable()?;
     let mut deleting = BTreeSet::new();
-    for range in &store {
+    for range in &readable {
         let first = revisions.first().max(history.oldest(range)?.next());
-        history.scan(
-            range,
-            &Spans::from(first..=revisions.last()),
-            Events::Deletions,
-            |event| {
-                if revisions.contains(event.kv.mod_revision) && !is_restored(&event.kv.key) {
-                    deleting.insert(event.kv.mod_revision);
-                }
-            },
-        )?;
+        let retained = Spans::from(first..=revisions.last());
+        history.scan(range, &retained, Events::Deletions, |event| {
+            if revisions.contains(event.kv.mod_revision) && !is_restored(&event.kv.key) {
+                deleting.insert(event.kv.mod_revision);
+            }
+        })?;
     }
 
+    // Keep the revisions that also put something which the undo discards.
     let deleting = Spans::from_iter(deleting);
     let mut candidates = BTreeMap::<_, Candidate>::new();
     for range in selected {
@@ -77,8 +77,9 @@ pub fn lost_moves<H: History>(
         })?;
     }
 
+    // Find the keys that had those values before.
     let suspected: Spans = candidates.keys().copied().collect();
-    for range in &store {
+    for range in &readable {
         history.scan(range, &suspected, Events::WithPrevious, |event| {
             let Some(candidate) = candidates.get_mut(&event.kv.mod_revision) else { return };
             let source = event.prev.filter(|old| candidate.targets.contains_key(&old.value));
@@ -87,11 +88,14 @@ pub fn lost_moves<H: History>(
         })?;
     }
 
-    let confirmed = candidates.into_iter().map(|(revision, it)| confirm(history, revision, it));
-    confirmed.filter_map(Result::transpose).collect()
+    let mut lost = Vec::new();
+    for (revision, candidate) in candidates {
+        lost.extend(confirm(history, revision, candidate)?);
+    }
+    Ok(lost)
 }
 
-/// Returns `None` if every source has its value again.
+/// Checks a candidate against the current state. Returns `None` if every source has its value.
 fn confirm<H: History>(
     history: &H,
     revision: Revision,

@@ -62,6 +62,7 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Returns a plan with every changed key, before the rules for leases and locks apply.
     fn collect<H: History>(history: &H, request: &Request) -> Result<Self, H::Error> {
         let mut plan = Self::default();
         let Revisions::Only(spans) = &request.revisions else {
@@ -72,13 +73,8 @@ impl Plan {
 
         let mut changed = BTreeMap::new();
         for part in &request.parts {
-            changed.extend(exact::changed_keys(
-                history,
-                part,
-                spans,
-                request.now,
-                request.rewrites,
-            )?);
+            let of_part = exact::changed_keys(history, part, spans, request.now, request.rewrites)?;
+            changed.extend(of_part);
         }
 
         for (key, exact::ChangedKey { difference, later }) in changed {
@@ -111,9 +107,15 @@ impl Plan {
 
         let has_expired =
             |step: &Difference| step.earlier_lease().is_some_and(|id| expired.contains(&id));
-        let kept =
-            self.steps.iter().filter(|it| has_expired(it)).filter_map(|it| it.after.as_ref());
-        self.stranded = kept.filter(|it| it.lease.is_none()).map(|it| it.key.clone()).collect();
+        self.stranded = self
+            .steps
+            .iter()
+            .filter(|step| has_expired(step))
+            .filter_map(|step| step.after.as_ref())
+            .filter(|kept| kept.lease.is_none())
+            .map(|kept| kept.key.clone())
+            .collect();
+
         self.skip(Reason::LeaseExpired, has_expired);
         Ok(())
     }
@@ -131,7 +133,9 @@ impl Plan {
 
         self.steps.sort_by_cached_key(|step| {
             let value = step.pairs().next().map(|pair| pair.value.clone()).unwrap_or_default();
-            (!restored.contains(&value), value, step.before.is_none())
+            let is_discarded = !restored.contains(&value);
+            let is_deletion = step.before.is_none();
+            (is_discarded, value, is_deletion)
         });
     }
 

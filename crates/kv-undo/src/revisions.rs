@@ -10,13 +10,13 @@ use kv_proto::Revision;
 /// The revisions to revert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Revisions {
-    /// `7`: a rollback of this one, and all later ones.
+    /// `7`: a rollback of this revision and all later ones.
     From(Revision),
-    /// `7-9,12-12`: an undo of only these.
+    /// `7-9,12-12`: an undo of only these revisions.
     Only(Spans),
 }
 
-/// Ranges of revisions, each with its first and its last one, in ascending order.
+/// Inclusive ranges of revisions, in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spans(Vec<(Revision, Revision)>);
 
@@ -49,7 +49,7 @@ impl Revisions {
 }
 
 impl Spans {
-    /// Adds a revision that is not before any other.
+    /// Appends a revision, which must not be lower than the last one.
     pub fn push(&mut self, revision: Revision) {
         match self.0.last_mut() {
             Some((_, last)) if last.next() >= revision => *last = revision,
@@ -67,7 +67,7 @@ impl Spans {
         Some((self.0.first()?.0, self.0.last()?.1))
     }
 
-    /// Divides them into parts of at most `size` ranges.
+    /// Divides the spans into parts of at most `size` ranges.
     pub fn chunks(&self, size: usize) -> impl DoubleEndedIterator<Item = Self> {
         self.0.chunks(size).map(|it| Self(it.into()))
     }
@@ -82,7 +82,9 @@ impl From<RangeInclusive<Revision>> for Spans {
 impl FromIterator<Revision> for Spans {
     fn from_iter<T: IntoIterator<Item = Revision>>(ascending: T) -> Self {
         let mut spans = Self::default();
-        ascending.into_iter().for_each(|it| spans.push(it));
+        for revision in ascending {
+            spans.push(revision);
+        }
         spans
     }
 }
@@ -96,10 +98,12 @@ impl FromStr for Revisions {
         if text.starts_with('-') || !text.contains(['-', ',']) {
             return revision(text).map(Self::From);
         }
+
         let mut spans: Vec<(Revision, Revision)> = Vec::new();
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (revision(first)?, revision(last)?);
+            let first = revision(first)?;
+            let last = revision(last)?;
             if first > last || spans.last().is_some_and(|(_, before)| *before >= first) {
                 return Err("expected revisions in ascending order, such as 7-9,12-15".into());
             }
@@ -135,12 +139,15 @@ mod tests {
         for revision in [7, 8, 9, 12] {
             spans.push(Revision::new(revision));
         }
+
         let contained: Vec<_> = (0..20).filter(|it| spans.contains(Revision::new(*it))).collect();
         assert_eq!(contained, [7, 8, 9, 12]);
+
         for text in [&*spans.to_string(), "7-9,12"] {
             assert_eq!(text.parse(), Ok(Revisions::Only(spans.clone())));
         }
         assert_eq!("7".parse(), Ok(Revisions::From(Revision::new(7))));
+
         for wrong in ["", "1", "-7", "7-", "9-7", "7-9,9", "7,,9", "7-8-9"] {
             assert!(wrong.parse::<Revisions>().is_err(), "{wrong}");
         }
