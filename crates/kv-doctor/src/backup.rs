@@ -32,6 +32,7 @@ pub(crate) fn failure(details: &[Details]) -> Option<Finding> {
         Some(problem) => problem.explain(),
         None => (report.age_text(), "start 'kv-backup run', or see its log"),
     };
+
     let problem = format!("the continuous backup is stale: {reason}");
     Some(Finding::new(None, problem, format!("{remedy}; {TURN_OFF}")))
 }
@@ -43,7 +44,7 @@ pub(crate) fn warning(details: &[Details]) -> Option<Finding> {
     Some(Finding::new(None, format!("warning: {reason}"), remedy))
 }
 
-/// Believes the node with the latest report: the archiver may be unable to reach another one.
+/// Returns the freshest report of any node, because the archiver may be unable to reach some nodes.
 fn latest_report(details: &[Details]) -> Option<Report<'_>> {
     let reports = details.iter().filter_map(|it| Report::of(it.metrics.as_ref()?));
     let with_age = reports.clone().filter_map(|it| Some((it.age_seconds?, it)));

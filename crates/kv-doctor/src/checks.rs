@@ -22,10 +22,10 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 /// A disk on which one sync in a hundred takes longer is too slow.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
-/// A cluster with more changes of its leader each day is not stable.
+/// A cluster with more leader changes per day is unstable.
 const LEADER_CHANGES_PER_DAY: f64 = 10.0;
 
-/// A limit is reported when this part of it is used.
+/// A limit is reported when this fraction of it is used.
 const NEARLY_REACHED: f64 = 0.9;
 
 /// A certificate that expires sooner must be renewed. Automatic renewal usually comes earlier.
@@ -51,15 +51,19 @@ fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {
     let mut findings = Vec::new();
     examine_versions(cluster, &mut findings);
     examine_members(cluster, &mut findings);
-    for details in details {
-        if let Some(metrics) = &details.metrics {
-            examine_foreign_nodes(details.id, cluster.nodes.len() == 1, metrics, &mut findings);
-            examine_metrics(details, metrics, &mut findings);
-            examine_limits(details, metrics, &mut findings);
-            examine_capped_flags(details.id, metrics, &mut findings);
-            examine_certificates(details.id, metrics, &mut findings);
+
+    for node in details {
+        if let Some(metrics) = &node.metrics {
+            examine_foreign_nodes(node.id, cluster, metrics, &mut findings);
+            examine_clock(node, &mut findings);
+            examine_disk(node.id, metrics, &mut findings);
+            examine_leader_changes(node.id, metrics, &mut findings);
+            examine_limits(node, metrics, &mut findings);
+            examine_capped_flags(node.id, metrics, &mut findings);
+            examine_certificates(node.id, metrics, &mut findings);
         }
     }
+
     examine_settings(details, &mut findings);
     examine_issued_certificates(details, &mut findings);
     findings.extend(backup::failure(details));
@@ -80,16 +84,23 @@ fn examine_versions(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
 }
 
 /// Looks for a second cluster, which may be at none of the endpoints.
-fn examine_foreign_nodes(id: u64, is_alone: bool, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let met = metrics.samples().iter().filter_map(|(name, _)| {
+fn examine_foreign_nodes(
+    id: u64,
+    cluster: &ClusterStatus,
+    metrics: &Metrics,
+    findings: &mut Vec<Finding>,
+) {
+    let foreign = metrics.samples().iter().filter_map(|(name, _)| {
         let labels = name.strip_prefix("kv_foreign_node{peer=\"")?.strip_suffix("\"}")?;
         labels.split_once("\",address=\"")
     });
-    let (untrusted, met): (Vec<_>, Vec<_>) = met.partition(|(peer, _)| *peer == "0");
+    // The id 0 stands for a peer whose certificate was rejected.
+    let (untrusted, identified): (Vec<_>, Vec<_>) = foreign.partition(|(peer, _)| *peer == "0");
+
     if !untrusted.is_empty() {
         let addresses: Vec<_> = untrusted.into_iter().map(|(_, address)| address).collect();
-        // A secure cluster is founded by one node, so that is what a twin looks like.
-        let (guess, remedy) = if is_alone {
+        // One node bootstraps a secure cluster, so an accidental second cluster has one member.
+        let (guess, remedy) = if cluster.nodes.len() == 1 {
             (
                 "they may be its original cluster",
                 "if this node has lost its data, stop it, move its data directory aside, and start \
@@ -102,13 +113,15 @@ fn examine_foreign_nodes(id: u64, is_alone: bool, metrics: &Metrics, findings: &
                  rejected",
             )
         };
+
         let from = addresses.join(", ");
         let problem = format!(
             "nodes with other certificates have called it in the last minute, from {from}: {guess}"
         );
         findings.push(Finding::new(Some(id), problem, remedy));
     }
-    let met = met.iter().map(|(peer, address)| format!("node {peer} at {address}"));
+
+    let met = identified.iter().map(|(peer, address)| format!("node {peer} at {address}"));
     let met = met.collect::<Vec<_>>().join(", ");
     if !met.is_empty() {
         findings.push(Finding::new(
@@ -135,12 +148,13 @@ fn examine_members(cluster: &ClusterStatus, findings: &mut Vec<Finding>) {
     findings.push(Finding::new(None, problem, remedy));
 }
 
-/// Looks for settings that differ, because the cluster has set none and the flags are not alike.
+/// Looks for settings without a cluster-wide value, whose flags differ between the nodes.
 fn examine_settings(details: &[Details], findings: &mut Vec<Finding>) {
     for &setting in Setting::ALL {
         let all = details.iter().filter_map(|it| it.settings.as_ref());
         let values: BTreeSet<_> = all.map(|it| it.limit(setting)).collect();
-        // Their defaults follow each machine's memory, and earlier releases do not have them.
+
+        // These defaults follow each machine's memory, and older nodes lack the two settings.
         let may_differ = matches!(setting, Setting::KeepMemory | Setting::CacheSize);
         if values.len() > 1 && !may_differ {
             let values: Vec<_> = values.iter().map(|it| setting_text(setting, *it)).collect();
@@ -196,6 +210,7 @@ pub fn warnings(details: &[Details]) -> Vec<Finding> {
     hidden_ports.chain(rejoins).chain(backup).chain(unprotected_ports(details)).collect()
 }
 
+/// Warns of a port that listens on loopback only because the node's host name resolves to that.
 fn loopback_name(node: &Details) -> Option<Finding> {
     let metrics = node.metrics.as_ref()?;
     let (port, flag_prefix) = [("raft", "--"), ("client", "--client-")]
@@ -235,18 +250,21 @@ fn recent_rejoin(node: &Details) -> Option<Finding> {
 
 /// Finds ports that the network reaches unprotected.
 fn unprotected_ports(details: &[Details]) -> Vec<Finding> {
-    let ports = details.iter().flat_map(|node| PORTS.map(|port| (node, port)));
-    let warning = |(node, (port, remedy)): (&Details, _)| {
-        let is_unprotected = of_port(node.metrics.as_ref()?, "kv_port_unprotected", port)? > 0.0;
-        is_unprotected.then(|| {
-            Finding::new(
-                Some(node.id),
-                format!("warning: the {port} port is open to anyone on the network"),
-                format!("unless the network is trusted, {remedy}"),
-            )
-        })
-    };
-    ports.filter_map(warning).collect()
+    let mut findings = Vec::new();
+    for node in details {
+        let Some(metrics) = &node.metrics else { continue };
+
+        for (port, remedy) in PORTS {
+            if of_port(metrics, "kv_port_unprotected", port) > Some(0.0) {
+                findings.push(Finding::new(
+                    Some(node.id),
+                    format!("warning: the {port} port is open to anyone on the network"),
+                    format!("unless the network is trusted, {remedy}"),
+                ));
+            }
+        }
+    }
+    findings
 }
 
 fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
@@ -256,9 +274,9 @@ fn of_port(metrics: &Metrics, name: &str, port: &str) -> Option<f64> {
 /// Looks for certificates that will soon, or at the next start, cut a node off.
 fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     for (port, _) in PORTS {
-        let expiry = of_port(metrics, "kv_tls_expiry_timestamp_seconds", port);
-        if let Some(days) =
-            expiry.and_then(|it| metrics.days_until(it)).filter(|it| *it < RENEWAL_DAYS)
+        if let Some(expiry) = of_port(metrics, "kv_tls_expiry_timestamp_seconds", port)
+            && let Some(days) = metrics.days_until(expiry)
+            && days < RENEWAL_DAYS
         {
             findings.push(Finding::new(
                 Some(id),
@@ -266,6 +284,7 @@ fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
                 "replace its files; the node reloads them without a restart",
             ));
         }
+
         if of_port(metrics, "kv_tls_files_invalid", port) > Some(0.0) {
             findings.push(Finding::new(
                 Some(id),
@@ -276,7 +295,7 @@ fn examine_certificates(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>)
     }
 }
 
-/// Looks for what a cluster that issues its own certificates cannot renew by itself.
+/// Looks for expiring user and CA certificates, which a secure cluster cannot renew by itself.
 fn examine_issued_certificates(details: &[Details], findings: &mut Vec<Finding>) {
     let kinds = [
         (
@@ -290,10 +309,12 @@ fn examine_issued_certificates(details: &[Details], findings: &mut Vec<Finding>)
             "run 'kv-cli cert rotate', and give every client new credentials",
         ),
     ];
+
     for ((name, warning_seconds), what, remedy) in kinds {
         let all = details.iter().filter_map(|it| it.metrics.as_ref());
         let days = all.filter_map(|it| it.days_until(it.number(name)?)).reduce(f64::min);
         let warning_days = Duration::from_secs(warning_seconds).as_secs_f64() / 86_400.0;
+
         if let Some(days) = days.filter(|days| *days < warning_days) {
             findings.push(Finding::new(None, format!("{what} {}", expires_in(days)), remedy));
         }
@@ -304,48 +325,52 @@ fn expires_in(days: f64) -> String {
     if days < 0.0 { "has expired".into() } else { format!("expires in {days:.1} days") }
 }
 
-fn examine_metrics(details: &Details, metrics: &Metrics, findings: &mut Vec<Finding>) {
-    let id = Some(details.id);
-    if let Some(offset) = details.clock
+fn examine_clock(node: &Details, findings: &mut Vec<Finding>) {
+    if let Some(offset) = node.clock
         && offset.difference > CLOCK_TOLERANCE
     {
         let seconds = offset.difference.as_secs();
         let direction = if offset.is_ahead { "ahead of" } else { "behind" };
         findings.push(Finding::new(
-            id,
+            Some(node.id),
             format!("the clock is {seconds}s {direction} this machine's"),
             "synchronize the clocks of all machines with NTP",
         ));
     }
+}
+
+fn examine_disk(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
     if let Some(sync) = metrics.quantile("kv_log_sync_seconds", 0.99)
         && sync > SLOW_SYNC.as_secs_f64()
     {
         findings.push(Finding::new(
-            id,
+            Some(id),
             format!("disk sync latency is high: p99 is up to {:.0} ms", sync * 1e3),
             "move the data directory to a faster disk: every write waits for a sync",
         ));
     }
-    let free = metrics.number("kv_disk_free_bytes");
-    let used = metrics.number("kv_store_size_bytes");
-    if let (Some(free), Some(used)) = (free, used)
+
+    if let Some(free) = metrics.number("kv_disk_free_bytes")
+        && let Some(used) = metrics.number("kv_store_size_bytes")
         && free < used
     {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a size")]
         let free = size_text(free as u64);
         findings.push(Finding::new(
-            id,
+            Some(id),
             format!("only {free} of disk space is free, less than the size of the store"),
             "free some space, or move the data directory to a larger disk",
         ));
     }
-    let (changes, days) =
-        (metrics.number("kv_raft_leader_changes_total"), metrics.days_since_start());
-    if let (Some(changes), Some(days)) = (changes, days)
+}
+
+fn examine_leader_changes(id: u64, metrics: &Metrics, findings: &mut Vec<Finding>) {
+    if let Some(changes) = metrics.number("kv_raft_leader_changes_total")
+        && let Some(days) = metrics.days_since_start()
         && changes > LEADER_CHANGES_PER_DAY * days.max(1.0)
     {
         findings.push(Finding::new(
-            id,
+            Some(id),
             format!("{changes} leader changes in {days:.1} days"),
             "the network or a disk is too slow for the election timeout: see 'Timing' in the \
              manual",
@@ -367,8 +392,10 @@ mod tests {
         let nodes = [Details { metrics: Some(Metrics::parse(page)), ..Details::default() }];
         let problems =
             |found: Vec<Finding>| found.into_iter().map(|it| it.problem).collect::<Vec<_>>();
+
         let open = "warning: the raft port is open to anyone on the network";
         assert_eq!(problems(warnings(&nodes)), [open]);
+
         let found = examine(&ClusterStatus { cluster_id: 1, nodes: Vec::new() }, &nodes);
         assert_eq!(problems(found), ["the certificate of the client port expires in 2.0 days"]);
     }
@@ -396,7 +423,9 @@ mod tests {
             metrics: Some(Metrics::default()),
         };
         let cluster = ClusterStatus { cluster_id: 1, nodes: Vec::new() };
+
         let found = examine(&cluster, &[node(1, 90_000, 1), node(2, 300_000, 9)]);
+
         let problems: Vec<_> = found.iter().map(|it| (it.node, it.problem.as_str())).collect();
         let clock = (Some(2), "the clock is 9s behind this machine's");
         assert_eq!(problems, [clock, (None, "the nodes disagree on --keep-time: 90s, 5m")]);

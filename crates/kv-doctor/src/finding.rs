@@ -7,9 +7,9 @@ use serde::Serialize;
 #[serde(rename_all = "snake_case")]
 pub enum State {
     Available,
-    /// It serves reads and writes, but not on every node, or with less redundancy.
+    /// Reads and writes succeed, but not on every node, or with less redundancy.
     Degraded,
-    /// It rejects at least the writes that add data.
+    /// At least the writes that add data are rejected.
     RejectsWrites,
     /// Requests may reach different clusters or leaders.
     Split,
@@ -19,7 +19,7 @@ pub enum State {
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// The node that has it. `None` for the whole cluster.
+    /// The affected node, or `None` for the whole cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
     /// One sentence with the value that is wrong.

@@ -20,8 +20,9 @@ pub struct Offset {
 }
 
 impl Metrics {
-    pub fn parse(answer: &str) -> Self {
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    /// Parses an HTTP response from `/metrics`. Its `Date` header is the node's clock.
+    pub fn parse(response: &str) -> Self {
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
         let date = head.lines().find_map(|line| {
             let (name, value) = line.split_once(": ")?;
             name.eq_ignore_ascii_case("date").then_some(value)
@@ -29,7 +30,7 @@ impl Metrics {
         Self::new(body, date.and_then(|date| httpdate::parse_http_date(date).ok()))
     }
 
-    /// Reads the text format, which a node has written at this time by its own clock.
+    /// Parses Prometheus's text format. `clock` is the node's time when it wrote the text.
     pub fn new(text: &str, clock: Option<SystemTime>) -> Self {
         let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
             let (name, value) = line.rsplit_once(' ')?;
@@ -43,19 +44,23 @@ impl Metrics {
         &self.samples
     }
 
-    /// Returns the value of a metric without labels.
+    /// Returns the value of a sample. `name` includes the labels, if there are any.
     pub fn number(&self, name: &str) -> Option<f64> {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
     }
 
     /// Returns the upper bound of a quantile of a histogram without other labels.
     pub fn quantile(&self, name: &str, quantile: f64) -> Option<f64> {
-        let all = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;
-        let begin = format!("{name}_bucket{{le=\"");
+        let total = self.number(&format!("{name}_count")).filter(|count| *count > 0.0)?;
+
+        let bucket_prefix = format!("{name}_bucket{{le=\"");
         let mut buckets = self.samples.iter().filter_map(|(name, count)| {
-            Some((name.strip_prefix(&begin)?.strip_suffix("\"}")?.parse::<f64>().ok()?, *count))
+            let bound = name.strip_prefix(&bucket_prefix)?.strip_suffix("\"}")?;
+            Some((bound.parse::<f64>().ok()?, *count))
         });
-        buckets.find(|(_, count)| *count >= all * quantile).map(|(bound, _)| bound)
+
+        // The buckets are cumulative, and in ascending order.
+        buckets.find(|(_, count)| *count >= total * quantile).map(|(bound, _)| bound)
     }
 
     /// Returns the difference between the clock of the node and this time.
@@ -67,7 +72,7 @@ impl Metrics {
         })
     }
 
-    /// Returns the days until this time in seconds since 1970, by the node's clock.
+    /// Returns the days until a Unix timestamp, by the node's clock.
     pub fn days_until(&self, seconds: f64) -> Option<f64> {
         let now = self.clock?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some((seconds - now.as_secs_f64()) / 86_400.0)
@@ -89,14 +94,14 @@ mod tests {
 
     use super::*;
 
-    const ANSWER: &str = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:01:40 GMT\r\n\r\n\
+    const RESPONSE: &str = "HTTP/1.0 200 OK\r\ndate: Thu, 01 Jan 1970 00:01:40 GMT\r\n\r\n\
         # TYPE sync histogram\n\
         sync_bucket{le=\"0.001\"} 90\nsync_bucket{le=\"0.1\"} 99\nsync_bucket{le=\"+Inf\"} 100\n\
         sync_sum 3.5\nsync_count 100\nprocess_start_time_seconds 10\n";
 
     #[test]
     fn numbers_and_quantiles_are_found() {
-        let metrics = Metrics::parse(ANSWER);
+        let metrics = Metrics::parse(RESPONSE);
         assert_eq!(metrics.number("sync_sum"), Some(3.5));
         assert_eq!(metrics.number("sync"), None);
         assert_eq!(metrics.quantile("sync", 0.5), Some(0.001));
@@ -107,11 +112,12 @@ mod tests {
 
     #[test]
     fn a_clock_is_compared_in_both_directions() {
-        let metrics = Metrics::parse(ANSWER);
+        let metrics = Metrics::parse(RESPONSE);
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let offset = |difference, is_ahead| {
             Some(Offset { difference: Duration::from_secs(difference), is_ahead })
         };
+
         assert_eq!(metrics.clock_offset(at(90)), offset(10, true));
         assert_eq!(metrics.clock_offset(at(107)), offset(7, false));
         assert_eq!(Metrics::parse("").clock_offset(at(0)), None);
@@ -125,8 +131,10 @@ mod tests {
             at in any::<Index>(),
             text in "[0-9é\n\" e-]{0,4}",
         ) {
-            let (mut response, at) = (ANSWER.to_owned(), at.index(ANSWER.len()));
+            let mut response = RESPONSE.to_owned();
+            let at = at.index(RESPONSE.len());
             response.replace_range(at..=at, &text);
+
             let metrics = Metrics::parse(&response);
             metrics.quantile("sync", 0.99);
             metrics.clock_offset(SystemTime::UNIX_EPOCH);

@@ -17,7 +17,7 @@ const STALL_PAUSE: Duration = Duration::from_millis(500);
 pub struct Details {
     pub id: u64,
     pub metrics: Option<Metrics>,
-    /// How its clock differed from that of this machine when the metrics arrived.
+    /// How the node's clock differed from this machine's when the metrics arrived.
     pub clock: Option<Offset>,
     /// The settings in force. Only a node with a leader reports them.
     pub settings: Option<ClusterSettings>,
@@ -31,7 +31,7 @@ pub struct Observation {
     pub details: Vec<Details>,
     /// The nodes that respond here, but whose Raft messages a demo drops.
     pub cut_off: Vec<u64>,
-    /// The learners according to any node. One that is down cannot say so itself.
+    /// The learners according to any node, because a learner that is down cannot report its role.
     pub learners: Vec<u64>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
@@ -102,8 +102,8 @@ impl Observation {
         self.latest_leader().filter(|leader| self.has_read || self.has_followers(*leader))
     }
 
-    /// Returns true if the settings would explain an alarm. They cost a round of heartbeats, so a
-    /// verdict does without them otherwise.
+    /// Returns true if the settings would explain an alarm. Reading them costs a round of
+    /// heartbeats, so a verdict does without them otherwise.
     pub fn needs_settings(&self) -> bool {
         self.leader().is_some() && self.survey.reference().is_some_and(|it| !it.alarms.is_empty())
     }
@@ -118,6 +118,7 @@ impl Observation {
         self.connected().filter(|node| !self.is_learner(node.member.id))
     }
 
+    /// Returns the nodes that have responded.
     pub(crate) fn up(&self) -> impl Iterator<Item = &NodeStatus> {
         self.cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok())
     }
@@ -152,9 +153,12 @@ impl Observation {
     /// Returns true if the leader itself and enough voters for a quorum agree that it leads.
     fn has_followers(&self, leader: Leader) -> bool {
         let agrees = |node: &&NodeStatus| leader_of(node) == Some(leader);
-        let counts = |node: &&NodeStatus| self.awaited_by(node.member.id).next().is_none();
-        self.connected().filter(agrees).any(|node| node.role == Role::Leader)
-            && self.voters().filter(agrees).filter(counts).count() >= self.majority()
+        let counts_for_quorum =
+            |node: &&NodeStatus| self.awaited_by(node.member.id).next().is_none();
+
+        let claims_to_lead = self.connected().filter(agrees).any(|node| node.role == Role::Leader);
+        let supporters = self.voters().filter(agrees).filter(counts_for_quorum);
+        claims_to_lead && supporters.count() >= self.majority()
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Endpoint {
     pub address: String,
     pub cluster_id: u64,
     pub status: NodeStatus,
-    /// `None` for a node of an earlier release.
+    /// `None` if the node's release lacks the health request.
     pub health: Option<Health>,
 }
 
@@ -43,7 +43,7 @@ pub struct Survey {
     /// The id of the cluster that the status shows.
     pub cluster_id: u64,
     pub endpoints: Vec<Endpoint>,
-    /// The addresses of those that have not started, each with what it waits for.
+    /// The addresses of the nodes that have not started, each with the reason why it waits.
     pub waiting: Vec<(String, String)>,
 }
 
@@ -68,6 +68,7 @@ impl Survey {
     pub(crate) fn findings(&self, cluster: &ClusterStatus) -> Vec<Finding> {
         let of_cluster = [self.two_clusters(), self.two_leaders(), self.import()];
         let mut findings: Vec<_> = of_cluster.into_iter().flatten().collect();
+
         // Two addresses may lead to one node.
         let nodes: BTreeMap<_, _> =
             self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?))).collect();
@@ -81,6 +82,7 @@ impl Survey {
                 ));
             }
         }
+
         for (address, reason) in &self.waiting {
             // A member that was also reached under another name has been reported.
             if cluster.nodes.iter().all(|row| row.waiting_reason() != Some(reason)) {
@@ -88,6 +90,7 @@ impl Survey {
                 findings.push(Finding::new(None, problem, WAITING_REMEDY));
             }
         }
+
         findings.extend(self.held_back_level());
         findings
     }
@@ -98,14 +101,18 @@ impl Survey {
             let timeline = endpoint.health.as_ref().and_then(|health| health.timeline);
             clusters.entry((endpoint.cluster_id, timeline)).or_default().push(endpoint.name());
         }
-        // A node without a timeline may only be behind.
-        let named: BTreeSet<_> = clusters.keys().filter_map(|(id, it)| it.map(|_| *id)).collect();
-        clusters.retain(|(id, timeline), _| timeline.is_some() || !named.contains(id));
+
+        // A node without a timeline may only be behind the others with its cluster id.
+        let with_timeline: BTreeSet<_> =
+            clusters.keys().filter(|(_, timeline)| timeline.is_some()).map(|(id, _)| *id).collect();
+        clusters.retain(|(id, timeline), _| timeline.is_some() || !with_timeline.contains(id));
+
         let described = clusters.iter().map(|((id, timeline), nodes)| {
             let timeline = timeline.map(|it| format!(", timeline {it:016x}")).unwrap_or_default();
             format!("{} (cluster {id:016x}{timeline})", nodes.join(", "))
         });
         let described = described.collect::<Vec<_>>().join(" and ");
+
         (clusters.len() > 1).then(|| {
             Finding::new(
                 None,
@@ -118,15 +125,18 @@ impl Survey {
     }
 
     fn two_leaders(&self) -> Option<Finding> {
-        // A follower may name a leader that is not among the endpoints. In another term, that is
-        // only out of date.
         let leading = self.own().filter(|it| it.status.role == Role::Leader);
         let mut leaders: BTreeSet<_> = leading.map(|it| (it.id(), it.status.term)).collect();
+
+        // A follower may name a leader that is not among the endpoints. That is a conflict only in
+        // a term in which an endpoint leads. Otherwise one of the reports is out of date.
         let terms: BTreeSet<_> = leaders.iter().map(|(_, term)| *term).collect();
         let named = self.own().filter_map(|it| Some((it.status.leader?, it.status.term)));
         leaders.extend(named.filter(|(_, term)| terms.contains(term)));
+
         let described = leaders.iter().map(|(id, term)| format!("node {id} in term {term}"));
         let described = described.collect::<Vec<_>>().join(" and ");
+
         (leaders.len() > 1).then(|| {
             Finding::new(
                 None,
@@ -150,13 +160,17 @@ impl Survey {
         })
     }
 
+    /// Reports the members that keep the feature level below what another member supports.
     fn held_back_level(&self) -> Option<Finding> {
         let reference = self.reference()?;
         let level = reference.feature_level;
-        let supported = || self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?)));
+
+        // A node's own report overrides what the reference node knows about it.
+        let reports = self.own().filter_map(|it| Some((it.id(), it.health.as_ref()?)));
         let mut members = reference.member_levels.clone();
-        members.extend(supported().map(|(id, health)| (id, Some(health.supported_level))));
+        members.extend(reports.map(|(id, health)| (id, Some(health.supported_level))));
         let highest = members.values().flatten().copied().max().filter(|it| *it > level)?;
+
         let holders = members.iter().filter_map(|(id, supported)| match supported {
             None => Some(format!("node {id} has not connected")),
             Some(supported) if *supported <= level => {
@@ -165,7 +179,8 @@ impl Survey {
             Some(_) => None,
         });
         let holders = holders.collect::<Vec<_>>().join(", ");
-        // Without one, the leader is about to raise the level.
+
+        // If no member holds the level back, the leader is about to raise it.
         (!holders.is_empty()).then(|| {
             Finding::new(
                 None,

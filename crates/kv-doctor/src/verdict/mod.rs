@@ -3,7 +3,7 @@
 //! `kv-cli status`, `doctor` and the console all show this verdict, and have no rules of their own.
 //!
 //! 1. Every state but [`Available`](State::Available) has a finding, with a reason and a remedy.
-//! 2. It needs nothing that only root may ask for.
+//! 2. The verdict needs no request that is restricted to root.
 //!
 //! It does not cover risks for the future, which are in `checks`, or the limits that reject a
 //! single request, such as its size or `max-leases`.
@@ -22,8 +22,8 @@ use crate::units::size_text;
 /// A node that is this many entries behind does not keep up.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 
-/// The `NOSPACE` alarm clears itself below this part of its limit.
-const CLEARING_PART: f64 = 0.95;
+/// The `NOSPACE` alarm clears itself below this fraction of its limit.
+const CLEARING_FRACTION: f64 = 0.95;
 
 const LINK_REMEDY: &str = "check the Raft addresses, firewalls and peer certificates; the logs of \
                            the nodes have the reason";
@@ -44,12 +44,20 @@ pub struct Verdict {
 impl Verdict {
     pub fn of(seen: &Observation) -> Self {
         let leader = seen.leader();
-        let mut findings = Vec::from_iter(leader.is_none().then(|| no_quorum(seen)));
+
+        let mut findings = Vec::new();
+        if leader.is_none() {
+            findings.push(no_quorum(seen));
+        }
         findings.extend(seen.survey.findings(&seen.cluster));
         findings.extend(full_disks(seen, leader));
-        findings.extend(leader.filter(|_| seen.has_stalled()).map(|_| stalled_disks()));
+        if leader.is_some() && seen.has_stalled() {
+            findings.push(stalled_disks());
+        }
+
         let alarms = seen.survey.reference().into_iter().flat_map(|it| &it.alarms);
-        findings.extend(alarms.map(|alarm| raised(*alarm, seen, leader)));
+        findings.extend(alarms.map(|alarm| raised_alarm(*alarm, seen, leader)));
+
         for row in &seen.cluster.nodes {
             match &row.status {
                 Ok(node) => {
@@ -57,9 +65,10 @@ impl Verdict {
                     examine_node(node, seen, &mut findings);
                     examine_links(node, seen, leader, &mut findings);
                 }
-                Err(reason) => findings.push(silence(row, reason)),
+                Err(reason) => findings.push(unresponsive_node(row, reason)),
             }
         }
+
         findings.sort_by_key(|it| std::cmp::Reverse(it.effect));
         let state = findings.first().map_or(State::Available, |worst| worst.effect);
         Self { state, leader, findings }
@@ -67,7 +76,8 @@ impl Verdict {
 }
 
 fn no_quorum(seen: &Observation) -> Finding {
-    let (up, needed) = (seen.voters().count(), seen.majority());
+    let up = seen.voters().count();
+    let needed = seen.majority();
     let remedy = if up < needed {
         format!(
             "start or reconnect the other nodes: a quorum needs {needed} voters; they may be \
@@ -78,6 +88,7 @@ fn no_quorum(seen: &Observation) -> Finding {
         "wait for the election; if no node wins it, check that the nodes can reach each other"
             .into()
     };
+
     let problem = "reads and writes are unavailable because there is no leader with a quorum";
     Finding::new(None, problem, remedy).causing(State::Unavailable)
 }
@@ -87,8 +98,9 @@ fn full_disks(seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
     let (full, others): (Vec<_>, Vec<_>) =
         seen.voters().partition(|node| node.disk == DiskState::Full);
     let lacks_majority = !full.is_empty() && others.len() < seen.majority();
-    let has_leader = full.iter().any(|node| leader.is_some_and(|it| it.id == node.member.id));
-    (lacks_majority || has_leader).then(|| {
+    let is_leader_full = full.iter().any(|node| leader.is_some_and(|it| it.id == node.member.id));
+
+    (lacks_majority || is_leader_full).then(|| {
         Finding::new(
             None,
             "writes fail because the leader or a majority of nodes is out of disk space",
@@ -107,7 +119,7 @@ fn stalled_disks() -> Finding {
     .causing(State::RejectsWrites)
 }
 
-fn raised(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
+fn raised_alarm(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
     let (cause, remedy) = match alarm {
         Alarm::NoSpace => lack_of_space(seen, leader),
         _ => (
@@ -116,6 +128,7 @@ fn raised(alarm: Alarm, seen: &Observation, leader: Option<Leader>) -> Finding {
              'etcdctl alarm disarm'",
         ),
     };
+
     let problem = format!("the alarm {} rejects writes that add data{cause}", alarm.name());
     Finding::new(None, problem, remedy).causing(State::RejectsWrites)
 }
@@ -131,12 +144,15 @@ fn smallest_voter(seen: &Observation, leader: Option<Leader>) -> Option<u64> {
 #[expect(clippy::cast_precision_loss, reason = "a rough comparison")]
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "they are sizes")]
 fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, &'static str) {
-    let exceeds = |(used, limit): &(u64, u64)| *used as f64 > CLEARING_PART * *limit as f64;
+    let exceeds = |(used, limit): &(u64, u64)| *used as f64 > CLEARING_FRACTION * *limit as f64;
+
     let bytes = |name| Some(seen.metric(leader?.id, name)? as u64);
     let memory = bytes("kv_store_memory_bytes").zip(bytes("kv_store_memory_limit_bytes"));
+
     let settings = seen.details.iter().find_map(|it| it.settings.as_ref());
     let size = seen.survey.reference().map(|it| it.size_in_use);
     let quota = size.zip(settings.map(|it| it.limit(Setting::Quota)));
+
     let texts = |(used, limit)| (size_text(used), size_text(limit));
     if let Some((used, limit)) = quota.filter(exceeds).map(texts) {
         (
@@ -165,11 +181,12 @@ fn lack_of_space(seen: &Observation, leader: Option<Leader>) -> (String, &'stati
     }
 }
 
-fn silence(row: &NodeRow, reason: &str) -> Finding {
+fn unresponsive_node(row: &NodeRow, reason: &str) -> Finding {
     let id = Some(row.member.id);
     if let Some(reason) = row.waiting_reason() {
         return Finding::new(id, format!("waiting: {reason}"), WAITING_REMEDY);
     }
+
     let address = row.member.client_address.as_deref().unwrap_or(&row.member.raft_address);
     let mut remedy = format!("check that kv-server is running at {address}, and read its log");
 
@@ -180,13 +197,15 @@ fn silence(row: &NodeRow, reason: &str) -> Finding {
     Finding::new(id, format!("unreachable: {reason}"), remedy)
 }
 
+/// Reports a node whose database differs from others, unless the node belongs to the majority.
 fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Option<Finding> {
     let is_outvoted = |id: &u64| {
         let row = seen.cluster.nodes.iter().find(|row| row.member.id == *id);
-        // Only root gets the digests, but anyone the metrics.
+        // Only root can compare digests, so the metric is the evidence for other users.
         row.and_then(|row| row.difference.as_ref()).is_some_and(|it| it.is_outvoted)
             || seen.metric(*id, "kv_state_corrupt") > Some(0.0)
     };
+
     let id = row.member.id;
     let problem = match &row.difference {
         // This node is one of the majority.
@@ -196,17 +215,20 @@ fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Opti
         Some(difference) => {
             let others: Vec<_> = difference.others.iter().map(u64::to_string).collect();
             let nodes = if others.len() == 1 { "node" } else { "nodes" };
-            let (others, index) = (others.join(", "), difference.index);
+            let others = others.join(", ");
+            let index = difference.index;
             format!("the state differs from that of {nodes} {others} at index {index}")
         }
         None if is_outvoted(&id) => "the state differs from that of the majority".into(),
         None => return None,
     };
+
     if !is_outvoted(&id) {
         let remedy =
             "no majority decides which is correct: save a snapshot of each and compare them";
         return Some(Finding::new(Some(id), problem, remedy));
     }
+
     // Every write goes through the leader, until it has transferred its leadership.
     let leads = leader.is_some_and(|it| it.id == id);
     let finding = Finding::new(
@@ -220,6 +242,7 @@ fn divergence(row: &NodeRow, seen: &Observation, leader: Option<Leader>) -> Opti
 fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Finding>) {
     let id = node.member.id;
     let mut report = |problem: &str, remedy| findings.push(Finding::new(Some(id), problem, remedy));
+
     match node.disk {
         DiskState::Fine => {}
         DiskState::Slow => report(
@@ -231,6 +254,7 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
             "delete keys and compact, or free some disk space; the node resumes automatically",
         ),
     }
+
     let committed = seen.up().map(|node| node.commit_index).max().unwrap_or_default();
     let lag = committed.saturating_sub(node.applied_index);
     if lag > MAX_LAG_ENTRIES && node.sending.is_empty() {
@@ -239,8 +263,10 @@ fn examine_node(node: &NodeStatus, seen: &Observation, findings: &mut Vec<Findin
             "check whether its disk or CPU is slower than those of the other nodes",
         );
     }
-    let open = |kind| seen.metric(id, &format!("kv_client_connections{{protocol=\"{kind}\"}}"));
-    let open: f64 = ["native", "http"].into_iter().filter_map(open).sum();
+
+    let connections =
+        |protocol| seen.metric(id, &format!("kv_client_connections{{protocol=\"{protocol}\"}}"));
+    let open: f64 = ["native", "http"].into_iter().filter_map(connections).sum();
     if let Some(limit) = seen.metric(id, "kv_client_connections_limit").filter(|it| open >= *it) {
         report(
             &format!("it refuses new clients, because all {limit} connections are in use"),
@@ -261,10 +287,11 @@ fn examine_links(
         let problem = "the demo has cut it off from the others";
         findings.push(Finding::new(Some(id), problem, "press Heal, or type 'demo heal'"));
     } else if leader.is_some() && node.leader.is_none() {
-        // Without a quorum that is true of every node, and has been said.
+        // Without a quorum no node has a leader, which `no_quorum` reports once.
         let problem = "it has no leader, unlike the others";
         findings.push(Finding::new(Some(id), problem, LEADERLESS_REMEDY));
     }
+
     findings.extend(seen.awaited_by(id).map(|peer| {
         Finding::new(
             Some(id),
@@ -278,6 +305,7 @@ fn examine_links(
             ),
         )
     }));
+
     let connected = |peer| seen.metric(id, &format!("kv_peer_connected{{peer=\"{peer}\"}}"));
     // A peer that is down has its own finding.
     let lost = seen.up().map(|peer| peer.member.id).filter(|peer| connected(*peer) == Some(0.0));

@@ -36,6 +36,7 @@ impl Cluster {
                 disk: DiskState::Fine,
                 sending: Vec::new(),
             };
+
             let mut health = Health::default();
             health.timeline = Some(10);
             health.feature_level = 4;
@@ -44,11 +45,19 @@ impl Cluster {
                 (1..=size).filter(|it| *it != id).map(|it| (it, Some(4))).collect();
             health.has_complete_state = true;
             health.size_in_use = 100 << 10;
+
             Endpoint { address: format!("host:{id}"), cluster_id: 7, status, health: Some(health) }
         };
+
         let nodes = (1..=size).map(endpoint).collect();
-        let (details, difference, cut_off) = Default::default();
-        Self { nodes, size, details, difference, cut_off, serves_reads: false }
+        Self {
+            nodes,
+            size,
+            details: Vec::new(),
+            difference: None,
+            cut_off: Vec::new(),
+            serves_reads: false,
+        }
     }
 
     fn status(&mut self, id: usize) -> &mut NodeStatus {
@@ -79,8 +88,10 @@ impl Cluster {
                 .ok_or_else(|| "connection refused".into()),
             difference: self.difference.clone().filter(|it| it.0 == id).map(|it| it.1),
         };
+
         let cluster = ClusterStatus { cluster_id: 7, nodes: (1..=self.size).map(row).collect() };
         let survey = Survey { cluster_id: 7, endpoints: self.nodes, ..Survey::default() };
+
         let mut seen = Observation::new(cluster, survey, self.details);
         seen.cut_off = self.cut_off;
         seen.has_read = seen.needs_read() && self.serves_reads;
@@ -93,8 +104,10 @@ impl Cluster {
 fn expect(state: State, text: &str, change: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::healthy(3);
     change(&mut cluster);
+
     let seen = cluster.observe();
     let verdict = Verdict::of(&seen);
+
     let worst = verdict.findings.first().map(|it| format!("{}; {}", it.problem, it.remedy));
     assert_eq!(verdict.state, state, "{verdict:?}");
     assert!(worst.unwrap_or_default().contains(text), "{verdict:?}");
@@ -137,9 +150,9 @@ fn trouble_on_a_minority_only_degrades() {
 fn a_leader_without_a_quorum_is_no_leader() {
     let unavailable = |text, change: fn(&mut Cluster)| expect(State::Unavailable, text, change);
     unavailable("a quorum needs 2 voters", |it| it.nodes.truncate(1));
-    // Its followers respond here, but have given it up.
+    // The followers respond here, but have lost their leader.
     unavailable("wait for the election", |it| (2..=3).for_each(|id| it.follow(id, None, 2)));
-    // Its followers have not noticed yet.
+    // The followers have not noticed yet that their leader is down.
     unavailable("wait for the election", |it| drop(it.nodes.remove(0)));
     unavailable("wait for the election", |it| it.cut_off = vec![1]);
     unavailable("no leader with a quorum", |it| {
@@ -235,6 +248,7 @@ fn learners_that_are_down_are_not_missed() {
     cluster.status(3).disk = DiskState::Full;
     let mut seen = cluster.observe();
     seen.learners = vec![4, 5];
+
     assert_eq!(Verdict::of(&seen).state, State::Degraded);
 }
 
@@ -248,6 +262,7 @@ fn an_alarm_is_explained_by_its_cause() {
             it.details[0].settings = Some([(Setting::Quota, quota_bytes)].into_iter().collect());
         });
     };
+
     no_space("takes 100.0 KiB, and its quota is 64.0 KiB", 64 << 10, 10);
     no_space("take 2.0 KiB of memory, and the smallest voter allows 1.0 KiB", 1 << 30, 2048);
     no_space("within its quota and its memory limit; run 'etcdctl alarm disarm'", 1 << 30, 10);
@@ -260,6 +275,7 @@ fn an_alarm_is_explained_by_its_cause() {
 fn a_divergence_is_found_without_roots_digests_and_stops_writes_on_the_leader() {
     let difference = |is_outvoted| Difference { index: 64, others: vec![1, 2], is_outvoted };
     let text = "nodes 1, 2 at index 64, so it has stopped serving";
+
     expect(State::Degraded, text, |it| it.difference = Some((3, difference(true))));
     expect(State::Degraded, "compare them", |it| it.difference = Some((3, difference(false))));
     expect(State::Degraded, "--rejoin", |it| it.metrics(3, "kv_state_corrupt 1"));
