@@ -7,12 +7,13 @@ use serde::Deserialize;
 
 use crate::report::{Counts, Report, Row, significant};
 
-/// A prefix ends in one of the first slashes of a key.
+/// The maximum number of slash-separated levels of a key that are ranked as prefixes.
 const MAX_DEPTH: usize = 8;
 
-/// A prefix is left out if a longer one has this part of its activity, and so says more.
+/// A prefix is omitted if a longer, more informative one has this share of its activity.
 const DOMINANT_SHARE: f64 = 0.9;
 
+/// The count by which a ranking is sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Order {
@@ -30,7 +31,7 @@ pub struct Ranking {
     pub is_estimate: bool,
     pub total: Counts,
     pub clients: Vec<ClientRank>,
-    /// Each includes the longer ones.
+    /// The counts of a prefix include those of the longer prefixes within it.
     pub prefixes: Vec<KeysRank>,
     pub keys: Vec<KeysRank>,
 }
@@ -41,7 +42,7 @@ pub struct ClientRank {
     pub user: Option<String>,
     /// `None` for the clients that the viewer may not see.
     pub host: Option<IpAddr>,
-    /// The port of the busiest connection. On the host, it leads to the process.
+    /// The source port of the busiest connection, which identifies the process on the host.
     pub port: Option<u16>,
     pub counts: Counts,
 }
@@ -53,8 +54,10 @@ pub struct KeysRank {
 }
 
 impl Order {
-    /// Of many equally busy keys, a sample hits a few by chance, and inflates their counts. They
-    /// must not look like the busiest.
+    /// Returns the score of a key or prefix, or zero if the count is within its sampling error.
+    ///
+    /// Of many equally busy keys, a sample hits a few by chance, and inflates their counts. Those
+    /// keys must not look like the busiest.
     fn of_keys(self, counts: &Counts) -> f64 {
         match self {
             Self::Requests => significant(counts.requests(), counts.variances.requests),
@@ -65,7 +68,7 @@ impl Order {
         }
     }
 
-    /// Changes have no client, so its writes stand in for them.
+    /// Returns the score of a client. Changes are recorded without a client, so writes stand in.
     fn of_client(self, counts: &Counts) -> f64 {
         if matches!(self, Self::Changes | Self::Growth) {
             counts.writes
@@ -80,20 +83,26 @@ impl Ranking {
     /// for each node, the leader's first.
     pub fn new(reports: &[Report], prefix: &[u8], order: Order, limit: usize) -> Self {
         let millis = reports.iter().map(|it| it.millis).max().unwrap_or_default();
-        // Every node applies every change, so they are taken from one. A follower may have caught
-        // up on older ones, but is better than a leader that has just started.
-        let witness = reports.iter().position(|it| it.millis >= millis - millis / 5);
-        let rows = reports.iter().enumerate().flat_map(|(at, report)| {
-            report.rows.iter().filter(move |row| row.client.is_some() || Some(at) == witness)
+
+        // Every node applies every change, so only one report's changes count. The leader is
+        // preferred, because a follower may have been catching up on older changes. But the report
+        // must cover most of the time, which that of a freshly started leader does not.
+        let source_of_changes = reports.iter().position(|it| it.millis >= millis - millis / 5);
+        let rows = reports.iter().enumerate().flat_map(|(index, report)| {
+            let includes_changes = Some(index) == source_of_changes;
+            report.rows.iter().filter(move |row| row.client.is_some() || includes_changes)
         });
+
         let is_within = |row: &&Row| {
             prefix.is_empty() || row.keys.as_ref().is_some_and(|it| it.start.starts_with(prefix))
         };
         let rows: Vec<_> = rows.filter(is_within).collect();
+
         let mut total = Counts::default();
         for row in &rows {
             total.add(&row.counts);
         }
+
         let of_keys = |it: &KeysRank| order.of_keys(&it.counts);
         Self {
             millis,
@@ -111,6 +120,7 @@ impl Ranking {
     }
 }
 
+/// Returns up to `limit` items with a positive score, the highest first.
 fn best<T>(mut all: Vec<T>, score: impl Fn(&T) -> f64, limit: usize) -> Vec<T> {
     all.retain(|it| score(it) > 0.0);
     all.sort_by(|left, right| score(right).total_cmp(&score(left)));
@@ -120,17 +130,23 @@ fn best<T>(mut all: Vec<T>, score: impl Fn(&T) -> f64, limit: usize) -> Vec<T> {
 
 fn clients(rows: &[&Row], order: Order) -> Vec<ClientRank> {
     let mut hosts = BTreeMap::<_, BTreeMap<_, Counts>>::new();
-    for (client, counts) in rows.iter().filter_map(|it| Some((it.client.as_ref()?, it.counts))) {
+    for row in rows {
+        let Some(client) = &row.client else { continue };
         let (host, port) = client.address.map(|it| (it.ip(), it.port())).unzip();
-        hosts.entry((&client.user, host)).or_default().entry(port).or_default().add(&counts);
+        let ports = hosts.entry((&client.user, host)).or_default();
+        ports.entry(port).or_default().add(&row.counts);
     }
+
     let ranks = hosts.into_iter().map(|((user, host), ports)| {
         let mut counts = Counts::default();
         for of_port in ports.values() {
             counts.add(of_port);
         }
-        let busiest = best(ports.into_iter().collect(), |it| order.of_client(&it.1), 1).pop();
-        ClientRank { user: user.clone(), host, port: busiest.and_then(|it| it.0), counts }
+
+        let busiest =
+            best(ports.into_iter().collect(), |(_, counts)| order.of_client(counts), 1).pop();
+        let port = busiest.and_then(|(port, _)| port);
+        ClientRank { user: user.clone(), host, port, counts }
     });
     ranks.collect()
 }
@@ -142,27 +158,33 @@ fn keys(rows: &[&Row]) -> Vec<KeysRank> {
             all.entry(&keys.start).or_default().add(&row.counts);
         }
     }
+
     all.into_iter().map(|(key, counts)| KeysRank { key: key.clone(), counts }).collect()
 }
 
 fn prefixes(rows: &[&Row], within: &[u8], order: Order) -> Vec<KeysRank> {
     let mut all = BTreeMap::<_, Counts>::new();
-    for (keys, counts) in rows.iter().filter_map(|it| Some((it.keys.as_ref()?, it.counts))) {
+    for row in rows {
+        let Some(keys) = &row.keys else { continue };
+
         // The empty prefix is a row only for what concerns every key, such as a watch of them all.
         let everything = keys.start.is_empty().then_some(&[][..]);
         for prefix in levels(&keys.start, within).chain(everything) {
-            all.entry(prefix).or_default().add(&counts);
+            all.entry(prefix).or_default().add(&row.counts);
         }
     }
+
+    // Omit each parent whose activity is nearly all in one child.
     let mut ranks = all.clone();
     for (prefix, counts) in &all {
         let parent = levels(prefix, within).filter(|it| it.len() < prefix.len()).last();
-        let is_dominated =
-            |it: &&[u8]| order.of_keys(counts) >= DOMINANT_SHARE * order.of_keys(&all[it]);
-        if let Some(parent) = parent.filter(is_dominated) {
+        if let Some(parent) = parent
+            && order.of_keys(counts) >= DOMINANT_SHARE * order.of_keys(&all[parent])
+        {
             ranks.remove(parent);
         }
     }
+
     ranks.into_iter().map(|(key, counts)| KeysRank { key: key.to_vec(), counts }).collect()
 }
 
@@ -202,18 +224,18 @@ mod tests {
         let second =
             [reads("10.0.0.1:2", "/r/maps/ns/hot", 40.0), reads("10.0.0.2:1", "/r/pods/b/p", 10.0)];
         let reports = [report(10_000, &first), report(10_000, &second)];
+
         let ranking = Ranking::new(&reports, b"", Order::Requests, 4);
         assert_eq!(names(&ranking.prefixes), ["/r/", "/r/maps/ns/", "/r/pods/", "/r/pods/a/"]);
         assert_eq!(names(&ranking.keys)[0], "/r/maps/ns/hot");
+
         let busiest = &ranking.clients[0];
         assert_eq!((busiest.host, busiest.port), ("10.0.0.1".parse().ok(), Some(2)));
         assert!((ranking.per_second(busiest.counts.reads) - 7.0).abs() < 1e-9);
 
         let pods = Ranking::new(&reports, b"/r/pods/", Order::Requests, 4);
-        assert_eq!(
-            (pods.clients.len(), names(&pods.keys)),
-            (1, vec!["/r/pods/a/p", "/r/pods/b/p"])
-        );
+        assert_eq!(pods.clients.len(), 1);
+        assert_eq!(names(&pods.keys), ["/r/pods/a/p", "/r/pods/b/p"]);
     }
 
     #[test]
@@ -223,12 +245,12 @@ mod tests {
             let key = if at % 10 == 0 { "a/hot".into() } else { format!("b/{at}") };
             sampler.offer(at, 0, || Some(reads("10.0.0.1:1", &key, 1.0)));
         }
+
         let second = std::time::Duration::from_secs(1);
         let ranking = Ranking::new(&[sampler.report(second, second)], b"", Order::Requests, 4);
-        assert_eq!(
-            (names(&ranking.keys), names(&ranking.prefixes)),
-            (vec!["a/hot"], vec!["b/", "a/"])
-        );
+
+        assert_eq!(names(&ranking.keys), ["a/hot"]);
+        assert_eq!(names(&ranking.prefixes), ["b/", "a/"]);
     }
 
     #[test]
@@ -240,6 +262,7 @@ mod tests {
         };
         let reports = [(5000, 5.0), (60_000, 60.0), (58_000, 58.0)];
         let reports = reports.map(|(millis, count)| report(millis, &[changes(count)]));
+
         assert!((Ranking::new(&reports, b"", Order::Changes, 1).total.changes - 60.0).abs() < 1e-9);
     }
 }

@@ -11,7 +11,7 @@ const MAX_KEY_BYTES: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The time that it covers.
+    /// The time that the report covers.
     pub millis: u64,
     /// Whether some counts are extrapolated from a sample.
     pub is_estimate: bool,
@@ -28,7 +28,7 @@ pub struct Row {
     pub counts: Counts,
 }
 
-/// The default stands for the clients that a user may not see.
+/// The sender of requests. The default value stands for the clients that a user may not see.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Client {
     pub user: Option<String>,
@@ -43,6 +43,7 @@ pub struct Keys {
     pub is_prefix: bool,
 }
 
+/// Amounts of activity. They are fractional because they may be extrapolated from a sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
@@ -50,10 +51,10 @@ pub struct Counts {
     pub reads: f64,
     #[serde(skip_serializing_if = "is_default")]
     pub writes: f64,
-    /// Of writes, responses and watch events.
+    /// The size of writes, responses and watch events.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: f64,
-    /// Those that are open now.
+    /// The watches that are open now.
     #[serde(skip_serializing_if = "is_default")]
     pub watches: f64,
     /// The keys that were put or deleted.
@@ -75,8 +76,8 @@ pub struct Variances {
     pub(crate) changes: f64,
 }
 
-/// A sum of positive and negative parts. They may cancel each other while their sampling errors do
-/// not, so it comes with its variance.
+/// A sum of positive and negative parts, with its variance: the parts may cancel each other, but
+/// their sampling errors do not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Growth {
     sum: f64,
@@ -90,43 +91,44 @@ impl Report {
         for Row { client, keys, counts } in self.rows.drain(..) {
             merged.entry((client, keys)).or_default().add(&counts);
         }
-        self.rows.extend(merged.into_iter().map(|((client, keys), counts)| Row {
-            client,
-            keys,
-            counts,
-        }));
+
+        let rows = merged.into_iter().map(|((client, keys), counts)| Row { client, keys, counts });
+        self.rows.extend(rows);
     }
 
-    /// Leaves what a user without the role `root` may see: its own traffic, and that of unnamed
-    /// others on the keys that it may read. `may_read` takes a key and a range end.
+    /// Keeps what a user without the role `root` may see: their own traffic, and the anonymised
+    /// traffic of others on keys that they may read. `may_read` takes a key and a range end.
     pub fn restrict(&mut self, user: Option<&str>, may_read: impl Fn(&[u8], &[u8]) -> bool) {
         let is_readable = |keys: &Keys| {
             let range =
                 if keys.is_prefix { Range::prefix(&keys.start) } else { Range::key(&*keys.start) };
             may_read(&range.key, &range.range_end)
         };
+
         self.rows.retain_mut(|row| {
             let is_own =
                 user.is_some() && row.client.as_ref().and_then(|it| it.user.as_deref()) == user;
+
             row.keys.take_if(|keys| !is_readable(keys));
-            if let Some(client) = row.client.as_mut().filter(|_| !is_own) {
+            if !is_own && let Some(client) = &mut row.client {
                 *client = Client::default();
             }
             is_own || row.keys.is_some()
         });
-        // Otherwise the rows would still tell the others apart.
+
+        // Separate rows would still distinguish the anonymised clients.
         self.merge_rows();
     }
 }
 
 impl Keys {
     pub fn key(key: &[u8]) -> Self {
-        Self::new(key, false)
+        let kept = key.get(..MAX_KEY_BYTES).unwrap_or(key);
+        Self { start: kept.to_vec(), is_prefix: kept.len() < key.len() }
     }
 
-    fn new(start: &[u8], is_prefix: bool) -> Self {
-        let kept = start.get(..MAX_KEY_BYTES).unwrap_or(start);
-        Self { start: kept.to_vec(), is_prefix: is_prefix || kept.len() < start.len() }
+    fn prefix(prefix: &[u8]) -> Self {
+        Self { is_prefix: true, ..Self::key(prefix) }
     }
 
     /// Returns the key, or the longest prefix of all keys, that a key and a range end select.
@@ -134,15 +136,16 @@ impl Keys {
         let end = match Span::parse(key, range_end) {
             Ok(Span::One(key)) => return Self::key(key),
             Ok(Span::Between(_, end)) => end,
-            Ok(Span::From(_)) | Err(_) => return Self::new(b"", true),
+            Ok(Span::From(_)) | Err(_) => return Self::prefix(b""),
         };
+
         let common = common_bytes(key, end);
         // A later page of a list begins within its prefix, and ends where the prefix does.
         let longer = key.get(..=common).filter(|prefix| prefix_end(prefix) == end);
-        Self::new(longer.unwrap_or(&key[..common]), true)
+        Self::prefix(longer.unwrap_or(&key[..common]))
     }
 
-    /// Returns what includes both.
+    /// Returns the narrowest key or prefix that covers both `self` and `other`.
     #[must_use]
     pub fn and(mut self, other: &Self) -> Self {
         if self != *other {
@@ -199,7 +202,7 @@ impl Growth {
         Self { sum, variance: 0.0 }
     }
 
-    /// Returns the sum, or zero if it is within three standard errors of that.
+    /// Returns the sum, or zero if the sum is within three standard errors of zero.
     pub fn significant(self) -> f64 {
         significant(self.sum, self.variance)
     }
@@ -214,11 +217,12 @@ impl Growth {
     }
 }
 
-/// Returns the Horvitz-Thompson estimate for one event.
+/// Returns the Horvitz-Thompson estimate of the variance that one sampled event contributes.
 fn variance(count: f64, weight: f64) -> f64 {
     weight * (weight - 1.0) * count * count
 }
 
+/// Returns `sum`, or zero if `sum` is within three standard errors of zero.
 pub(crate) fn significant(sum: f64, variance: f64) -> f64 {
     if sum * sum > 9.0 * variance { sum } else { 0.0 }
 }
@@ -248,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_range_counts_for_the_longest_prefix_of_its_keys() {
-        let prefix = |text: &str| Keys::new(text.as_bytes(), true);
+        let prefix = |text: &str| Keys::prefix(text.as_bytes());
         assert_eq!(Keys::range(b"pods/a", b""), Keys::key(b"pods/a"));
         assert_eq!(Keys::range(b"pods/", b"pods0"), prefix("pods/"));
         assert_eq!(Keys::range(b"pods/web-7\0", b"pods0"), prefix("pods/"));
@@ -267,13 +271,16 @@ mod tests {
             keys: key.map(|key| Keys::key(key.as_bytes())),
             counts: Counts { reads, ..Counts::default() },
         };
+
         let mut report = Report::default();
         for user in ["me", "you", "third"] {
             report
                 .rows
                 .extend([Some("open"), Some("closed"), None].map(|key| row(named(user), key, 1.0)));
         }
+
         report.restrict(Some("me"), |key, _| key == b"open");
+
         let others = row(Client::default(), Some("open"), 2.0);
         assert_eq!(
             report.rows,

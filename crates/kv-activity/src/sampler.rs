@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::report::{Report, Row};
 
-/// The most events in a period.
+/// The maximum number of events that a period keeps.
 const MAX_EVENTS: usize = 512;
 
 /// The last minute is kept in short periods, and the hour before it in long ones.
@@ -26,15 +26,15 @@ const BYTES_PER_COST: u64 = 2 << 10;
 /// The threshold that keeps every event: random numbers have 32 bits.
 const KEEP_ALL: u64 = 1 << 32;
 
-/// Times are measured from any fixed moment.
+/// The sample of one node. The caller measures all times from a fixed moment of its choice.
 #[derive(Debug)]
 pub struct Sampler {
-    /// That of the current period. Most events of a busy node read nothing else.
+    /// A copy of the current period's threshold, so that discarding an event takes no lock.
     threshold: AtomicU64,
     periods: Mutex<Periods>,
 }
 
-/// Oldest first.
+/// The retained periods, oldest first.
 #[derive(Debug)]
 struct Periods {
     long: VecDeque<Period>,
@@ -49,6 +49,7 @@ struct Period {
     events: Vec<(Draw, Row)>,
 }
 
+/// The random number of an event, and the cost that multiplies its chance of being kept.
 #[derive(Clone, Copy, Debug)]
 struct Draw {
     number: u64,
@@ -90,13 +91,18 @@ impl Sampler {
         let Periods { long, short, current } = &mut *self.lock();
         short.push_back(std::mem::replace(current, Period::new(now)));
         self.threshold.store(KEEP_ALL, Ordering::Relaxed);
-        if let Some(old) = (short.len() > PERIODS).then(|| short.pop_front()).flatten() {
+
+        // The oldest short period becomes part of a long one.
+        if short.len() > PERIODS
+            && let Some(old) = short.pop_front()
+        {
             match long.back_mut().filter(|it| old.start < it.start + LONG_PERIOD) {
                 Some(period) => period.absorb(old),
                 None => long.push_back(old),
             }
             long.drain(..long.len().saturating_sub(PERIODS));
         }
+
         now + SHORT_PERIOD
     }
 
@@ -104,6 +110,7 @@ impl Sampler {
     pub fn report(&self, now: Duration, reach: Duration) -> Report {
         let Periods { long, short, current } = &*self.lock();
         let past = long.iter().chain(short).filter(|it| now.saturating_sub(it.start) <= reach);
+
         let mut report = Report::default();
         for Period { start, threshold, events } in past.chain([current]) {
             let millis = now.saturating_sub(*start).as_millis().try_into().unwrap_or(u64::MAX);
@@ -127,6 +134,7 @@ impl Period {
         Self { start, threshold: KEEP_ALL, events: Vec::new() }
     }
 
+    /// Halves the threshold until the events that pass it fit into the period.
     fn thin_out(&mut self) {
         while self.events.len() > MAX_EVENTS {
             self.threshold /= 2;
@@ -134,6 +142,7 @@ impl Period {
         }
     }
 
+    /// Merges a later period into this one, as if both had sampled with the lower threshold.
     fn absorb(&mut self, later: Self) {
         self.threshold = self.threshold.min(later.threshold);
         self.events.extend(later.events);
@@ -149,6 +158,7 @@ impl Draw {
         self.number < self.cost.saturating_mul(threshold)
     }
 
+    /// Returns how many events this one stands for: the inverse of its chance of being kept.
     #[expect(clippy::cast_precision_loss, reason = "both numbers have at most 33 bits")]
     fn weight(self, threshold: u64) -> f64 {
         KEEP_ALL as f64 / self.cost.saturating_mul(threshold).min(KEEP_ALL) as f64
@@ -184,7 +194,9 @@ mod tests {
 
     #[test]
     fn a_busy_hour_takes_bounded_memory_and_is_estimated_well() {
-        let (sampler, seconds) = (Sampler::new(Duration::ZERO), Duration::from_secs);
+        let sampler = Sampler::new(Duration::ZERO);
+        let seconds = Duration::from_secs;
+
         for nonce in 0..2_000_000 {
             if nonce % 2000 == 0 {
                 sampler.begin_period(seconds(nonce / 400));
@@ -198,10 +210,12 @@ mod tests {
                 _ => offer(&sampler, nonce, "other", 10, 0.0),
             }
         }
+
         for reach in [60, 3600] {
             let report = sampler.report(seconds(5000), seconds(reach));
             assert!(report.is_estimate && report.rows.len() <= (2 * PERIODS + 1) * MAX_EVENTS);
             assert!((900 * reach..=1000 * reach).contains(&report.millis), "{}", report.millis);
+
             let expected = f64::from(u32::try_from(report.millis).unwrap()) / 10.0;
             let growing = counts(&report, "growing");
             assert!((growing.reads / expected - 1.0).abs() < 0.1, "{growing:?} of {expected}");
@@ -213,10 +227,13 @@ mod tests {
 
     #[test]
     fn a_quiet_node_counts_exactly_and_forgets_a_burst() {
-        let (sampler, seconds) = (Sampler::new(Duration::ZERO), Duration::from_secs);
+        let sampler = Sampler::new(Duration::ZERO);
+        let seconds = Duration::from_secs;
+
         (0..100_000).for_each(|nonce| offer(&sampler, nonce, "burst", 0, 0.0));
         sampler.begin_period(seconds(5));
         (0..7).for_each(|nonce| offer(&sampler, nonce, "few", 0, 0.0));
+
         let report = sampler.report(seconds(62), seconds(60));
         assert_eq!((report.is_estimate, report.millis, report.rows.len()), (false, 57_000, 7));
         assert!((counts(&report, "few").reads - 7.0).abs() < 1e-9);
