@@ -2,7 +2,7 @@
 //!
 //! The values are the messages `authpb.User` and `authpb.Role`, under their names.
 
-use crate::record::{Field, for_each_field, put_bytes, put_number};
+use crate::protobuf::{Field, for_each_field, put_bytes, put_number};
 
 pub(crate) const ENABLED: &[u8] = b"authEnabled";
 pub(crate) const REVISION: &[u8] = b"authRevision";
@@ -12,7 +12,7 @@ pub(crate) const REVISION: &[u8] = b"authRevision";
 pub struct Auth {
     /// Whether clients must log in.
     pub is_enabled: bool,
-    /// Rises with every change. 0 if the file does not have it.
+    /// Increases with every change of a user or role; 0 if the file lacks the field.
     pub revision: u64,
     /// In the order of their names.
     pub users: Vec<User>,
@@ -23,9 +23,9 @@ pub struct Auth {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     pub name: String,
-    /// The bcrypt hash of its password. `None` if it can log in only with a certificate.
+    /// The bcrypt hash of the password. `None` if the user can log in only with a certificate.
     pub hash: Option<String>,
-    /// The names of its roles, in order.
+    /// The names of the user's roles, in order.
     pub roles: Vec<String>,
 }
 
@@ -54,6 +54,8 @@ impl User {
         for role in &self.roles {
             put_bytes(3, role.as_bytes(), &mut value);
         }
+
+        // The only option is `no_password`.
         let mut options = Vec::new();
         put_number(1, self.hash.is_none().into(), &mut options);
         put_bytes(4, &options, &mut value);
@@ -61,8 +63,10 @@ impl User {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let (mut name, mut hash, mut roles, mut options) =
-            (&b""[..], &b""[..], Vec::new(), &b""[..]);
+        let mut name: &[u8] = &[];
+        let mut hash: &[u8] = &[];
+        let mut roles = Vec::new();
+        let mut options: &[u8] = &[];
         for_each_field(value, |field| match field {
             (1, Field::Bytes(bytes)) => name = bytes,
             (2, Field::Bytes(bytes)) => hash = bytes,
@@ -70,9 +74,12 @@ impl User {
             (4, Field::Bytes(bytes)) => options = bytes,
             _ => {}
         })?;
+
+        // The option `no_password` overrides a stored hash.
         let mut has_password = !hash.is_empty();
         for_each_field(options, |field| has_password &= !matches!(field, (1, Field::Number(1..))))?;
         let hash = if has_password { Some(text(hash)?) } else { None };
+
         Some(Self { name: text(name)?, hash, roles: roles.into_iter().collect::<Option<_>>()? })
     }
 }
@@ -92,12 +99,14 @@ impl Role {
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
-        let (mut name, mut permissions) = (&b""[..], Vec::new());
+        let mut name: &[u8] = &[];
+        let mut permissions = Vec::new();
         for_each_field(value, |field| match field {
             (1, Field::Bytes(bytes)) => name = bytes,
             (2, Field::Bytes(bytes)) => permissions.push(Permission::decode(bytes)),
             _ => {}
         })?;
+
         Some(Self {
             name: text(name)?,
             permissions: permissions.into_iter().collect::<Option<_>>()?,

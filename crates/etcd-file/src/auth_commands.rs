@@ -28,10 +28,11 @@ impl Auth {
                 commands.push(command);
                 Ok(())
             }
-            // Old releases of etcd accepted these. They allow nothing.
+            // Old releases of etcd accepted permissions for empty ranges, which allow nothing.
             Err(AuthError::EmptyRange) => Ok(()),
             Err(why) => Err(Unsupported { kind, name: name.to_owned(), why }),
         };
+
         for role in &self.roles {
             let name = &role.name;
             add("role", name, AuthCommand::AddRole { name: name.clone() })?;
@@ -39,15 +40,18 @@ impl Auth {
                 add("role", name, AuthCommand::GrantPermission { role: name.clone(), permission })?;
             }
         }
+
         for User { name, hash, roles } in &self.users {
             let hash = hash.as_ref().map(Secret::from);
             add("user", name, AuthCommand::AddUser { name: name.clone(), hash })?;
+
             let exists =
                 |role: &&String| *role == ROOT || self.roles.iter().any(|it| it.name == **role);
             for role in roles.iter().filter(exists).cloned() {
                 add("user", name, AuthCommand::GrantRole { user: name.clone(), role })?;
             }
         }
+
         Ok(commands)
     }
 }
@@ -62,13 +66,16 @@ fn permissions(role: &Role) -> impl Iterator<Item = Permission> {
             2 => Right::ReadWrite,
             _ => continue,
         };
-        // An old etcdctl wrote the empty prefix so.
+
+        // An old etcdctl wrote the empty prefix with an empty first key.
         let is_from_start = permission.key.is_empty() && !permission.range_end.is_empty();
         let key = if is_from_start { b"\0" } else { &*permission.key };
+
         let known = rights.entry((key, &*permission.range_end)).or_insert(right);
         if *known != right {
             *known = Right::ReadWrite;
         }
     }
+
     rights.into_iter().map(|((key, range_end), right)| Permission::new(right, key, range_end))
 }

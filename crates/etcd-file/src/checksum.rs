@@ -1,4 +1,4 @@
-//! The checksum behind a snapshot. A database file without it has a length that 512 divides.
+//! The SHA-256 checksum at the end of a snapshot. Without it, the length is a multiple of 512.
 
 use std::io::{self, Read};
 
@@ -6,9 +6,11 @@ use sha2::{Digest, Sha256};
 
 pub const CHECKSUM_BYTES: usize = 32;
 
-/// Returns the checksum of everything that `from` still has.
+/// Reads `from` to its end, and returns the checksum of those bytes.
 pub fn checksum(mut from: impl Read) -> io::Result<[u8; CHECKSUM_BYTES]> {
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 64 << 10];
+
     loop {
         match from.read(&mut buffer) {
             Ok(0) => return Ok(hash.finalize().into()),

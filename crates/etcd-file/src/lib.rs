@@ -3,18 +3,19 @@
 //! With [`Writer`], the content of another store can move to etcd: `etcdutl snapshot restore`
 //! accepts the file. With [`Reader`], a snapshot of etcd can move to another store.
 //!
-//! The file is a database of bbolt: pages of a fixed size that form trees, one for each *bucket*.
+//! The file is a bbolt database: pages of a fixed size that form trees, one for each *bucket*.
 //! The bucket `key` has every version of every key under its revision, and `lease` has the leases.
 //!
 //! * `page`: one page, as bytes. `tree`: builds a tree from sorted elements.
 //! * `writer` and `reader`: the whole file. `record`, `auth` and `member`: the buckets' content.
 //! * `auth_commands`: users and roles for Quorate. `wal`: the log beside a member's database.
 //! * `membership`: the members according to that log and the `.snap` files.
-//! * `checksum`: the SHA-256 behind a snapshot. `stream`: writes a file without seeking.
+//! * `protobuf`: the encoding of the buckets' values and of the log's records.
+//! * `checksum`: the SHA-256 at the end of a snapshot. `stream`: writes a file without seeking.
 //! * `store_content`: the state of a Quorate store, as the content of such a file.
 //!
-//! A file from elsewhere may be damaged on purpose. The reader checks every length and place before
-//! it uses them, and ends with an error.
+//! A file from elsewhere may be malicious. The reader checks every length and offset before using
+//! it, and returns an error for an invalid one.
 //!
 //! This crate is internal: its API may change in any release.
 
@@ -24,6 +25,7 @@ mod checksum;
 mod member;
 mod membership;
 mod page;
+mod protobuf;
 mod reader;
 mod record;
 mod store_content;

@@ -5,9 +5,9 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
-    /// Empty if it was added, and has never started.
+    /// Empty if the member was added, and has never started.
     pub name: String,
-    /// Where other members reach it.
+    /// The addresses for other members.
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
@@ -21,11 +21,12 @@ impl Member {
 
     /// Combines what etcd calls the Raft attributes with those that the member has published.
     pub(crate) fn of_parts(id: u64, raft: &Value, published: &Value) -> Option<Self> {
-        // Empty fields are left out.
+        // etcd omits empty fields.
         let urls = |urls: &Value| {
             let urls = urls.as_array().into_iter().flatten();
             urls.map(|url| url.as_str().map(str::to_owned)).collect::<Option<_>>()
         };
+
         Some(Self {
             id,
             name: published["name"].as_str().unwrap_or_default().to_owned(),

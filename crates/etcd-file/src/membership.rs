@@ -11,8 +11,8 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::member::Member;
+use crate::protobuf::{Field, bytes, for_each_field, number};
 use crate::reader::ReadError;
-use crate::record::{Field, bytes, for_each_field, number};
 use crate::wal::{self, Entry, Record, WalSummary};
 
 /// The types of `raftpb.ConfChange`.
@@ -24,7 +24,7 @@ const ADD_LEARNER: u64 = 3;
 /// The field of `InternalRaftRequest` in which etcd 3.6 publishes a name.
 const PUBLICATION: u64 = 1301;
 
-/// Before etcd 3.6, this is not configurable.
+/// The limit on learners, which is fixed before etcd 3.6.
 const MAX_LEARNERS: usize = 1;
 
 /// Returns the members according to `dir`, which is the directory `member` of a stopped etcd whose
@@ -41,12 +41,17 @@ pub fn members_of_log(
     // The log of a restore is complete, and its snapshot lacks the names.
     let snapshot = if wal.is_restored { None } else { newest_snapshot(&dir.join("snap"))? };
     let (start, mut membership) = snapshot.unwrap_or_default();
-    let (mut changes, mut last, mut commit) = (BTreeMap::new(), start, applied_index);
+
+    let mut changes = BTreeMap::new();
+    let mut last = start;
+    let mut commit = applied_index;
     let mut has_gap = false;
     wal::read_from(&dir.join("wal"), start, |record| match record {
         Record::Entry(entry @ Entry { index, .. }) if index > start => {
             has_gap |= index - 1 > last;
             last = index;
+
+            // A later leader may overwrite entries: discard the changes from this index on.
             changes.split_off(&index);
             changes.extend(Change::of(&entry).map(|change| (index, change)));
         }
@@ -56,6 +61,7 @@ pub fn members_of_log(
     if has_gap || last < applied_index {
         return Err(ReadError::Damaged("entries are missing after the newest valid .snap file"));
     }
+
     for (_, change) in changes.into_iter().take_while(|(index, _)| *index <= commit) {
         let applied = membership.apply(change);
         applied.ok_or(ReadError::Damaged("the log contradicts the list of members"))?;
@@ -70,20 +76,30 @@ fn newest_snapshot(dir: &Path) -> Result<Option<(u64, Membership)>, ReadError> {
     files.retain(|file| file.extension().is_some_and(|it| it == "snap"));
     // A name has the term and the index, with a fixed number of digits.
     files.sort();
+
     for file in files.iter().rev() {
+        // The file is a `snappb.Snapshot`: a checksum, and a `raftpb.Snapshot`.
         let file = fs::read(file)?;
+        let checksum = number(&file, 1);
         let snapshot = bytes(&file, 2);
-        if u64::from(crc32c::crc32c(snapshot)) == number(&file, 1)
+
+        if u64::from(crc32c::crc32c(snapshot)) == checksum
             && let Some(membership) = Membership::decode(bytes(snapshot, 1))
         {
-            return Ok(Some((number(bytes(snapshot, 2), 2), membership)));
+            let metadata = bytes(snapshot, 2);
+            let index = number(metadata, 2);
+            return Ok(Some((index, membership)));
         }
     }
     Ok(None)
 }
 
-/// What an entry does to the member with an id. A value that is `None` could not be decoded.
-struct Change(u64, Option<Action>);
+/// What a log entry does to one member.
+struct Change {
+    id: u64,
+    /// `None` if the action could not be decoded.
+    action: Option<Action>,
+}
 
 enum Action {
     Add(Member),
@@ -94,32 +110,54 @@ enum Action {
 }
 
 impl Change {
+    /// Returns `None` for an entry that does not concern a member.
     fn of(entry: &Entry<'_>) -> Option<Self> {
-        let data = entry.data;
         if entry.changes_members {
-            return Some(Self(number(data, 3), Action::of_change(number(data, 2), bytes(data, 4))));
+            return Some(Self::of_conf_change(entry.data));
         }
-        if let publication @ [_, ..] = bytes(data, PUBLICATION) {
-            let (attributes, mut client_urls) = (bytes(publication, 2), Vec::new());
-            let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-            for_each_field(attributes, |field| {
-                if let (2, Field::Bytes(url)) = field {
-                    client_urls.push(text(url));
-                }
-            });
-            let name = text(bytes(attributes, 1));
-            return Some(Self(number(publication, 1), Some(Action::Publish { name, client_urls })));
+
+        match bytes(entry.data, PUBLICATION) {
+            [] => Self::of_v2_request(entry.data),
+            publication => Some(Self::of_publication(publication)),
         }
-        // Earlier releases use a request of the v2 API, by itself or within a newer one.
+    }
+
+    /// Decodes a `raftpb.ConfChange`.
+    fn of_conf_change(change: &[u8]) -> Self {
+        let kind = number(change, 2);
+        let id = number(change, 3);
+        let context = bytes(change, 4);
+        Self { id, action: Action::of_change(kind, context) }
+    }
+
+    /// Decodes the request with which a member of etcd 3.6 publishes its name and client URLs.
+    fn of_publication(publication: &[u8]) -> Self {
+        let id = number(publication, 1);
+        let attributes = bytes(publication, 2);
+
+        let name = String::from_utf8_lossy(bytes(attributes, 1)).into_owned();
+        let mut client_urls = Vec::new();
+        for_each_field(attributes, |field| {
+            if let (2, Field::Bytes(url)) = field {
+                client_urls.push(String::from_utf8_lossy(url).into_owned());
+            }
+        });
+
+        Self { id, action: Some(Action::Publish { name, client_urls }) }
+    }
+
+    /// Decodes the publication of etcd 3.5 and earlier, which is a `PUT` of the v2 API.
+    fn of_v2_request(data: &[u8]) -> Option<Self> {
+        // The request is the entry itself, or is nested in an `InternalRaftRequest`.
         let request = [data, bytes(data, 2)].into_iter().find(|it| bytes(it, 2) == b"PUT")?;
         let path = str::from_utf8(bytes(request, 3)).ok()?;
         let id = hexadecimal(path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?)?;
+
         let published = serde_json::from_slice(bytes(request, 4)).ok();
         let member = published.and_then(|it| Member::of_parts(id, &Value::Null, &it));
-        Some(Self(
-            id,
-            member.map(|it| Action::Publish { name: it.name, client_urls: it.client_urls }),
-        ))
+        let action =
+            member.map(|it| Action::Publish { name: it.name, client_urls: it.client_urls });
+        Some(Self { id, action })
     }
 }
 
@@ -148,38 +186,45 @@ impl Membership {
     fn decode(store: &[u8]) -> Option<Self> {
         let store: Value = serde_json::from_slice(store).ok()?;
         let cluster = &store["Root"]["Children"]["0"]["Children"];
+
         let members = cluster["members"]["Children"].as_object()?.iter().map(|(id, node)| {
             let part =
                 |name: &str| serde_json::from_str(node["Children"][name]["Value"].as_str()?).ok();
-            let (id, published) = (hexadecimal(id)?, part("attributes").unwrap_or_default());
+            let id = hexadecimal(id)?;
+            let published = part("attributes").unwrap_or_default();
             Some((id, Member::of_parts(id, &part("raftAttributes")?, &published)?))
         });
+
         let removed = cluster["removed_members"]["Children"].as_object().into_iter().flatten();
         let removed = removed.map(|(id, _)| hexadecimal(id)).collect::<Option<_>>()?;
         Some(Self { members: members.collect::<Option<_>>()?, removed })
     }
 
-    /// Returns `None` if etcd must have had another list than this one.
-    fn apply(&mut self, Change(id, action): Change) -> Option<()> {
+    /// Applies a change as etcd did. Returns `None` if etcd must have had a different list.
+    fn apply(&mut self, Change { id, action }: Change) -> Option<()> {
         let others = || self.members.values().filter(|other| other.id != id);
         let is_taken =
             |urls: &[String]| others().flat_map(|it| &it.peer_urls).any(|it| urls.contains(it));
         let learners = others().filter(|other| other.is_learner).count();
+
         match action? {
+            // etcd rejects a removed id, a peer URL that is in use, and too many learners.
             _ if self.removed.contains(&id) => {}
             Action::Add(Member { peer_urls, .. }) | Action::Update { peer_urls }
                 if is_taken(&peer_urls) => {}
             Action::Add(member) if member.is_learner && learners >= MAX_LEARNERS => {}
+
             Action::Add(member) => _ = self.members.entry(id).or_insert(member),
             Action::Remove => self.removed.extend(self.members.remove(&id).map(|it| it.id)),
             Action::Update { peer_urls } => {
                 self.members.entry(id).and_modify(|member| member.peer_urls = peer_urls);
             }
-            // etcd proposes these two only for a member.
+            // etcd proposes promotions and publications only for an existing member.
             Action::Promote => self.members.get_mut(&id)?.is_learner = false,
             Action::Publish { name, client_urls } => {
                 let member = self.members.get_mut(&id)?;
-                (member.name, member.client_urls) = (name, client_urls);
+                member.name = name;
+                member.client_urls = client_urls;
             }
         }
         Some(())
@@ -195,16 +240,24 @@ mod tests {
     use super::*;
 
     fn add(id: u64, url: &str, is_learner: bool) -> Change {
-        let (name, peer_urls, client_urls) = (String::new(), vec![url.to_owned()], Vec::new());
-        Change(id, Some(Action::Add(Member { id, name, peer_urls, client_urls, is_learner })))
+        let member = Member {
+            id,
+            name: String::new(),
+            peer_urls: vec![url.to_owned()],
+            client_urls: Vec::new(),
+            is_learner,
+        };
+        Change { id, action: Some(Action::Add(member)) }
     }
 
     #[test]
     fn changes_that_etcd_rejects_have_no_effect() {
         let mut membership = Membership::default();
-        let update =
-            |id, url: &str| Change(id, Some(Action::Update { peer_urls: vec![url.into()] }));
-        let remove = |id| Change(id, Some(Action::Remove));
+        let update = |id, url: &str| Change {
+            id,
+            action: Some(Action::Update { peer_urls: vec![url.into()] }),
+        };
+        let remove = |id| Change { id, action: Some(Action::Remove) };
         let accepted = [add(1, "a", false), add(2, "b", true), add(3, "c", false), remove(3)];
         let rejected = [
             add(3, "c", false),
@@ -215,12 +268,15 @@ mod tests {
             update(6, "f"),
             remove(7),
         ];
+
         for change in accepted.into_iter().chain(rejected).chain([add(7, "g", false)]) {
             membership.apply(change).unwrap();
         }
+
         let members = membership.members.values().map(|it| (it.id, &*it.peer_urls[0]));
         assert_eq!(members.collect::<Vec<_>>(), [(1, "a"), (2, "b"), (7, "g")]);
+
         // A later release may have accepted the second learner.
-        assert_eq!(membership.apply(Change(5, Some(Action::Promote))), None);
+        assert_eq!(membership.apply(Change { id: 5, action: Some(Action::Promote) }), None);
     }
 }

@@ -5,13 +5,13 @@
 //!      0     8  the number of the page
 //!      8     2  its kind: 1 branch, 2 leaf, 4 meta, 16 free pages
 //!     10     2  the number of its elements
-//!     12     4  how many pages follow that belong to it
-//!     16    16  each element: of a leaf: its kind, the place of its key, the lengths of its key
-//!               and value; of a branch: the place and length of its key, the page it leads to
+//!     12     4  the number of overflow pages that follow
+//!     16    16  each element. Leaf: kind (4), key offset (4), key length (4), value length (4).
+//!               Branch: key offset (4), key length (4), child page (8)
 //!            -  the keys, in a leaf each with its value
 //! ```
 //!
-//! The place of a key counts from the beginning of its element.
+//! The offset of a key is relative to the start of its element.
 
 /// The size of the pages that are written. A file says which size it has.
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -37,7 +37,7 @@ const META_BYTES: usize = 56;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_bytes: u32,
-    /// The root page of the bucket that has all others.
+    /// The root page of the bucket that contains all other buckets.
     pub(crate) root: u64,
     /// The page that lists the free pages.
     pub(crate) free_pages: u64,
@@ -55,6 +55,7 @@ impl Meta {
         for number in [self.root, 0, self.free_pages, self.pages, self.transaction] {
             page.extend_from_slice(&number.to_le_bytes());
         }
+
         let checksum = fnv_1a(&page[HEADER_BYTES..]);
         page.extend_from_slice(&checksum.to_le_bytes());
         page.resize(PAGE_BYTES, 0);
@@ -67,7 +68,10 @@ impl Meta {
         let is_valid = number_32(meta, 0)? == MAGIC
             && number_32(meta, 4)? == FORMAT
             && number_64(meta, META_BYTES)? == fnv_1a(&meta[..META_BYTES]);
-        is_valid.then_some(())?;
+        if !is_valid {
+            return None;
+        }
+
         Some(Self {
             page_bytes: number_32(meta, 8)?,
             root: number_64(meta, 16)?,
@@ -102,23 +106,25 @@ pub(crate) enum Element<'a> {
 /// Collects the elements of a page, in the order of their keys.
 #[derive(Debug, Default)]
 pub(crate) struct PageBuilder {
-    /// The elements, with the place of each key counted from the first key.
+    /// The elements. Their key offsets depend on the final count, so `take` fills them in.
     elements: Vec<[u8; ELEMENT_BYTES]>,
-    places: Vec<usize>,
+    /// Where each key starts in `data`.
+    key_starts: Vec<usize>,
     data: Vec<u8>,
     first_key: Vec<u8>,
     is_branch: bool,
 }
 
 impl PageBuilder {
-    /// Returns whether the page has room for an element with this key and value. An empty page
-    /// takes any: it grows over several pages.
-    pub(crate) fn takes(&self, bytes: usize) -> bool {
+    /// Returns whether an element fits whose key and value have this size. Any element fits into
+    /// an empty page, which then gets overflow pages.
+    pub(crate) fn fits(&self, bytes: usize) -> bool {
         self.elements.is_empty() || self.size_bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
     }
 
     pub(crate) fn push(&mut self, element: Element<'_>) {
-        self.places.push(self.data.len());
+        self.key_starts.push(self.data.len());
+
         let mut bytes = [0; ELEMENT_BYTES];
         let (key, value) = match element {
             Element::Leaf { kind, key, value } => {
@@ -134,6 +140,7 @@ impl PageBuilder {
                 (key, [].as_slice())
             }
         };
+
         if self.elements.is_empty() {
             self.first_key = key.to_vec();
         }
@@ -144,8 +151,9 @@ impl PageBuilder {
 
     /// Removes the last element of a branch page. Returns its key and its child page.
     pub(crate) fn pop_child(&mut self) -> Option<(Vec<u8>, u64)> {
-        let (element, place) = (self.elements.pop()?, self.places.pop()?);
-        Some((self.data.split_off(place), number_64(&element, 8)?))
+        let element = self.elements.pop()?;
+        let key_start = self.key_starts.pop()?;
+        Some((self.data.split_off(key_start), number_64(&element, 8)?))
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
@@ -154,19 +162,23 @@ impl PageBuilder {
 
     /// Returns the page without padding, and its first key. The builder is empty afterwards.
     pub(crate) fn take(&mut self, id: u64) -> (Vec<u8>, Vec<u8>) {
-        let Self { mut elements, places, data, first_key, is_branch } = std::mem::take(self);
+        let Self { mut elements, key_starts, data, first_key, is_branch } = std::mem::take(self);
+
+        // Between an element and its key lie the remaining elements, and the earlier keys' data.
         let count = elements.len();
-        let place_at = if is_branch { 0 } else { 4 };
-        for (at, (element, place)) in elements.iter_mut().zip(places).enumerate() {
-            let from_element = (count - at) * ELEMENT_BYTES + place;
-            let bytes = u32::try_from(from_element).unwrap_or(u32::MAX).to_le_bytes();
-            element[place_at..place_at + 4].copy_from_slice(&bytes);
+        let offset_field = if is_branch { 0 } else { 4 };
+        for (index, (element, key_start)) in elements.iter_mut().zip(key_starts).enumerate() {
+            let key_offset = (count - index) * ELEMENT_BYTES + key_start;
+            let bytes = u32::try_from(key_offset).unwrap_or(u32::MAX).to_le_bytes();
+            element[offset_field..offset_field + 4].copy_from_slice(&bytes);
         }
+
         let size_bytes = HEADER_BYTES + count * ELEMENT_BYTES + data.len();
-        let more_pages = u32::try_from(size_bytes.div_ceil(PAGE_BYTES) - 1).unwrap_or(u32::MAX);
+        let overflow_pages = u32::try_from(size_bytes.div_ceil(PAGE_BYTES) - 1).unwrap_or(u32::MAX);
         // A page has fewer elements than bytes.
         let count = u16::try_from(count).unwrap_or(u16::MAX);
-        let mut page = header(id, if is_branch { BRANCH } else { LEAF }, count, more_pages);
+
+        let mut page = header(id, if is_branch { BRANCH } else { LEAF }, count, overflow_pages);
         page.extend(elements.iter().flatten());
         page.extend_from_slice(&data);
         (page, first_key)
@@ -176,19 +188,27 @@ impl PageBuilder {
 /// Returns element `at` of a page of this kind, if it lies within the page.
 pub(crate) fn element(page: &[u8], kind: u16, at: usize) -> Option<Element<'_>> {
     let start = HEADER_BYTES + at * ELEMENT_BYTES;
-    let numbers = [0, 4, 8, 12].map(|offset| number_32(page, start + offset));
-    let [Some(first), Some(second), Some(third), Some(fourth)] = numbers else { return None };
-    let slice = |place: u32, length: u32| {
-        let from = start.checked_add(place as usize)?;
+    let fields = page.get(start..start + ELEMENT_BYTES)?;
+    let slice = |offset: u32, length: u32| {
+        let from = start.checked_add(offset as usize)?;
         page.get(from..from.checked_add(length as usize)?)
     };
+
     if kind == BRANCH {
-        let page = number_64(page, start + 8)?;
-        return Some(Element::Branch { key: slice(first, second)?, page });
+        let key_offset = number_32(fields, 0)?;
+        let key_length = number_32(fields, 4)?;
+        let child = number_64(fields, 8)?;
+        return Some(Element::Branch { key: slice(key_offset, key_length)?, page: child });
     }
-    let value_place = second.checked_add(third)?;
-    let (key, value) = (slice(second, third)?, slice(value_place, fourth)?);
-    Some(Element::Leaf { kind: first, key, value })
+
+    let kind = number_32(fields, 0)?;
+    let key_offset = number_32(fields, 4)?;
+    let key_length = number_32(fields, 8)?;
+    let value_length = number_32(fields, 12)?;
+
+    let key = slice(key_offset, key_length)?;
+    let value = slice(key_offset.checked_add(key_length)?, value_length)?;
+    Some(Element::Leaf { kind, key, value })
 }
 
 pub(crate) fn number_16(bytes: &[u8], at: usize) -> Option<u16> {

@@ -1,6 +1,5 @@
 //! [`Reader`]: reads a database file.
 
-use std::fmt;
 use std::io::{self, Read, Seek, SeekFrom};
 
 use kv_proto::admin::Alarm;
@@ -11,46 +10,23 @@ use crate::member::Member;
 use crate::page::{
     BRANCH, BUCKET, Element, HEADER_BYTES, LEAF, Meta, element, number_16, number_32, number_64,
 };
-use crate::record::{Lease, Version, number, parse_revision};
+use crate::protobuf::number;
+use crate::record::{Lease, Version, parse_revision};
 
 /// The sizes of pages that bbolt uses: those of memory pages, on any processor.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 512..=64 << 10;
 
-/// The most levels of a tree. With pages of 512 bytes, this is enough for any file.
+/// The maximum depth of a tree. Even with pages of 512 bytes, this is enough for any file.
 const MAX_LEVELS: usize = 32;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    Io(io::Error),
-    /// The file is no database of etcd, or it is damaged.
+    #[error("the snapshot cannot be read: {0}")]
+    Io(#[from] io::Error),
+    /// The file is not an etcd database, or is damaged.
+    #[error("this is not a valid etcd snapshot: {0}; save it again")]
     Damaged(&'static str),
-}
-
-impl From<io::Error> for ReadError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => write!(f, "the snapshot cannot be read: {error}"),
-            Self::Damaged(what) => {
-                write!(f, "this is not a valid etcd snapshot: {what}; save it again")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Damaged(_) => None,
-        }
-    }
 }
 
 /// Takes the key and the value of an element.
@@ -67,20 +43,22 @@ pub struct Reader<R> {
     has_checksum: bool,
 }
 
-/// A bucket, as its name's value describes it.
+/// The location of a bucket, according to its value in the root bucket.
 enum Bucket {
     Missing,
     /// The page is part of the value.
     Inline(Vec<u8>),
+    /// The number of the bucket's root page.
     At(u64),
 }
 
 impl<R: Read + Seek> Reader<R> {
-    /// Opens a file. If it has a checksum, reads all of it once to compare that.
+    /// Opens a file. A file with a checksum is read once in full, and verified.
     pub fn open(mut from: R) -> Result<Self, ReadError> {
         let length_bytes = from.seek(SeekFrom::End(0))?;
         let checksum_bytes = CHECKSUM_BYTES as u64;
         let has_checksum = length_bytes % 512 == checksum_bytes;
+
         let database_bytes = if has_checksum {
             from.seek(SeekFrom::Start(0))?;
             let database_bytes = length_bytes - checksum_bytes;
@@ -94,13 +72,16 @@ impl<R: Read + Seek> Reader<R> {
         } else {
             length_bytes
         };
+
         let meta = Self::find_meta(&mut from)?;
+
         // Only its length shows that a file has a checksum. A snapshot that lost or gained a few
         // bytes must not pass for a member's database, which has none.
         let page_bytes = u64::from(meta.page_bytes);
         if database_bytes % page_bytes != 0 || database_bytes / page_bytes < meta.pages {
             return Err(ReadError::Damaged("it is truncated or has extra bytes at its end"));
         }
+
         Ok(Self { from, meta, has_checksum })
     }
 
@@ -109,24 +90,28 @@ impl<R: Read + Seek> Reader<R> {
         self.has_checksum
     }
 
-    /// Returns the later copy of the metadata. Its second copy is on the second page, whose place
-    /// depends on the size of the pages, which the first copy may no longer tell.
+    /// Returns the newer copy of the metadata.
+    ///
+    /// The offset of the second copy is the page size. The first copy, which records that size, may
+    /// be damaged, so every possible size is tried.
     fn find_meta(from: &mut R) -> Result<Meta, ReadError> {
         let mut found: Option<Meta> = None;
         let sizes = (9..=16).map(|shift| 1_u64 << shift);
-        for place in std::iter::once(0).chain(sizes) {
+        for offset in std::iter::once(0).chain(sizes) {
             let mut page = Vec::new();
-            from.seek(SeekFrom::Start(place))?;
+            from.seek(SeekFrom::Start(offset))?;
             from.take(128).read_to_end(&mut page)?;
             let Some(meta) = Meta::decode(&page) else { continue };
+
             let is_possible =
                 PAGE_SIZES.contains(&meta.page_bytes) && meta.page_bytes.is_power_of_two();
-            let is_in_place = place == 0 || place == u64::from(meta.page_bytes);
+            let is_in_place = offset == 0 || offset == u64::from(meta.page_bytes);
             let is_later = found.is_none_or(|found| found.transaction < meta.transaction);
             if is_possible && is_in_place && is_later {
                 found = Some(meta);
             }
         }
+
         found.ok_or(ReadError::Damaged("it has no database header"))
     }
 
@@ -160,7 +145,7 @@ impl<R: Read + Seek> Reader<R> {
     /// Returns the members, if a cluster of etcd 3.6 or later has written the database. Otherwise
     /// its list may be outdated: see [`members_of_log`](crate::members_of_log).
     pub fn members(&mut self) -> Result<Option<Vec<Member>>, ReadError> {
-        let (mut members, mut version) = (Vec::new(), Vec::<u32>::new());
+        let mut version = Vec::<u32>::new();
         self.for_each::<ReadError>(b"cluster", &mut |key, value| {
             if let (b"clusterVersion", Ok(text)) = (key, str::from_utf8(value)) {
                 version = text.split('.').map_while(|part| part.parse().ok()).collect();
@@ -170,6 +155,8 @@ impl<R: Read + Seek> Reader<R> {
         if version < vec![3, 6] {
             return Ok(None);
         }
+
+        let mut members = Vec::new();
         self.for_each::<ReadError>(b"members", &mut |_, value| {
             members.push(Member::decode(value).ok_or(ReadError::Damaged("invalid member record"))?);
             Ok(())
@@ -224,10 +211,12 @@ impl<R: Read + Seek> Reader<R> {
             }
             Ok(())
         })?;
+
         self.for_each::<ReadError>(b"authUsers", &mut |_, value| {
             all.users.push(User::decode(value).ok_or(ReadError::Damaged("invalid user record"))?);
             Ok(())
         })?;
+
         self.for_each::<ReadError>(b"authRoles", &mut |_, value| {
             all.roles.push(Role::decode(value).ok_or(ReadError::Damaged("invalid role record"))?);
             Ok(())
@@ -253,6 +242,7 @@ impl<R: Read + Seek> Reader<R> {
             }
             Ok::<_, ReadError>(())
         })?;
+
         match bucket {
             Bucket::Missing => Ok(()),
             Bucket::Inline(page) => visit(&page, &mut |element| match element {
@@ -271,14 +261,16 @@ impl<R: Read + Seek> Reader<R> {
         root: u64,
         take: &mut TakeElement<'_, E>,
     ) -> Result<(), E> {
-        // The pages to visit, with their level: the next one is the last.
+        // A stack of the pages to visit, each with its level.
         let mut waiting = vec![(root, 0)];
-        // In a whole file, no page is reached twice. A damaged one must not keep the reader busy
-        // for ever.
+        // In an intact file, no page is reached twice. A cycle in a damaged one must not keep the
+        // reader busy for ever.
         let mut left = self.meta.pages;
+
         while let Some((id, level)) = waiting.pop() {
             left = left.checked_sub(1).ok_or(ReadError::Damaged("its pages form a cycle"))?;
             let page = self.page(id)?;
+
             let mut below = Vec::new();
             visit(&page, &mut |element| match element {
                 Element::Leaf { kind, key, value } => take(kind, key, value),
@@ -293,24 +285,27 @@ impl<R: Read + Seek> Reader<R> {
         Ok(())
     }
 
-    /// Reads a page with everything that belongs to it.
+    /// Reads a page and its overflow pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, ReadError> {
         const OUTSIDE: ReadError = ReadError::Damaged("a page lies outside the file");
         if id >= self.meta.pages {
             return Err(OUTSIDE);
         }
+
         let page_bytes = u64::from(self.meta.page_bytes);
         self.from.seek(SeekFrom::Start(id * page_bytes))?;
         let mut page = Vec::new();
         (&mut self.from).take(page_bytes).read_to_end(&mut page)?;
-        let more_pages = u64::from(number_32(&page, 12).ok_or(OUTSIDE)?);
+
+        let overflow_pages = u64::from(number_32(&page, 12).ok_or(OUTSIDE)?);
         if number_64(&page, 0) != Some(id) {
             return Err(ReadError::Damaged("a page has the wrong page number"));
         }
-        if more_pages >= self.meta.pages - id {
+        if overflow_pages >= self.meta.pages - id {
             return Err(OUTSIDE);
         }
-        (&mut self.from).take(more_pages * page_bytes).read_to_end(&mut page)?;
+
+        (&mut self.from).take(overflow_pages * page_bytes).read_to_end(&mut page)?;
         Ok(page)
     }
 }
@@ -324,6 +319,7 @@ fn visit<E: From<ReadError>>(
     else {
         return Err(ReadError::Damaged("a page has an unexpected type").into());
     };
+
     for at in 0..usize::from(count) {
         let element = element(page, kind, at);
         take(element.ok_or(ReadError::Damaged("an element lies outside its page"))?)?;

@@ -1,7 +1,8 @@
 //! The content of the buckets: versions of keys, and leases, as etcd encodes them.
 //!
-//! The values are messages of protocol buffers: `mvccpb.KeyValue` and `leasepb.Lease`. They have so
-//! few fields that this file does without a library.
+//! The values are the protobuf messages `mvccpb.KeyValue` and `leasepb.Lease`.
+
+use crate::protobuf::{Field, for_each_field, put_bytes, put_number};
 
 /// One version of a key, or its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,11 +17,11 @@ pub struct Version<'a> {
     pub put: Option<Put<'a>>,
 }
 
-/// The value and the metadata of a version that is no deletion.
+/// The value and the metadata of a version that is not a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Put<'a> {
     pub create_revision: u64,
-    /// The number of puts since then, including that one.
+    /// The number of puts since the key was created, including the first.
     pub version: u64,
     pub value: &'a [u8],
     /// The lease of the key; 0 without one.
@@ -30,7 +31,6 @@ pub struct Put<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub id: u64,
-    /// Its time to live, in seconds.
     pub ttl_seconds: u64,
 }
 
@@ -86,6 +86,7 @@ impl<'a> Version<'a> {
     /// Decodes a version. Returns `None` if it is damaged.
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let (revision, sub, is_deletion) = parse_revision(key)?;
+
         let mut key: &[u8] = &[];
         let mut put = Put { create_revision: 0, version: 0, value: &[], lease: 0 };
         for_each_field(value, |field| match field {
@@ -96,6 +97,7 @@ impl<'a> Version<'a> {
             (6, Field::Number(number)) => put.lease = number,
             _ => {}
         })?;
+
         // `etcdutl snapshot restore --bump-revision` leaves an empty record at the new revision,
         // and compactions keep it as if it were a key.
         let is_put = !is_deletion && !value.is_empty();
@@ -124,104 +126,6 @@ impl Lease {
     }
 }
 
-/// The value of a field of a message.
-pub(crate) enum Field<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
-}
-
-const VARINT: u64 = 0;
-const FIXED_64: u64 = 1;
-const LENGTH: u64 = 2;
-const FIXED_32: u64 = 5;
-
-/// Appends a number. Like every encoder of such messages, leaves out a zero.
-pub(crate) fn put_number(field: u64, number: u64, out: &mut Vec<u8>) {
-    if number != 0 {
-        put_varint(field << 3 | VARINT, out);
-        put_varint(number, out);
-    }
-}
-
-/// Appends bytes, unless there are none.
-pub(crate) fn put_bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
-    if !bytes.is_empty() {
-        put_varint(field << 3 | LENGTH, out);
-        put_varint(bytes.len() as u64, out);
-        out.extend_from_slice(bytes);
-    }
-}
-
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    out.push(number.to_le_bytes()[0]);
-}
-
-/// Calls `take` with the number and the value of each field. Returns `None` if the message is
-/// damaged.
-pub(crate) fn for_each_field<'a>(
-    mut message: &'a [u8],
-    mut take: impl FnMut((u64, Field<'a>)),
-) -> Option<()> {
-    while !message.is_empty() {
-        let tag = take_varint(&mut message)?;
-        let field = match tag & 7 {
-            VARINT => Field::Number(take_varint(&mut message)?),
-            FIXED_64 => Field::Bytes(take_bytes(&mut message, 8)?),
-            LENGTH => {
-                let length = take_varint(&mut message)?;
-                Field::Bytes(take_bytes(&mut message, usize::try_from(length).ok()?)?)
-            }
-            FIXED_32 => Field::Bytes(take_bytes(&mut message, 4)?),
-            _ => return None,
-        };
-        take((tag >> 3, field));
-    }
-    Some(())
-}
-
-/// Returns a number in a message; 0 if it is missing.
-pub(crate) fn number(message: &[u8], field: u64) -> u64 {
-    let mut found = 0;
-    for_each_field(message, |it| match it {
-        (at, Field::Number(number)) if at == field => found = number,
-        _ => {}
-    });
-    found
-}
-
-/// Returns bytes in a message; none if they are missing.
-pub(crate) fn bytes(message: &[u8], field: u64) -> &[u8] {
-    let mut found: &[u8] = &[];
-    for_each_field(message, |it| match it {
-        (at, Field::Bytes(bytes)) if at == field => found = bytes,
-        _ => {}
-    });
-    found
-}
-
-fn take_bytes<'a>(message: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let (taken, rest) = message.split_at_checked(length)?;
-    *message = rest;
-    Some(taken)
-}
-
-fn take_varint(message: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first()?;
-        *message = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -235,10 +139,12 @@ mod tests {
         let lease = b"\x30\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
         assert_eq!(value, [b"\x0a\x01k\x10\x02\x18\x04\x20\xac\x02\x2a\x01v", &lease[..]].concat());
         assert_eq!(Version::decode(&key, &value), Some(version));
+
         let deletion = Version { put: None, ..version };
         let (key, value) = deletion.encode();
         assert_eq!((key[REVISION_BYTES], &*value), (b't', b"\x0a\x01k".as_slice()));
         assert_eq!(Version::decode(&key, &value), Some(deletion));
+
         let lease = Lease { id: 7, ttl_seconds: 60 };
         assert_eq!(Lease::decode(&lease.encode().1), Some(lease));
     }
@@ -249,6 +155,7 @@ mod tests {
         for cut in 1..value.len() {
             assert_eq!(Version::decode(&key, &value[..cut]), None, "cut at {cut}");
         }
+
         assert_eq!(Version::decode(&key[..9], &value), None);
         assert_eq!(Version::decode(&[&*key, b"t"].concat(), &value), None);
         assert_eq!(Version::decode(&key, &[0xff; 20]), None, "a number without an end");

@@ -29,19 +29,25 @@ impl<F: Fn() -> bool> StoreContent<F> {
 
 impl<F: Fn() -> bool> Content for StoreContent<F> {
     fn totals(&self) -> Totals {
-        let (position, revision) = (self.current.position(), self.current.revision());
+        let position = self.current.position();
+        let revision = self.current.revision();
         Totals { compacted: revision.get(), applied_index: position.index, term: position.term }
     }
 
     fn versions(&self, add: &mut dyn FnMut(&Version<'_>) -> io::Result<()>) -> io::Result<()> {
-        let (mut last, mut sub) = (Revision::ZERO, 0);
+        let mut last = Revision::ZERO;
+        let mut sub = 0;
+
         for pairs in self.current.pairs() {
             if !(self.is_wanted)() {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
+
             for pair in pairs.map_err(io::Error::other)? {
+                // etcd numbers the changes within one revision.
                 sub = if pair.mod_revision == last { sub + 1 } else { 0 };
                 last = pair.mod_revision;
+
                 let put = Put {
                     create_revision: pair.create_revision.get(),
                     version: pair.version,
@@ -64,6 +70,7 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
 
     fn auth(&self) -> Auth {
         let auth = self.current.auth();
+
         let user = |name: String| User {
             hash: auth.user(&name).and_then(|(_, hash)| hash).map(|it| it.expose().to_owned()),
             roles: auth.roles_of(&name).unwrap_or_default(),
@@ -81,6 +88,7 @@ impl<F: Fn() -> bool> Content for StoreContent<F> {
             let permissions = auth.permissions_of(&name).into_iter().flatten();
             Role { permissions: permissions.map(permission).collect(), name }
         };
+
         Auth {
             is_enabled: auth.is_enabled(),
             revision: auth.revision(),

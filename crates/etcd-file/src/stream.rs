@@ -13,7 +13,7 @@ use crate::checksum::CHECKSUM_BYTES;
 use crate::record::{Lease, Version};
 use crate::writer::{FIRST_PAGES_BYTES, Totals, Writer};
 
-/// The content of a file. Every call must return the same as the one before.
+/// The content of a file. It is read twice, and must be the same both times.
 pub trait Content {
     /// Returns what the file says of the store as a whole.
     fn totals(&self) -> Totals;
@@ -41,6 +41,7 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// Runs the first pass.
     pub fn of(content: &dyn Content) -> io::Result<Self> {
         Pass::run(content, vec![0; FIRST_PAGES_BYTES], io::sink())
     }
@@ -58,7 +59,8 @@ impl Layout {
     pub fn write(self, content: &dyn Content, out: impl Write) -> io::Result<[u8; CHECKSUM_BYTES]> {
         let mut out = Hashed { out, hash: Sha256::new() };
         let written = Pass::run(content, self.first_pages.clone(), &mut out)?;
-        // The first pages have the number of all pages.
+
+        // The first pages record the page count, so they reveal a change of the length.
         if written.first_pages != self.first_pages {
             return Err(io::Error::other("the content changed while it was written"));
         }
@@ -69,7 +71,7 @@ impl Layout {
 /// A file for a [`Writer`], which appends pages and finally overwrites the first ones.
 struct Pass<W> {
     out: W,
-    /// What is sent in place of the first pages, until the writer overwrites them.
+    /// Receives the writes to the first pages, because `run` has already sent those to `out`.
     layout: Layout,
     position: u64,
 }
@@ -77,6 +79,7 @@ struct Pass<W> {
 impl<W: Write> Pass<W> {
     fn run(content: &dyn Content, first_pages: Vec<u8>, mut out: W) -> io::Result<Layout> {
         out.write_all(&first_pages)?;
+
         let layout = Layout { first_pages, length_bytes: 0 };
         let mut writer = Writer::new(Self { out, layout, position: 0 })?;
         writer.set_auth(content.auth());
@@ -93,6 +96,7 @@ impl<W: Write> Write for Pass<W> {
             Some(mut rest @ [_, ..]) => rest.write(bytes)?,
             _ => self.out.write(bytes)?,
         };
+
         self.position += count as u64;
         self.layout.length_bytes = self.layout.length_bytes.max(self.position);
         Ok(count)

@@ -10,14 +10,16 @@ use crate::page::{Element, HEADER_BYTES, PAGE_BYTES, PageBuilder};
 /// The largest bucket that is stored within the page that names it.
 const MAX_INLINE_BYTES: usize = PAGE_BYTES / 4;
 
+/// The file to which pages are appended.
 #[derive(Debug)]
 pub(crate) struct Pages<W> {
     pub(crate) out: W,
+    /// The number of the next page.
     pub(crate) next: u64,
 }
 
 impl<W: Write> Pages<W> {
-    /// Writes a page. If it is longer than one, it takes up as many as it needs.
+    /// Appends a page and its overflow pages, padded to a multiple of the page size.
     pub(crate) fn write(&mut self, mut page: Vec<u8>) -> io::Result<()> {
         page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
         self.next += (page.len() / PAGE_BYTES) as u64;
@@ -54,15 +56,17 @@ impl Tree {
         if self.levels.len() == level {
             self.levels.push(PageBuilder::default());
         }
-        if !self.levels[level].takes(size_bytes) {
-            // The new element may be the last one, so a child of the full branch page moves over to
-            // keep it company. Branch keys are short, which leaves the full page with many.
+
+        if !self.levels[level].fits(size_bytes) {
+            // The new element may be the last, and must not be an only child. So one child moves
+            // over from the full branch page, which keeps many because branch keys are short.
             let moved = if level > 0 { self.levels[level].pop_child() } else { None };
             self.write_page(level, pages)?;
             if let Some((key, page)) = moved {
                 self.levels[level].push(Element::Branch { key: &key, page });
             }
         }
+
         self.levels[level].push(element);
         Ok(())
     }
@@ -72,6 +76,7 @@ impl Tree {
         let id = pages.next;
         let (page, first_key) = self.levels[level].take(id);
         pages.write(page)?;
+
         let element = Element::Branch { key: &first_key, page: id };
         self.add(level + 1, element, first_key.len(), pages)
     }
@@ -90,6 +95,7 @@ impl Tree {
             value.extend(page.unwrap_or_else(|| crate::page::header(0, crate::page::LEAF, 0, 0)));
             return Ok(value);
         }
+
         self.finish_root(pages).map(bucket)
     }
 
@@ -101,6 +107,7 @@ impl Tree {
             self.write_page(level, pages)?;
             level += 1;
         }
+
         let id = pages.next;
         let (page, _) = self.levels[level].take(id);
         pages.write(page)?;
@@ -125,12 +132,14 @@ mod tests {
     #[test]
     fn every_branch_page_on_every_level_has_two_children() {
         for count in 1..300_u32 {
-            let (mut tree, mut pages) = (Tree::default(), Pages { out: Vec::new(), next: 0 });
+            let mut tree = Tree::default();
+            let mut pages = Pages { out: Vec::new(), next: 0 };
             for number in 0..count {
                 let key = number.to_be_bytes().repeat(225);
                 tree.push(0, &key, &[], &mut pages).expect("memory");
             }
             tree.finish_root(&mut pages).expect("memory");
+
             for page in pages.out.chunks(PAGE_BYTES) {
                 let minimum = if number_16(page, 8) == Some(BRANCH) { 2 } else { 1 };
                 assert!(number_16(page, 10) >= Some(minimum), "{count} keys");

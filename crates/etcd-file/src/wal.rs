@@ -7,9 +7,10 @@
 use std::fs;
 use std::path::Path;
 
+use crate::protobuf::{bytes, for_each_field, number};
 use crate::reader::ReadError;
-use crate::record::{bytes, for_each_field, number};
 
+// The types of `walpb.Record`.
 const METADATA: u64 = 1;
 const ENTRY: u64 = 2;
 const STATE: u64 = 3;
@@ -37,7 +38,7 @@ pub(crate) enum Record<'a> {
         member_id: u64,
         cluster_id: u64,
     },
-    /// It replaces the entries from its index on.
+    /// An entry, which replaces any earlier entries from its index on.
     Entry(Entry<'a>),
     /// The entries up to this index are committed.
     Commit(u64),
@@ -49,7 +50,7 @@ pub(crate) enum Record<'a> {
 pub(crate) struct Entry<'a> {
     pub(crate) term: u64,
     pub(crate) index: u64,
-    /// Whether `data` is a `raftpb.ConfChange`, or a request.
+    /// Whether `data` is a `raftpb.ConfChange` rather than a request.
     pub(crate) changes_members: bool,
     pub(crate) data: &'a [u8],
 }
@@ -58,15 +59,21 @@ impl WalSummary {
     /// Reads the log of a database that has applied all entries up to `applied_index`.
     pub fn read(dir: &Path, applied_index: u64) -> Result<Self, ReadError> {
         let mut summary = Self::default();
-        let (mut unapplied, mut last_term, mut has_snapshot) = (Vec::new(), 0, false);
+        let mut unapplied = Vec::new();
+        let mut last_term = 0;
+        let mut has_snapshot = false;
+
         read_from(dir, applied_index, |record| match record {
             Record::Owner { member_id, cluster_id } => {
-                (summary.member_id, summary.cluster_id) = (member_id, cluster_id);
+                summary.member_id = member_id;
+                summary.cluster_id = cluster_id;
             }
             Record::Entry(entry @ Entry { term, index, .. }) => {
                 last_term = term;
                 unapplied.truncate(unapplied.partition_point(|earlier| *earlier < index));
-                unapplied.extend((index > applied_index && may_change(&entry)).then_some(index));
+                if index > applied_index && may_change(&entry) {
+                    unapplied.push(index);
+                }
             }
             Record::Snapshot(index) => has_snapshot |= index > 0,
             Record::Commit(_) => {}
@@ -74,9 +81,11 @@ impl WalSummary {
         if summary.member_id == 0 {
             return Err(ReadError::Damaged("its write-ahead log names no member"));
         }
+
         // etcd allocates its next file in advance, and removes it when it closes the log.
         let is_spare = |item: fs::DirEntry| item.path().extension().is_some_and(|it| it == "tmp");
         summary.is_closed = !fs::read_dir(dir)?.flatten().any(is_spare);
+
         // The first election begins term 2. Only a restore writes a snapshot before that.
         summary.is_restored = has_snapshot && last_term == 1;
         Ok(Self { last_unapplied: unapplied.pop().unwrap_or(0), ..summary })
@@ -93,9 +102,12 @@ pub(crate) fn read_from(
     for item in fs::read_dir(dir)? {
         let name = item?.file_name();
         let stem = name.to_str().and_then(|name| name.strip_suffix(".wal"));
-        files.extend(stem.and_then(numbers).map(|it| (it, name.clone())));
+        if let Some(position) = stem.and_then(parse_file_stem) {
+            files.push((position, name));
+        }
     }
     files.sort();
+
     let first = files.iter().rposition(|((_, first), _)| *first <= index).unwrap_or(0);
     for (_, name) in &files[first..] {
         for_each_record(&fs::read(dir.join(name))?, |kind, data| {
@@ -118,34 +130,54 @@ pub(crate) fn read_from(
 }
 
 /// Returns the sequence number and the first index in the name of a file.
-fn numbers(stem: &str) -> Option<(u64, u64)> {
+fn parse_file_stem(stem: &str) -> Option<(u64, u64)> {
     let (sequence, index) = stem.split_once('-')?;
     u64::from_str_radix(sequence, 16).ok().zip(u64::from_str_radix(index, 16).ok())
 }
 
 /// Calls `take` with the type and the data of each record, up to the first invalid one. A record
 /// that a crash has torn was never synced, so this member has not acknowledged it.
-fn for_each_record(mut file: &[u8], mut take: impl FnMut(u64, &[u8])) -> Option<()> {
+fn for_each_record(mut file: &[u8], mut take: impl FnMut(u64, &[u8])) {
     let mut checksum = 0;
-    loop {
-        let (length, rest) = file.split_first_chunk()?;
-        let length = Some(u64::from_le_bytes(*length)).filter(|length| *length != 0)?;
-        // The highest byte has the number of bytes that pad the record to a multiple of eight.
-        let (record, rest) = rest.split_at_checked(usize::try_from(length << 8 >> 8).ok()?)?;
-        file = rest.get(usize::try_from(length >> 56 & 7).ok()?..)?;
-        let (kind, expected, data) = (number(record, 1), number(record, 2), bytes(record, 3));
+    while let Some((record, rest)) = split_frame(file) {
+        let kind = number(record, 1);
+        let Ok(expected) = u32::try_from(number(record, 2)) else { return };
+        let data = bytes(record, 3);
+
         checksum = match kind {
-            CHECKSUM => u32::try_from(expected).ok()?,
+            // This record carries the running checksum over from the previous file.
+            CHECKSUM => expected,
             _ => crc32c::crc32c_append(checksum, data),
         };
-        (u64::from(checksum) == expected).then(|| take(kind, data))?;
+        if checksum != expected {
+            return;
+        }
+
+        take(kind, data);
+        file = rest;
     }
+}
+
+/// Returns the record in the first frame, and the bytes after that frame.
+fn split_frame(file: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (header, rest) = file.split_first_chunk()?;
+    let header = u64::from_le_bytes(*header);
+    if header == 0 {
+        return None;
+    }
+
+    // The highest byte has the number of bytes that pad the record to a multiple of eight.
+    let record_bytes = usize::try_from(header & (u64::MAX >> 8)).ok()?;
+    let padding_bytes = usize::try_from((header >> 56) & 7).ok()?;
+
+    let (record, rest) = rest.split_at_checked(record_bytes)?;
+    Some((record, rest.get(padding_bytes..)?))
 }
 
 /// Returns false for an entry that certainly changes nothing that a client has written.
 fn may_change(entry: &Entry<'_>) -> bool {
-    let (mut is_harmless, request) = (!entry.changes_members, entry.data);
+    let mut is_harmless = !entry.changes_members;
     let decoded =
-        for_each_field(request, |(field, _)| is_harmless &= HARMLESS_FIELDS.contains(&field));
+        for_each_field(entry.data, |(field, _)| is_harmless &= HARMLESS_FIELDS.contains(&field));
     decoded.is_none() || !is_harmless
 }

@@ -23,7 +23,7 @@ pub struct Totals {
     /// The oldest revision that can be read; 0 or 1 if nothing was compacted. The store's revision
     /// is this one, or that of the last version if it is later.
     pub compacted: u64,
-    /// The index of the last entry of the log that the store has applied.
+    /// The index of the last log entry that the store has applied.
     pub applied_index: u64,
     /// The term of that entry.
     pub term: u64,
@@ -43,14 +43,14 @@ impl<W: Write + Seek> Writer<W> {
     pub fn new(out: W) -> io::Result<Self> {
         let mut pages = Pages { out, next: 0 };
         for _ in 0..FIRST_PAGES {
-            // The metadata is known at the end.
+            // A placeholder: the metadata is known only in `finish`.
             pages.write(vec![0; PAGE_BYTES])?;
         }
         Ok(Self { pages, versions: Tree::default(), last_revision: 1, auth: Auth::default() })
     }
 
-    /// Adds a version of a key. They must come in the order of their revisions. After a compaction,
-    /// the version that each key had then comes first.
+    /// Adds a version of a key. Versions must come in the order of their revisions. After a
+    /// compaction, the version that each key had at that revision comes first.
     pub fn add(&mut self, version: &Version<'_>) -> io::Result<()> {
         let (key, value) = version.encode();
         self.last_revision = version.revision;
@@ -61,8 +61,8 @@ impl<W: Write + Seek> Writer<W> {
         self.auth = auth;
     }
 
-    /// Ends the file. Returns it, with its length in bytes. The leases must come in the order of
-    /// their ids.
+    /// Completes the file, and returns it with its length in bytes. The leases must come in the
+    /// order of their ids.
     pub fn finish(
         mut self,
         totals: &Totals,
@@ -73,22 +73,27 @@ impl<W: Write + Seek> Writer<W> {
         if self.last_revision < totals.compacted {
             self.add(&Version { revision: totals.compacted, sub: 0, key: &[], put: None })?;
         }
+
         let Self { mut pages, versions, auth, .. } = self;
         let versions = versions.finish(&mut pages)?;
         let leases = bucket(leases.into_iter().map(|lease| lease.encode()), &mut pages)?;
         let meta = meta_bucket(totals, &mut pages)?;
-        let (switch, revision) = ([auth.is_enabled.into()], auth.revision.max(1).to_be_bytes());
-        let state = [(auth::ENABLED, switch.to_vec()), (auth::REVISION, revision.to_vec())];
-        let state = bucket(state, &mut pages)?;
+
+        let auth_state = [
+            (auth::ENABLED, vec![u8::from(auth.is_enabled)]),
+            (auth::REVISION, auth.revision.max(1).to_be_bytes().to_vec()),
+        ];
+        let auth_state = bucket(auth_state, &mut pages)?;
         let roles =
             bucket(auth.roles.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
         let users =
             bucket(auth.users.iter().map(|it| (it.name.as_bytes(), it.encode())), &mut pages)?;
+
         let empty = Tree::default().finish(&mut pages)?;
         // Every bucket that etcd has, in the order of their names.
         let buckets = [
             ("alarm", &empty),
-            ("auth", &state),
+            ("auth", &auth_state),
             ("authRoles", &roles),
             ("authUsers", &users),
             ("cluster", &empty),
@@ -103,6 +108,8 @@ impl<W: Write + Seek> Writer<W> {
             tree.push(BUCKET, name.as_bytes(), bucket, &mut pages)?;
         }
         let root = tree.finish_root(&mut pages)?;
+
+        // The root is known now, so the placeholders at the start can be overwritten.
         let Pages { mut out, next } = pages;
         out.seek(SeekFrom::Start(0))?;
         for transaction in [0, 1] {
@@ -112,6 +119,7 @@ impl<W: Write + Seek> Writer<W> {
             out.write_all(&meta.encode())?;
         }
         out.write_all(&header(FREE_PAGES_AT, FREE_PAGES, 0, 0))?;
+
         let length_bytes = out.seek(SeekFrom::End(0))?;
         out.flush()?;
         Ok((out, length_bytes))
@@ -134,6 +142,7 @@ fn meta_bucket(totals: &Totals, pages: &mut Pages<impl Write>) -> io::Result<Vec
     let Totals { compacted, applied_index, term } = *totals;
     let compacted_at = revision_key(compacted, 0);
     let mut tree = Tree::default();
+
     // Without a storage version, as after `etcdutl migrate` to 3.5, etcd takes a file that lacks
     // this field or the term for one of 3.4. The content is unused: a restore names new members.
     tree.push(0, b"confState", b"{}", pages)?;

@@ -1,4 +1,4 @@
-//! What the writer writes, the reader reads; and what is damaged ends with an error.
+//! The reader reads what the writer writes, and rejects damaged files.
 
 mod bbolt;
 
@@ -35,9 +35,11 @@ fn write_compacted(versions: &[Owned], leases: u64, compacted: u64) -> Vec<u8> {
     for version in versions {
         writer.add(&version.version()).expect("memory");
     }
+
     let totals = Totals { compacted, applied_index: 7, term: 2 };
     let leases = (1..=leases).map(|id| Lease { id, ttl_seconds: 60 });
     let (file, length_bytes) = writer.finish(&totals, leases).expect("memory");
+
     assert_eq!(file.get_ref().len() as u64, length_bytes);
     assert_eq!(length_bytes % 4096, 0);
     file.into_inner()
@@ -76,6 +78,7 @@ fn files_of_every_size_follow_the_rules_of_bbolt() {
         // Half of the files end with the record that carries the revision.
         bbolt::check(&write_compacted(&leaves[..count], 0, 1 + 1000 * (count as u64 % 2)));
     }
+
     // Inline buckets, single pages, overflow pages, and their boundaries.
     for size in (0..300).chain(900..1100).chain(3950..4150).chain(8050..8250) {
         bbolt::check(&write(
@@ -128,6 +131,7 @@ fn a_snapshot_of_the_wrong_length_does_not_skip_its_checksum() {
         file.resize(length, b'\n');
         Reader::open(Cursor::new(file)).map(|reader| reader.has_checksum()).ok()
     };
+
     for length in file.len() - 4200..file.len() + 600 {
         let expected = match file.len().checked_sub(length) {
             Some(0) => Some(true),
@@ -143,6 +147,7 @@ fn a_snapshot_of_the_wrong_length_does_not_skip_its_checksum() {
 fn the_checksum_of_a_snapshot_is_compared() {
     let mut file = with_checksum(write(&versions(9, 9), 0));
     assert!(read(&file).is_ok());
+
     let middle = file.len() / 2;
     file[middle] ^= 1;
     let error = read(&file).err().map(|error| error.to_string());
@@ -199,6 +204,7 @@ const SNAPSHOT: &[u8] = include_bytes!("data/etcd-3.4.23.db");
 #[test]
 fn a_snapshot_of_etcd_is_read() {
     let (versions, leases, compacted) = read_any(SNAPSHOT).expect("etcd wrote it");
+
     let expected = [(3, "a", Some(1)), (4, "b", Some(6)), (5, "c", Some(4)), (6, "c", None)];
     let (last, first) = versions.split_last().expect("there are some");
     assert_eq!(first, expected.map(|(revision, key, value)| (revision, key.to_owned(), value)));
@@ -215,6 +221,7 @@ fn the_marker_of_a_bumped_revision_is_not_a_key() {
     let (versions, ..) = read_any(file).expect("etcd wrote it");
     let expected = [(2, "a", Some(1)), (1_000_002, "", None), (1_000_003, "b", Some(1))];
     assert_eq!(versions, expected.map(|(revision, key, value)| (revision, key.to_owned(), value)));
+
     let mut reader = Reader::open(Cursor::new(file)).expect("etcd wrote it");
     let auth = reader.auth().expect("etcd wrote it");
     assert_eq!((auth.users.len(), auth.roles.len()), (2, 1));
@@ -226,14 +233,17 @@ fn the_marker_of_a_bumped_revision_is_not_a_key() {
 fn users_and_roles_are_read_and_written() {
     let read = |file: &[u8]| Reader::open(Cursor::new(file)).and_then(|mut it| it.auth()).unwrap();
     let auth = read(include_bytes!("data/etcd-3.7.4-users.db"));
+
     let users = auth.users.iter().map(|it| (&*it.name, it.hash.is_some(), it.roles.join(",")));
     let expected = [("ann", true, "app"), ("cert", false, ""), ("root", true, "root")];
     assert!(
         auth.is_enabled && users.eq(expected.map(|(a, b, c)| (a, b, c.to_owned()))),
         "{auth:?}"
     );
+
     let granted = auth.roles[0].permissions.iter().map(|it| (it.kind, &*it.key, &*it.range_end));
     assert!(granted.eq([(0, &b"a"[..], &b""[..]), (2, b"app/", b"app0")]), "{auth:?}");
+
     let mut writer = Writer::new(Cursor::new(Vec::new())).unwrap();
     writer.set_auth(auth.clone());
     let (file, _) = writer.finish(&Totals { compacted: 0, applied_index: 1, term: 1 }, []).unwrap();
@@ -273,13 +283,16 @@ impl Content for Listed {
 #[test]
 fn a_streamed_file_is_the_same_as_one_that_is_written_with_seeks() {
     for (count, value_bytes) in [(0, 0), (3, 10), (500, 100), (20, 10_000)] {
-        let (content, mut file) = (Listed(versions(count, value_bytes)), Vec::new());
+        let content = Listed(versions(count, value_bytes));
+        let mut file = Vec::new();
         let layout = Layout::of(&content).unwrap();
         let length_bytes = layout.length_bytes();
         let sum = layout.write(&content, &mut file).unwrap();
+
         assert!(file == write(&content.0, 1), "{count} versions");
         assert_eq!((length_bytes, sum), (file.len() as u64, checksum(&*file).unwrap()));
     }
+
     let layout = Layout::of(&Listed(Vec::new())).unwrap();
     assert!(layout.write(&Listed(versions(500, 100)), io::sink()).is_err(), "another content");
 }

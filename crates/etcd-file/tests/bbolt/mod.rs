@@ -9,10 +9,13 @@ fn number(bytes: &[u8], at: usize, length: usize) -> usize {
 
 /// Panics if the file violates a rule.
 pub(crate) fn check(file: &[u8]) {
-    let (root, freelist, pages) = (number(file, 32, 8), number(file, 48, 8), number(file, 56, 8));
+    let root = number(file, 32, 8);
+    let freelist = number(file, 48, 8);
+    let pages = number(file, 56, 8);
     assert_eq!(pages * PAGE, file.len());
     assert_eq!(file[16..64], file[PAGE + 16..PAGE + 64], "both meta pages describe one tree");
     assert_eq!(number(file, freelist * PAGE + 8, 4), 16, "the freelist is empty");
+
     let mut checker = Checker { file, used: vec![0, 1, freelist] };
     checker.tree(root, true);
     checker.used.sort_unstable();
@@ -31,13 +34,16 @@ impl<'a> Checker<'a> {
         let page = &self.file[id * PAGE..end * PAGE];
         assert_eq!(number(page, 0, 8), id);
         self.used.extend(id..end);
+
         let count = number(page, 10, 2);
         if number(page, 8, 2) != 1 {
             assert!(is_root || count > 0, "page {id}: only a root leaf may be empty");
             return (self.leaf(page, false), 0);
         }
+
         assert!(count >= 2, "page {id}: a branch has at least two children");
-        let (mut keys, mut heights) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut heights = Vec::new();
         for at in (1..=count).map(|element| 16 * element) {
             let key = &page[at + number(page, at, 4)..][..number(page, at + 4, 4)];
             let (below, height) = self.tree(number(page, at + 8, 8), false);
@@ -45,6 +51,7 @@ impl<'a> Checker<'a> {
             keys.extend(below);
             heights.push(height);
         }
+
         assert!(keys.is_sorted_by(|one, next| one < next), "page {id}: keys ascend");
         assert!(heights.iter().all(|it| *it == heights[0]), "page {id}: the tree is balanced");
         (keys, heights[0] + 1)
@@ -52,6 +59,7 @@ impl<'a> Checker<'a> {
 
     fn leaf(&mut self, page: &'a [u8], is_inline: bool) -> Vec<&'a [u8]> {
         assert_eq!(number(page, 8, 2), 2, "the page is a leaf");
+
         let mut keys = Vec::new();
         for at in (1..=number(page, 10, 2)).map(|element| 16 * element) {
             let [flags, offset, key_bytes, value_bytes] =
@@ -59,6 +67,7 @@ impl<'a> Checker<'a> {
             let (key, value) = page[at + offset..][..key_bytes + value_bytes].split_at(key_bytes);
             assert!(!key.is_empty());
             keys.push(key);
+
             if flags == 1 {
                 assert!(!is_inline, "an inline bucket contains no bucket");
                 match number(value, 0, 8) {
@@ -67,6 +76,7 @@ impl<'a> Checker<'a> {
                 }
             }
         }
+
         assert!(keys.is_sorted_by(|one, next| one < next), "keys ascend");
         keys
     }
