@@ -15,15 +15,16 @@ use kv_undo::kubernetes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::content::Secrets;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::node::Node;
-use crate::past::{Past, Place, value};
+use crate::past::{ChangeId, Past, value};
 use crate::{authors, diff, key};
 
 const PAGE_REVISIONS: usize = 20;
 
-/// Of a revision that has changed more keys, the rest is counted.
+/// The keys that are listed for one revision. Further keys are only counted.
 const LISTED_KEYS: usize = 50;
 
 /// The keys of a revision that come with their diffs. The page asks for the others one by one.
@@ -92,21 +93,61 @@ pub(crate) struct Comparison {
     key: Bytes,
     from: Number,
     to: Number,
-    reveal: bool,
+    #[serde(rename = "reveal")]
+    secrets: Secrets,
 }
 
 /// What one revision has done to the wanted keys.
 pub(crate) struct Entry {
     revision: Revision,
-    pub(crate) listed: Vec<(Vec<u8>, Place)>,
+    pub(crate) listed: Vec<(Vec<u8>, ChangeId)>,
     puts: u64,
     deletions: u64,
+    /// The name of the run into which the entry is folded.
     run: Option<String>,
     /// The number of revisions that the entry stands for, and the oldest of them.
     revisions: u64,
     oldest: Revision,
-    /// The longest prefix of all its keys.
+    /// The longest common prefix of the changed keys.
     common: Vec<u8>,
+}
+
+impl Entry {
+    /// Creates the entry for the revision of `first`. The caller must still add that change.
+    fn new(first: &Change<'_>, selection: &Selection) -> Self {
+        let revision = first.revision();
+        Self {
+            revision,
+            run: selection.run_of(first),
+            revisions: 1,
+            oldest: revision,
+            listed: Vec::new(),
+            puts: 0,
+            deletions: 0,
+            common: first.key().into(),
+        }
+    }
+
+    fn add(&mut self, id: ChangeId, change: &Change<'_>) {
+        // Folding a revision of several keys would hide all but one of them.
+        if !self.listed.is_empty() {
+            self.run = None;
+        }
+
+        if change.kind() == EventKind::Put {
+            self.puts += 1;
+        } else {
+            self.deletions += 1;
+        }
+
+        let key = change.key();
+        let common = self.common.iter().zip(key).take_while(|(left, right)| left == right);
+        self.common.truncate(common.count());
+
+        if self.listed.len() < LISTED_KEYS {
+            self.listed.push((key.into(), id));
+        }
+    }
 }
 
 /// The entries that a search has found, newest first.
@@ -146,6 +187,7 @@ pub(crate) fn page(node: &impl Node, Timeline { selection, until, after }: &Time
     let newest = past.newest().min(until.map_or(Revision::new(u64::MAX), Number::revision));
     let after = after.map(Number::revision).unwrap_or_default();
     let (entries, rest) = search(&past, selection, (after, newest), PAGE_REVISIONS)?;
+
     let deadline = Instant::now() + SEARCH_TIME;
     let mut described = Vec::new();
     for entry in &entries {
@@ -154,11 +196,13 @@ pub(crate) fn page(node: &impl Node, Timeline { selection, until, after }: &Time
             entry => described.push(entry?),
         }
     }
+
     let revisions: Vec<_> = entries.iter().map(|it| it.revision).collect();
     let authors = authors::of(node, &revisions);
     for (entry, revision) in described.iter_mut().zip(revisions) {
         entry["author"] = json!(authors.get(&revision).cloned().unwrap_or_default());
     }
+
     let oldest = past.oldest();
     Ok(json!({
         "entries": described,
@@ -179,6 +223,7 @@ pub(crate) fn search(
     let mut found = Found::default();
     let mut width = 1 + limit as u64;
     let deadline = Instant::now() + SEARCH_TIME;
+
     while Instant::now() < deadline {
         let start = Revision::new(until.get().saturating_sub(width)).max(after).max(past.oldest());
         if start >= until {
@@ -202,6 +247,7 @@ pub(crate) fn search(
                 until = start;
                 width = width.saturating_mul(2);
             }
+            // The window has too many changes.
             Ok(None) => width /= 2,
             // A compaction has overtaken this window. The next one begins after it.
             Err(Failure::Compacted(_)) => std::thread::sleep(Duration::from_millis(5)),
@@ -218,39 +264,16 @@ fn window(past: &Past, selection: &Selection, span: (Revision, Revision)) -> Res
         &selection.prefix.0,
         span,
         || Ok(()),
-        |place, change| {
-            let key = change.key();
-            if selection.excludes(key) {
+        |id, change| {
+            if selection.excludes(change.key()) {
                 return Ok(());
             }
 
-            let revision = place.revision;
-            if entries.last().is_none_or(|it| it.revision != revision) {
-                entries.push(Entry {
-                    revision,
-                    run: selection.run_of(&change),
-                    revisions: 1,
-                    oldest: revision,
-                    listed: Vec::new(),
-                    puts: 0,
-                    deletions: 0,
-                    common: key.into(),
-                });
+            if entries.last().is_none_or(|it| it.revision != id.revision) {
+                entries.push(Entry::new(&change, selection));
             }
             if let Some(entry) = entries.last_mut() {
-                // Folding a revision of several keys would hide all but one of them.
-                if !entry.listed.is_empty() {
-                    entry.run = None;
-                }
-
-                let is_put = change.kind() == EventKind::Put;
-                entry.puts += u64::from(is_put);
-                entry.deletions += u64::from(!is_put);
-                let common = entry.common.iter().zip(key).take_while(|(left, right)| left == right);
-                entry.common.truncate(common.count());
-                if entry.listed.len() < LISTED_KEYS {
-                    entry.listed.push((key.into(), place));
-                }
+                entry.add(id, &change);
             }
             Ok(())
         },
@@ -260,11 +283,15 @@ fn window(past: &Past, selection: &Selection, span: (Revision, Revision)) -> Res
 
 fn describe(past: &Past, entry: &Entry, deadline: Instant) -> Result {
     let mut keys = Vec::new();
-    for (key, place) in &entry.listed {
-        let (old, new) = (past.before(*place)?, past.after(*place)?);
+    for (key, id) in &entry.listed {
+        let old = past.before(*id)?;
+        let new = past.after(*id)?;
+
         let is_compared = keys.len() < COMPARED_KEYS && Instant::now() < deadline;
-        keys.push(describe_key(key, (value(old.as_ref()), value(new.as_ref())), is_compared));
+        let detail = if is_compared { Detail::WithDiff } else { Detail::KindOnly };
+        keys.push(describe_key(key, value(old.as_ref()), value(new.as_ref()), detail));
     }
+
     Ok(json!({
         "revision": entry.revision.to_string(),
         "run": entry.run,
@@ -277,18 +304,27 @@ fn describe(past: &Past, entry: &Entry, deadline: Instant) -> Result {
     }))
 }
 
+/// How much [`describe_key`] says about a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    KindOnly,
+    WithDiff,
+}
+
 /// Returns the `KeyChange` of `web/change.js`.
 pub(crate) fn describe_key(
     key: &[u8],
-    (old, new): (Option<&[u8]>, Option<&[u8]>),
-    is_compared: bool,
+    old: Option<&[u8]>,
+    new: Option<&[u8]>,
+    detail: Detail,
 ) -> Value {
     let kind = match (old, new) {
         (_, None) => "deleted",
         (None, _) => "created",
         _ => "changed",
     };
-    let diff = is_compared.then(|| diff::compare(key, old, new, false));
+
+    let diff = (detail == Detail::WithDiff).then(|| diff::compare(key, old, new, Secrets::Hide));
     let is_kubernetes = old.into_iter().chain(new).any(|it| kubernetes::is_object(key, it));
     json!({ "key": base64(key), "kind": kind, "diff": diff, "isKubernetes": is_kubernetes })
 }
@@ -296,12 +332,14 @@ pub(crate) fn describe_key(
 /// Compares a key at two revisions.
 pub(crate) fn compare(
     node: &impl Node,
-    Comparison { key, from, to, reveal }: &Comparison,
+    Comparison { key: Bytes(key), from, to, secrets }: &Comparison,
 ) -> Result {
-    let at = |revision: &Number| key::read(node, &key.0, Some(revision.revision()), false);
-    Ok(diff::compare(&key.0, value(at(from)?.as_ref()), value(at(to)?.as_ref()), *reveal))
+    let old = key::read(node, key, Some(from.revision()))?;
+    let new = key::read(node, key, Some(to.revision()))?;
+    Ok(diff::compare(key, value(old.as_ref()), value(new.as_ref()), *secrets))
 }
 
+/// Returns the revision that the store had some time ago.
 pub(crate) fn moment(node: &impl Node, ago: &Ago) -> Result {
     Ok(json!({ "revision": authors::revision_ago(node, ago.millis)?.to_string() }))
 }

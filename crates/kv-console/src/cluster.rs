@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use kv_client::{ClusterStatus, NodeRow};
 use kv_doctor::{
@@ -14,17 +14,16 @@ use kv_doctor::{
 use kv_proto::admin::ReportTopic;
 use kv_proto::{
     ACTIVITY_SINCE_VERSION, AdminCall, AdminReply, ClusterSettings, Difference, Member, Rpc,
-    RpcReply, Setting, TIMELINE_SINCE_VERSION,
+    RpcReply, Setting,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::failure::{Failure, Result};
 use crate::json::Number;
+use crate::members::{MemberResult, admin_if_supported, ask_all, report};
 use crate::node::{Node, Peer, Requests};
 use crate::{demo, trends};
-
-type Asked<T> = std::result::Result<T, String>;
 
 #[derive(Deserialize)]
 pub(crate) struct Since {
@@ -41,6 +40,7 @@ pub(crate) struct Transfer {
 pub(crate) fn overview(node: &impl Node) -> Result {
     let seen = observe(node)?;
     let verdict = Verdict::of(&seen);
+
     // A node whose state has diverged rejects this, but must still show the cluster.
     let profiles = node.inspect(kv_store::Store::member_profiles).unwrap_or_default();
     let rows = seen.cluster.nodes.iter().map(|NodeRow { member, status, .. }| {
@@ -49,6 +49,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
         let number = |name| metrics?.number(name);
         let used = number("kv_store_size_bytes").zip(number("kv_log_size_bytes"));
         let sync = metrics.and_then(|it| it.quantile("kv_log_sync_seconds", 0.99));
+
         json!({
             "id": member.id.to_string(),
             "name": profiles.0.get(&member.id).map(|profile| &profile.name),
@@ -70,6 +71,7 @@ pub(crate) fn overview(node: &impl Node) -> Result {
             })),
         })
     });
+
     let content = seen.survey.reference();
     Ok(json!({
         "state": verdict.state,
@@ -93,33 +95,35 @@ pub(crate) fn slow_requests(node: &impl Node) -> Result {
 }
 
 fn documents(node: &impl Node, topic: impl Fn(u64) -> ReportTopic + Sync) -> Result {
-    // They name keys and users.
+    // These reports name keys and users.
     node.require_root()?;
+
     let members = node.status()?.1.members;
     let reports = ask_all(node, &members, |member, peer| report(peer, topic(member.id)));
     Ok(by_id(&members, reports).into())
 }
 
-/// Parses the members' reports. One that has none gets `null`.
+/// Parses the members' reports. A member without a report gets `null`.
 fn by_id(
     members: &[Member],
-    reports: Vec<Asked<Option<(SystemTime, String)>>>,
+    reports: Vec<MemberResult<Option<(SystemTime, String)>>>,
 ) -> Map<String, Value> {
-    let document = |(member, report): (&Member, Asked<Option<(SystemTime, String)>>)| {
+    let mut documents = Map::new();
+    for (member, report) in members.iter().zip(reports) {
         let document = report.ok().flatten().and_then(|(_, text)| text.parse::<Value>().ok());
-        (member.id.to_string(), document.unwrap_or_default())
-    };
-    members.iter().zip(reports).map(document).collect()
+        documents.insert(member.id.to_string(), document.unwrap_or_default());
+    }
+    documents
 }
 
 /// Returns the graphs and the events of all members.
 pub(crate) fn trends(node: &impl Node) -> Result {
     let members = node.status()?.1.members;
     let reports = ask_all(node, &members, |_, peer| {
-        // It could not decode the request.
-        let is_earlier = peer.welcome().version < ACTIVITY_SINCE_VERSION;
-        if is_earlier { Ok(None) } else { report(peer, ReportTopic::Trends) }
+        let has_trends = peer.welcome().version >= ACTIVITY_SINCE_VERSION;
+        if has_trends { report(peer, ReportTopic::Trends) } else { Ok(None) }
     });
+
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     Ok(trends::combine(by_id(&members, reports), now.try_into().unwrap_or_default()))
 }
@@ -127,6 +131,7 @@ pub(crate) fn trends(node: &impl Node) -> Result {
 pub(crate) fn doctor(node: &impl Node) -> Result {
     let mut seen = observe(node)?;
     add_settings(node, &mut seen);
+
     let findings = [diagnose(&seen), warnings(&seen.details)];
     let rows: Value = findings.iter().flatten().map(finding).collect();
     Ok(json!({ "findings": rows, "nodes": seen.cluster.nodes.len() }))
@@ -136,20 +141,24 @@ fn finding(it: &Finding) -> Value {
     json!({ "place": it.place(), "problem": it.problem, "remedy": it.remedy, "effect": it.effect })
 }
 
-/// Collects what the verdict needs. All users get the same, and nothing is denied and audited.
+/// Collects what the verdict needs. Any user may see all of it, so no denial enters the audit log.
 fn observe(node: &impl Node) -> Result<Observation> {
     let mut seen = ask_members(node)?.recheck_stall(|pause| {
-        std::thread::sleep(pause);
+        thread::sleep(pause);
         ask_members(node)
     })?;
+
+    // Reports from just before and just after a leader change would look like a split.
     if seen.survey.has_two_leaders() {
         seen = ask_members(node)?;
     }
+
     if seen.needs_read() && serves_reads(node, &seen) {
         // The read may have waited for an election, so the reports may name a former leader.
         seen = ask_members(node)?;
         seen.has_read = true;
     }
+
     if seen.needs_settings() {
         add_settings(node, &mut seen);
     }
@@ -167,6 +176,7 @@ fn serves_reads(node: &impl Node, seen: &Observation) -> bool {
 fn ask_members(node: &impl Node) -> Result<Observation> {
     let (header, own) = node.status()?;
     let reports = ask_all(node, &own.members, ask_member);
+
     let cluster = ClusterStatus { cluster_id: header.cluster_id, nodes: Vec::new() };
     let survey = Survey { cluster_id: header.cluster_id, ..Survey::default() };
     let mut seen = Observation::new(cluster, survey, Vec::new());
@@ -176,11 +186,12 @@ fn ask_members(node: &impl Node) -> Result<Observation> {
     {
         seen.learners = membership.learners;
     }
+
     for (member, report) in own.members.into_iter().zip(reports) {
         seen.cluster.nodes.push(match report {
             Ok((endpoint, difference, details)) => {
                 let status = Ok(endpoint.status.clone());
-                // Its claim to lead is known to be stale, and no sign of a split.
+                // If a cut-off node claims to lead, the claim is stale, and no sign of a split.
                 if !seen.cut_off.contains(&member.id) {
                     seen.survey.endpoints.push(endpoint);
                 }
@@ -196,24 +207,27 @@ fn ask_members(node: &impl Node) -> Result<Observation> {
 fn ask_member(
     member: &Member,
     peer: &mut dyn Peer,
-) -> Asked<(Endpoint, Option<Difference>, Details)> {
+) -> MemberResult<(Endpoint, Option<Difference>, Details)> {
     let (_, RpcReply::Status(status)) = peer.call(Rpc::Status)? else {
         return Err("a response of an unexpected kind".into());
     };
-    let health = match current(peer, AdminCall::Health)? {
+    let health = match admin_if_supported(peer, AdminCall::Health)? {
         Some(AdminReply::Health(health)) => Some(health),
         _ => None,
     };
-    // As with `current`, a member of an earlier release is only asked for its status.
+
+    // A member whose release reports no health is asked only for its status.
     let difference = match health.is_some().then(|| peer.call(Rpc::Digests)).transpose()? {
         Some((_, RpcReply::Digests(digests))) => digests.difference,
         _ => None,
     };
+
     // A node that has stopped serving would reject the request, and then pass for being down.
     let serves = difference.as_ref().is_none_or(|it| !it.is_outvoted);
     let metrics = if serves { report(peer, ReportTopic::Metrics)? } else { None };
     let metrics = metrics.map(|(time, text)| Metrics::new(&text, Some(time)));
     let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
+
     let cluster_id = peer.welcome().cluster_id;
     let address = member.raft_address.clone();
     Ok((
@@ -224,11 +238,14 @@ fn ask_member(
 }
 
 fn add_settings(node: &impl Node, seen: &mut Observation) {
-    // The others could only time out.
-    let has_quorum = seen.leader().is_some();
+    // Reading the settings is linearizable: without a quorum and a leader, it could only time out.
+    if seen.leader().is_none() {
+        return;
+    }
     let has_leader = |row: &&NodeRow| row.status.as_ref().is_ok_and(|it| it.leader.is_some());
-    let rows = seen.cluster.nodes.iter().filter(|_| has_quorum).filter(has_leader);
+    let rows = seen.cluster.nodes.iter().filter(has_leader);
     let members: Vec<_> = rows.map(|row| row.member.clone()).collect();
+
     let reports = ask_all(node, &members, |_, peer| settings_in_force(peer));
     for (member, settings) in members.iter().zip(reports) {
         if let Some(details) = seen.details.iter_mut().find(|it| it.id == member.id) {
@@ -241,6 +258,7 @@ pub(crate) fn settings(node: &impl Node) -> Result {
     let AdminReply::Settings { set, in_force } = node.admin(AdminCall::Settings)? else {
         return Err(Failure::unexpected());
     };
+
     let row = |&setting: &Setting| {
         let value = setting_text(setting, in_force.limit(setting));
         json!({ "name": setting.name(), "value": value, "isSet": set.get(setting).is_some() })
@@ -253,53 +271,9 @@ pub(crate) fn transfer_leadership(node: &impl Node, transfer: &Transfer) -> Resu
     Ok(json!({}))
 }
 
-/// Asks all members concurrently, so that the timeouts of those that are down do not add up.
-pub(crate) fn ask_all<T: Send>(
-    node: &impl Node,
-    members: &[Member],
-    ask: impl Fn(&Member, &mut dyn Peer) -> Asked<T> + Sync,
-) -> Vec<Asked<T>> {
-    thread::scope(|scope| {
-        let start = |member| {
-            let ask = &ask;
-            let work = move || node.with_member(member, |peer| ask(member, peer));
-            thread::Builder::new().name("console".into()).spawn_scoped(scope, work)
-        };
-        let threads: Vec<_> = members.iter().map(start).collect();
-        let results = threads.into_iter().map(|thread| match thread {
-            Ok(thread) => thread.join().unwrap_or_else(|_| Err("the request has failed".into())),
-            Err(why) => Err(why.to_string()),
-        });
-        results.collect()
-    })
-}
-
-fn settings_in_force(peer: &mut dyn Peer) -> Asked<Option<ClusterSettings>> {
-    Ok(match current(peer, AdminCall::Settings)? {
+fn settings_in_force(peer: &mut dyn Peer) -> MemberResult<Option<ClusterSettings>> {
+    Ok(match admin_if_supported(peer, AdminCall::Settings)? {
         Some(AdminReply::Settings { in_force, .. }) => Some(in_force),
-        _ => None,
-    })
-}
-
-pub(crate) fn report(
-    peer: &mut dyn Peer,
-    topic: ReportTopic,
-) -> Asked<Option<(SystemTime, String)>> {
-    Ok(match current(peer, AdminCall::Report(topic))? {
-        Some(AdminReply::Report { unix_millis, text }) => {
-            Some((SystemTime::UNIX_EPOCH + Duration::from_millis(unix_millis), text))
-        }
-        _ => None,
-    })
-}
-
-/// Sends a request, unless the member runs an earlier release: that could not decode it.
-pub(crate) fn current(peer: &mut dyn Peer, call: AdminCall) -> Asked<Option<AdminReply>> {
-    if peer.welcome().version < TIMELINE_SINCE_VERSION {
-        return Ok(None);
-    }
-    Ok(match peer.call(Rpc::Admin(call))? {
-        (_, RpcReply::Admin(reply)) => Some(*reply),
         _ => None,
     })
 }

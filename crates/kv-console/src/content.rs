@@ -5,6 +5,7 @@
 //! that `kubectl apply` has last applied. This protects against onlookers and screenshots. It is no
 //! access control, since anybody who may read the key may ask for its secrets.
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::document::{self, Field};
@@ -26,6 +27,21 @@ const MAX_MANAGERS: usize = 3;
 /// Kubernetes' limit for a name. Longer ones are cut where they serve as a label.
 const MAX_NAME_BYTES: usize = 253;
 
+/// Whether a response includes secrets. A request chooses that with its boolean field `reveal`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "bool")]
+pub(crate) enum Secrets {
+    #[default]
+    Hide,
+    Reveal,
+}
+
+impl From<bool> for Secrets {
+    fn from(reveal: bool) -> Self {
+        if reveal { Self::Reveal } else { Self::Hide }
+    }
+}
+
 pub(crate) struct Content {
     /// `None` unless the value is structured.
     pub(crate) fields: Option<Vec<Field>>,
@@ -37,7 +53,7 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// A key that does not exist is structured, and has no fields.
+    /// Examines a value. A key that does not exist counts as structured, and has no fields.
     pub(crate) fn of(key: &[u8], value: Option<&[u8]>) -> Self {
         let mut content =
             Self { fields: None, managed: Vec::new(), encryption: None, is_secret: false };
@@ -45,18 +61,10 @@ impl Content {
         if let Some(rest) = value.strip_prefix(ENCRYPTED_PREFIX) {
             return Self { encryption: Some(encryption(rest)), ..content };
         }
+
         content.fields = document::parse(value);
-        content.is_secret = key.starts_with(SECRETS_PREFIX)
-            || match &content.fields {
-                Some(fields) => {
-                    texts(fields, "kind").any(|it| it == "Secret" || it == "SecretList")
-                }
-                // In doubt, a damaged or oversized object is a secret.
-                None => {
-                    document::is_attempted(value)
-                        && value.windows(7).any(|it| SECRET_KINDS.contains(&it))
-                }
-            };
+        content.is_secret = key.starts_with(SECRETS_PREFIX) || content.has_secret_kind(value);
+
         if content.is_object()
             && let Some(fields) = &mut content.fields
         {
@@ -66,6 +74,20 @@ impl Content {
             content.managed = fields.extract_if(.., is_managed).collect();
         }
         content
+    }
+
+    fn has_secret_kind(&self, value: &[u8]) -> bool {
+        if let Some(fields) = &self.fields {
+            return texts(fields, "kind").any(|kind| kind == "Secret" || kind == "SecretList");
+        }
+
+        // A damaged or oversized object counts as a secret if it names that kind anywhere.
+        document::looks_structured(value) && value.windows(7).any(|it| SECRET_KINDS.contains(&it))
+    }
+
+    /// Returns whether the value must be left out of a response.
+    pub(crate) fn is_hidden(&self, secrets: Secrets) -> bool {
+        self.is_secret && secrets == Secrets::Hide
     }
 
     fn text(&self, path: &str) -> Option<String> {
@@ -79,12 +101,14 @@ impl Content {
     /// Returns the clients that have set fields most recently. Their times are in whole seconds, so
     /// there may be several.
     pub(crate) fn latest_managers(&self) -> Vec<String> {
-        let member = |field: &Field, name: &str| {
-            field.path.split_once(']').is_some_and(|(_, rest)| rest.strip_prefix('.') == Some(name))
-        };
-        let times = || self.managed.iter().filter(|it| member(it, "time"));
-        let latest = times().map(|it| &it.value).max();
-        let entries = times().filter(|it| Some(&it.value) == latest).take(MAX_MANAGERS);
+        // The paths have the form `metadata.managedFields[0].time`.
+        let times = self
+            .managed
+            .iter()
+            .filter(|field| matches!(field.path.split_once(']'), Some((_, ".time"))));
+        let latest = times.clone().map(|time| &time.value).max();
+        let entries = times.filter(|time| Some(&time.value) == latest).take(MAX_MANAGERS);
+
         let names = entries.filter_map(|time| {
             texts(&self.managed, &time.path.replace("].time", "].manager")).next().map(label)
         });
@@ -94,11 +118,13 @@ impl Content {
     }
 
     /// Returns the `KubernetesObject` of `web/viewer.js`, if the value is one.
-    pub(crate) fn describe_object(&self, reveal: bool) -> Option<Value> {
+    pub(crate) fn describe_object(&self, secrets: Secrets) -> Option<Value> {
         let fields = self.fields.as_ref().filter(|_| self.is_object())?;
         let shown = fields.iter().take(MAX_SHOWN_FIELDS).map(|Field { path, value }| {
-            json!([path, (reveal || !self.is_secret || is_public(path)).then_some(value)])
+            let is_shown = !self.is_hidden(secrets) || is_public(path);
+            json!([path, is_shown.then_some(value)])
         });
+
         Some(json!({
             "kind": self.text("kind"),
             "name": self.text("metadata.name"),
@@ -144,13 +170,14 @@ mod tests {
     use super::*;
     use crate::document::tests::fixture;
 
-    fn described(name: &str, reveal: bool) -> Value {
-        Content::of(b"key", Some(&fixture(name))).describe_object(reveal).unwrap()
+    fn described(name: &str, secrets: Secrets) -> Value {
+        Content::of(b"key", Some(&fixture(name))).describe_object(secrets).unwrap()
     }
 
     #[test]
     fn an_object_has_its_name_and_its_latest_manager() {
-        let object = described("deployment-2.bin", false);
+        let object = described("deployment-2.bin", Secrets::Hide);
+
         assert_eq!(
             [&object["kind"], &object["namespace"], &object["name"]],
             ["Deployment", "default", "web"]
@@ -162,8 +189,10 @@ mod tests {
     #[test]
     fn a_secret_and_its_copy_in_an_annotation_are_hidden_until_asked_for() {
         let count =
-            |reveal| described("secret-1.bin", reveal).to_string().matches("hunter2").count();
-        assert_eq!((count(false), count(true)), (0, 2));
+            |secrets| described("secret-1.bin", secrets).to_string().matches("hunter2").count();
+
+        assert_eq!(count(Secrets::Hide), 0);
+        assert_eq!(count(Secrets::Reveal), 2);
     }
 
     #[test]

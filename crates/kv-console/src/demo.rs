@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::failure::{Failure, Result};
 use crate::node::{Node, Requests};
 
-/// The variable in which a demo gives its nodes and its prompt `ADDRESS SECRET`.
+/// The environment variable in which a demo passes `ADDRESS SECRET` to its nodes and its prompt.
 pub const DEMO_VARIABLE: &str = "QUORATE_DEMO";
 
-/// The way to the process of a demo: the value of [`DEMO_VARIABLE`].
+/// The address and secret of the process that runs a demo: the value of [`DEMO_VARIABLE`].
 #[derive(Clone)]
 pub struct DemoControl(pub String);
 
@@ -25,8 +25,10 @@ impl DemoControl {
     /// Sends the secret and a command on one line. The response is a JSON object.
     fn send(&self, command: &str) -> io::Result<Value> {
         let (address, secret) = self.0.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
-        let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
+        let mut stream = TcpStream::connect(address)?;
         stream.write_all(format!("{secret} {command}\n").as_bytes())?;
+
+        let mut response = Vec::new();
         stream.read_to_end(&mut response)?;
         Ok(serde_json::from_slice(&response)?)
     }
@@ -41,6 +43,7 @@ impl std::fmt::Debug for DemoControl {
 pub(crate) fn control(node: &impl Node, Control { command }: &Control) -> Result {
     let demo = node.demo().ok_or(Failure::Unknown)?;
     node.require_root()?;
+
     let response =
         demo.send(command).map_err(|why| Failure::Invalid(format!("the demo has ended: {why}")))?;
     match response["error"].as_str() {
@@ -49,9 +52,9 @@ pub(crate) fn control(node: &impl Node, Control { command }: &Control) -> Result
     }
 }
 
-/// Returns the nodes that the demo has cut off, if this is one.
+/// Returns the nodes that the demo has cut off. Outside a demo, there are none.
 pub(crate) fn partitioned(node: &impl Node) -> Vec<u64> {
-    // Without a command, this only asks.
+    // An empty command only queries the demo's state.
     let response = node.demo().and_then(|demo| demo.send("").ok()).unwrap_or_default();
     let ids = response["partitioned"].as_array().into_iter().flatten();
     ids.filter_map(|id| id.as_str()?.parse().ok()).collect()

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use similar::{Algorithm, DiffTag, capture_diff_slices_deadline, group_diff_ops};
 
-use crate::content::{Content, MANAGED_FIELDS, is_public};
+use crate::content::{Content, MANAGED_FIELDS, Secrets, is_public};
 use crate::document::Field;
 
 /// The limits of the output: its lines, its text, and the text of one changed part of a line.
@@ -37,18 +37,27 @@ const WORDWISE_BYTES: std::ops::Range<usize> = 200..256 << 10;
 /// After this time, lines and words are compared coarsely.
 const TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Returns the `Diff` of `web/diff.js`. `None` is a key that does not exist. Secrets are left out
-/// unless `reveal` is set.
-pub(crate) fn compare(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, reveal: bool) -> Value {
+/// Returns the `Diff` of `web/diff.js`. `None` is a key that does not exist.
+pub(crate) fn compare(
+    key: &[u8],
+    old: Option<&[u8]>,
+    new: Option<&[u8]>,
+    secrets: Secrets,
+) -> Value {
     let mut diff = Diff::default();
     if old == new {
         diff.notes.push("The value is the same.".into());
         return diff.finish();
     }
-    let (before, after) = (Content::of(key, old), Content::of(key, new));
-    let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
+
+    let before = Content::of(key, old);
+    let after = Content::of(key, new);
+    let old = old.unwrap_or_default();
+    let new = new.unwrap_or_default();
+
     // What a secret has replaced, or has become, is likely to hold the same data.
-    diff.hides_secrets = !reveal && (before.is_secret || after.is_secret);
+    diff.hides_secrets = before.is_hidden(secrets) || after.is_hidden(secrets);
+
     if let Some(encryption) = after.encryption.as_ref().or(before.encryption.as_ref()) {
         diff.notes.push(format!("Not compared: encrypted by Kubernetes ({encryption})."));
     } else if let (Some(old_fields), Some(new_fields)) = (&before.fields, &after.fields) {
@@ -59,6 +68,7 @@ pub(crate) fn compare(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, reveal
             diff.notes.push("No field has changed, only their order or formatting.".into());
             diff.add_values(old, new);
         }
+
         let managers = after.latest_managers();
         if !managers.is_empty() {
             diff.notes.push(format!("Latest manager: {}.", managers.join(" or ")));
@@ -69,6 +79,7 @@ pub(crate) fn compare(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, reveal
     } else {
         diff.add_values(old, new);
     }
+
     diff.finish()
 }
 
@@ -78,12 +89,16 @@ pub(crate) fn changed_fields(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>)
     if old.is_none() || new.is_none() {
         return Vec::new();
     }
-    let (before, after) = (Content::of(key, old), Content::of(key, new));
+
+    let before = Content::of(key, old);
+    let after = Content::of(key, new);
     let (Some(old), Some(new)) = (&before.fields, &after.fields) else { return Vec::new() };
+
     let changes = changes(old, new);
     if changes.is_empty() && before.managed != after.managed {
         return vec![MANAGED_FIELDS.into()];
     }
+
     let mut paths: Vec<_> = changes.iter().take(MAX_PATHS).map(|it| short(it.path)).collect();
     if changes.len() > MAX_PATHS {
         paths.push(format!("… and {} more", changes.len() - MAX_PATHS));
@@ -91,6 +106,7 @@ pub(crate) fn changed_fields(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>)
     paths
 }
 
+/// The old and the new value of a field. `None` means that the field is absent.
 struct Change<'a> {
     path: &'a str,
     old: Option<&'a str>,
@@ -103,14 +119,18 @@ fn changes<'a>(old: &'a [Field], new: &'a [Field]) -> Vec<Change<'a>> {
     for field in old {
         unmatched.entry(&field.path).or_default().push_back(&*field.value);
     }
+
     let mut take = |path| unmatched.get_mut(path).and_then(VecDeque::pop_front);
     let mut changes = Vec::new();
     for Field { path, value } in new {
         changes.push(Change { path, old: take(path), new: Some(value) });
     }
+
+    // The old fields that are still unmatched were removed.
     for Field { path, .. } in old {
         changes.push(Change { path, old: take(path), new: None });
     }
+
     changes.retain(|it| it.old != it.new);
     changes
 }
@@ -120,6 +140,7 @@ fn short(path: &str) -> String {
     format!("{head}{}", if rest.is_empty() { "" } else { "…" })
 }
 
+/// How the page shows a piece of a line.
 #[derive(Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 enum Part {
@@ -138,6 +159,7 @@ struct Diff {
     has_shortened_change: bool,
     hides_secrets: bool,
     has_hidden: bool,
+    /// Set by the first comparison, so that all comparisons of a diff share one [`TIMEOUT`].
     deadline: Option<Instant>,
 }
 
@@ -150,6 +172,7 @@ impl Diff {
             } else {
                 self.parts(old, new)
             };
+
             for (sign, parts) in ["-", "+"].into_iter().zip(parts) {
                 if let Some(parts) = parts {
                     self.add_line(sign, Some(path), &parts);
@@ -176,15 +199,19 @@ impl Diff {
         // A final newline is worth showing only if one side lacks it.
         let (old, new) = old.strip_suffix('\n').zip(new.strip_suffix('\n')).unwrap_or((old, new));
         let (Some(old), Some(new)) = (lines(old), lines(new)) else {
-            return self.notes.push(format!("Not compared: more than {MAX_INPUT_LINES} lines."));
+            self.notes.push(format!("Not compared: more than {MAX_INPUT_LINES} lines."));
+            return;
         };
+
         let operations = self.operations(&old, &new);
         for (at, hunk) in group_diff_ops(operations, CONTEXT_LINES).iter().enumerate() {
             if at > 0 {
                 self.add_line(" ", None, &[(Part::Note, "unchanged lines")]);
             }
+
             for (tag, removed, added) in hunk.iter().map(similar::DiffOp::as_tag_tuple) {
-                let (removed, added) = (&old[removed], &new[added]);
+                let removed = &old[removed];
+                let added = &new[added];
                 if tag == DiffTag::Equal {
                     for line in removed {
                         self.add_line(" ", None, &[(Part::Same, line)]);
@@ -202,8 +229,10 @@ impl Diff {
         let shown = removed.len().max(added.len()).min(MAX_LINES / 2);
         self.omitted_lines += removed.len().saturating_sub(shown);
         self.omitted_lines += added.len().saturating_sub(shown);
+
         let pairs = (0..shown).map(|at| (removed.get(at).copied(), added.get(at).copied()));
         let pairs: Vec<_> = pairs.map(|(old, new)| self.parts(old, new)).collect();
+
         for (side, sign) in ["-", "+"].into_iter().enumerate() {
             for parts in pairs.iter().filter_map(|pair| pair[side].as_ref()) {
                 self.add_line(sign, None, parts);
@@ -212,6 +241,8 @@ impl Diff {
     }
 
     /// Splits two versions of a line into the parts that they share, and the others.
+    ///
+    /// Here and in the result, each array has the old side first, and the new side second.
     fn parts<'a>(
         &mut self,
         old: Option<&'a str>,
@@ -220,14 +251,19 @@ impl Diff {
         let (Some(old), Some(new), false) = (old, new, self.is_full()) else {
             return [old, new].map(|text| text.map(|text| vec![(Part::Changed, text)]));
         };
+
         let (head, tail) = shared_ends(old, new);
         let middles = [old, new].map(|text| &text[head.len()..text.len() - tail.len()]);
         let mut sides = [vec![(Part::Same, head)], vec![(Part::Same, head)]];
+
+        // Unless the middles are compared by word, each is a single token.
         let is_wordwise = WORDWISE_BYTES.contains(&(middles[0].len() + middles[1].len()));
         let words = middles.map(|text| {
             text.split_inclusive(|it: char| is_wordwise && !it.is_alphanumeric())
                 .collect::<Vec<_>>()
         });
+
+        // The operations count words. Cut the corresponding text off each side.
         let mut rests = middles;
         for operation in self.operations(&words[0], &words[1]) {
             let part = if operation.tag() == DiffTag::Equal { Part::Same } else { Part::Changed };
@@ -238,6 +274,7 @@ impl Diff {
                 rests[side] = rest;
             }
         }
+
         sides.map(|side| Some([side, vec![(Part::Same, tail)]].concat()))
     }
 
@@ -255,22 +292,27 @@ impl Diff {
             self.omitted_lines += usize::from(sign != " ");
             return;
         }
-        let (path, mut shown) = (path.map(short), Vec::new());
+
+        let path = path.map(short);
         self.output_bytes += path.as_ref().map_or(0, String::len);
+
         // One line with many changes must leave space for its other version.
         let limit = self.output_bytes + MAX_OUTPUT_BYTES / 3;
+        let mut shown = Vec::new();
         for &(part, text) in parts.iter().filter(|(_, text)| !text.is_empty()) {
             if self.output_bytes >= limit {
                 self.has_shortened_change = true;
                 shown.push((Part::Note, "the rest of the line".into()));
                 break;
             }
+
             let kept = if part == Part::Same { CONTEXT_BYTES } else { MAX_PART_BYTES / 2 };
             let pieces = abridge(part, text, kept);
             self.has_shortened_change |= part == Part::Changed && pieces.len() > 1;
             self.output_bytes += pieces.iter().map(|(_, text)| text.len() + 16).sum::<usize>();
             shown.extend(pieces);
         }
+
         self.lines.push(json!({ "sign": sign, "path": path, "parts": shown }));
     }
 
@@ -298,15 +340,15 @@ fn lines(text: &str) -> Option<Vec<&str>> {
 fn shared_ends<'a>(old: &'a str, new: &str) -> (&'a str, &'a str) {
     let head = old.bytes().zip(new.bytes()).take_while(|(old, new)| old == new).count();
     let head = &old[..old.floor_char_boundary(head)];
-    let head = Some(head.trim_end_matches(char::is_alphanumeric))
-        .filter(|trimmed| head.len() - trimmed.len() < CONTEXT_BYTES)
-        .unwrap_or(head);
+    let trimmed = head.trim_end_matches(char::is_alphanumeric);
+    let head = if head.len() - trimmed.len() < CONTEXT_BYTES { trimmed } else { head };
+
     let ends = old[head.len()..].bytes().rev().zip(new[head.len()..].bytes().rev());
     let tail = ends.take_while(|(old, new)| old == new).count();
     let tail = &old[old.ceil_char_boundary(old.len() - tail)..];
-    let tail = Some(tail.trim_start_matches(char::is_alphanumeric))
-        .filter(|trimmed| tail.len() - trimmed.len() < CONTEXT_BYTES)
-        .unwrap_or(tail);
+    let trimmed = tail.trim_start_matches(char::is_alphanumeric);
+    let tail = if tail.len() - trimmed.len() < CONTEXT_BYTES { trimmed } else { tail };
+
     (head, tail)
 }
 
@@ -315,7 +357,9 @@ fn abridge(part: Part, text: &str, kept: usize) -> Vec<(Part, Cow<'_, str>)> {
     if text.len() <= 3 * kept {
         return vec![(part, text.into())];
     }
-    let (start, end) = (text.floor_char_boundary(kept), text.ceil_char_boundary(text.len() - kept));
+
+    let start = text.floor_char_boundary(kept);
+    let end = text.ceil_char_boundary(text.len() - kept);
     let what = if part == Part::Same { "unchanged" } else { "more" };
     let note = format!("{} {what} bytes", end - start);
     vec![(part, text[..start].into()), (Part::Note, note.into()), (part, text[end..].into())]
@@ -344,6 +388,7 @@ mod tests {
             }
             text += "\n";
         }
+
         for note in diff["notes"].as_array().unwrap() {
             writeln!(text, "{}", note.as_str().unwrap()).unwrap();
         }
@@ -351,7 +396,7 @@ mod tests {
     }
 
     fn shown(old: impl AsRef<[u8]>, new: impl AsRef<[u8]>) -> String {
-        transcript(&compare(b"key", Some(old.as_ref()), Some(new.as_ref()), false))
+        transcript(&compare(b"key", Some(old.as_ref()), Some(new.as_ref()), Secrets::Hide))
     }
 
     #[test]
@@ -376,6 +421,7 @@ mod tests {
         let expected = "-id: «12345678901234567890»\n+id: «12345678901234567891»\n\
                         -a: «2»\n+a: «\"2\"»\n+[\"x.y\"][1]: «null»\n-gone: «{}»\n";
         assert_eq!(shown(old, new), expected);
+
         let paths = changed_fields(b"key", Some(old.as_bytes()), Some(new.as_bytes()));
         assert_eq!(paths, ["id", "a", "[\"x.y\"][1]", "gone"]);
         assert!(shown("[1]", "[ 1]").ends_with("only their order or formatting.\n"));
@@ -383,21 +429,26 @@ mod tests {
 
     #[test]
     fn objects_of_kubernetes_are_compared_by_field() {
-        let (old, new) = (fixture("deployment-1.bin"), fixture("deployment-2.bin"));
+        let old = fixture("deployment-1.bin");
+        let new = fixture("deployment-2.bin");
+
         let expected = "-metadata.generation: «1»\n+metadata.generation: «2»\n\
                         +metadata.annotations.foo: «\"bar\"»\n\
                         -spec.replicas: «2»\n+spec.replicas: «0»\n\
                         Latest manager: autoscaler.\nNot shown: metadata.managedFields.\n";
         assert_eq!(shown(&old, &new), expected);
+
         let paths = ["metadata.generation", "metadata.annotations.foo", "spec.replicas"];
         assert_eq!(changed_fields(b"key", Some(&old), Some(&new)), paths);
+
         let expected = "Not compared: encrypted by Kubernetes (aescbc v1, key1).\n";
         assert_eq!(shown(&old, fixture("encrypted.bin")), expected);
     }
 
     #[test]
     fn no_diff_has_a_secret_until_it_is_asked_for() {
-        let (secret, next) = (fixture("secret-1.bin"), fixture("secret-2.bin"));
+        let secret = fixture("secret-1.bin");
+        let next = fixture("secret-2.bin");
         let json = br#"{"kind":"Secret","stringData":{"password":"hunter2"}}"#;
         let spaced = [json.as_slice(), b" "].concat();
         let pairs: [(&[u8], Option<&[u8]>); 5] = [
@@ -407,10 +458,11 @@ mod tests {
             (json, Some(&spaced)),
             (json, Some(br#"{"copy":"hunter2"}"#)),
         ];
+
         for (at, (one, other)) in pairs.into_iter().enumerate() {
             for (old, new) in [(Some(one), other), (other, Some(one))] {
                 for reveal in [false, true] {
-                    let diff = compare(b"key", old, new, reveal);
+                    let diff = compare(b"key", old, new, Secrets::from(reveal));
                     assert_eq!(diff.to_string().contains("hunter2"), reveal, "{at}: {diff}");
                     assert_eq!(diff["hasHidden"], !reveal, "{at}");
                 }
@@ -433,9 +485,12 @@ mod tests {
             },
             |it| [&[0xff], it.repeat(1 << 20).as_bytes()].concat(),
         ];
+
         for (at, value) in values.iter().enumerate() {
-            let (old, new) = (value("1"), value("2"));
-            let diff = compare(b"key", Some(&old), Some(&new), false);
+            let old = value("1");
+            let new = value("2");
+            let diff = compare(b"key", Some(&old), Some(&new), Secrets::Hide);
+
             assert!(diff.to_string().len() < 2 * MAX_OUTPUT_BYTES, "{at}");
             assert_ne!(diff["notes"], json!([]), "{at}");
             assert!(changed_fields(b"key", Some(&old), Some(&new)).len() <= MAX_PATHS + 1, "{at}");

@@ -18,6 +18,9 @@ const MAX_EVENTS: usize = 100;
 /// The samples are a second apart, unless the node was paused.
 const PAUSE_MILLIS: u64 = 1300;
 
+/// The range of log indexes for an event that is not tied to a log entry.
+const ANY_INDEX: (u64, u64) = (0, u64::MAX);
+
 /// What a node knows at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Situation {
@@ -32,7 +35,7 @@ pub struct Situation {
     pub is_corrupt: bool,
     /// The writes that an alarm has rejected on this node since its start.
     pub alarm_rejections: u64,
-    /// `None` while the node replays or receives the past, which must not pass for news.
+    /// `None` while the node replays or receives old entries, which must not appear as new events.
     pub replicated: Option<Replicated>,
 }
 
@@ -56,15 +59,28 @@ enum Kind {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Event {
-    /// When the node noticed it, in milliseconds since 1970.
+    /// When the node noticed the event, in milliseconds since 1970.
     at: u64,
-    /// Otherwise it may have happened earlier.
+    /// Whether the event happened at that time. Otherwise it may have happened earlier.
     is_exact: bool,
     kind: Kind,
     text: String,
-    /// The first and the last log index that may have caused it. This tells one event that two
-    /// nodes have seen from two events with the same text.
+    /// The first and the last log index that may have caused the event. They distinguish one event
+    /// that two nodes have seen from two events with the same text.
     indexes: (u64, u64),
+}
+
+impl Event {
+    /// Returns an event that the node has witnessed at this time.
+    fn exact(at: u64, kind: Kind, text: String) -> Self {
+        Self { at, is_exact: true, kind, text, indexes: ANY_INDEX }
+    }
+
+    /// Returns whether another node's event describes the same occurrence.
+    fn matches(&self, other: &Self) -> bool {
+        let overlaps = other.indexes.0 <= self.indexes.1 && self.indexes.0 <= other.indexes.1;
+        overlaps && other.text == self.text
+    }
 }
 
 #[derive(Debug, Default)]
@@ -78,36 +94,45 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn record(&mut self, at: u64, mut now: Situation) {
-        let (id, leads) = (now.id, now.leader == Some(now.id));
-        let mut add = |kind, text, is_exact, indexes| {
-            if self.list.len() == MAX_EVENTS {
-                self.list.pop_front();
-            }
-            self.list.push_back(Event { at, is_exact, kind, text, indexes });
-        };
-        let any_index = (0, u64::MAX);
         let before = self.last.take().unwrap_or_else(|| {
-            add(Kind::Member, format!("node {id} started"), true, any_index);
+            self.add(Event::exact(at, Kind::Member, format!("node {} started", now.id)));
             Situation::default()
         });
+
         // After a pause of this node, all others seem to have been silent.
-        if at.saturating_sub(std::mem::replace(&mut self.last_at, at)) > PAUSE_MILLIS {
+        if at.saturating_sub(self.last_at) > PAUSE_MILLIS {
             now.silent.retain(|peer| before.silent.contains(peer));
         }
-        if let Some(leader) = now.leader.filter(|_| now.term > self.led_term) {
+
+        let leads = now.leader == Some(now.id);
+        if let Some(leader) = now.leader
+            && now.term > self.led_term
+        {
             let text = format!("node {leader} became the leader of term {}", now.term);
-            add(Kind::Election, text, leads, any_index);
+            self.add(Event { at, is_exact: leads, kind: Kind::Election, text, indexes: ANY_INDEX });
             self.led_term = now.term;
         }
+
         for (kind, text) in own_changes(&before, &now) {
-            add(kind, text, true, any_index);
+            self.add(Event::exact(at, kind, text));
         }
+
         if let (Some(old), Some(new)) = (&before.replicated, &now.replicated) {
             for (kind, text) in replicated_changes(old, new) {
-                add(kind, text, leads, (before.applied_index + 1, now.last_index));
+                let indexes = (before.applied_index + 1, now.last_index);
+                self.add(Event { at, is_exact: leads, kind, text, indexes });
             }
         }
+
         self.last = Some(now);
+        self.last_at = at;
+    }
+
+    fn add(&mut self, event: Event) {
+        if self.list.len() == MAX_EVENTS {
+            self.list.pop_front();
+        }
+        self.list.push_back(event);
     }
 
     pub(crate) fn list(&self) -> &VecDeque<Event> {
@@ -115,16 +140,20 @@ impl Events {
     }
 }
 
-/// Returns what only this node can report. Each text names it.
+/// Returns the changes that only this node can report. Each text names the node.
 fn own_changes(before: &Situation, now: &Situation) -> Vec<(Kind, String)> {
-    let (id, mut changes) = (now.id, Vec::new());
+    let id = now.id;
+    let mut changes = Vec::new();
+
     if let (Some(leader), None) = (before.leader, now.leader) {
         let what = if leader == id { "stepped down" } else { "lost its leader" };
         changes.push((Kind::Election, format!("node {id} {what}")));
     }
+
     for peer in now.silent.difference(&before.silent) {
         changes.push((Kind::Member, format!("node {peer} does not respond to node {id}")));
     }
+
     // A member is also missing from the set if it was removed, or if this node no longer leads.
     let is_member = |peer| now.replicated.as_ref().is_some_and(|it| it.members.contains_key(peer));
     if now.leader == Some(id) && now.term == before.term {
@@ -132,15 +161,18 @@ fn own_changes(before: &Situation, now: &Situation) -> Vec<(Kind, String)> {
             changes.push((Kind::Member, format!("node {peer} responds to node {id} again")));
         }
     }
+
     if now.is_disk_full != before.is_disk_full {
         let what = if now.is_disk_full { "is full" } else { "has free space again" };
         changes.push((Kind::Alarm, format!("the disk of node {id} {what}")));
     }
+
     // A compaction can clear an alarm before any sample sees it, but its clients have noticed.
     let has_alarm = |it: &Situation| it.replicated.as_ref().is_some_and(|it| !it.alarms.is_empty());
     if now.alarm_rejections > before.alarm_rejections && !has_alarm(before) && !has_alarm(now) {
         changes.push((Kind::Alarm, format!("an alarm briefly rejected writes on node {id}")));
     }
+
     if now.is_corrupt && !before.is_corrupt {
         changes.push((Kind::Alarm, format!("the state of node {id} differs from the majority's")));
     }
@@ -158,10 +190,12 @@ fn replicated_changes(before: &Replicated, now: &Replicated) -> Vec<(Kind, Strin
         };
         changes.push((Kind::Member, format!("node {id} {what}")));
     }
+
     for alarm in now.alarms.symmetric_difference(&before.alarms) {
         let what = if now.alarms.contains(alarm) { "raised" } else { "cleared" };
         changes.push((Kind::Alarm, format!("the alarm {} was {what}", alarm.name())));
     }
+
     if now.is_importing != before.is_importing {
         let what = if now.is_importing { "an import began" } else { "the import ended" };
         changes.push((Kind::Alarm, what.into()));
@@ -174,17 +208,18 @@ pub(crate) fn merge(nodes: Vec<Vec<Event>>) -> Vec<Event> {
     let lists = nodes.into_iter().enumerate();
     let mut all: Vec<_> =
         lists.flat_map(|(node, list)| list.into_iter().map(move |it| (node, it))).collect();
+
+    // Of several reports of one event, keep an exact one, or else the earliest.
     all.sort_by_key(|(_, event)| (!event.is_exact, event.at));
     let mut kept: Vec<(usize, Event)> = Vec::new();
     for (node, event) in all {
-        let is_same = |(other_node, other): &(usize, Event)| {
-            let overlaps = other.indexes.0 <= event.indexes.1 && event.indexes.0 <= other.indexes.1;
-            *other_node != node && overlaps && other.text == event.text
-        };
-        if !kept.iter().any(is_same) {
+        let is_duplicate =
+            kept.iter().any(|(other_node, other)| *other_node != node && event.matches(other));
+        if !is_duplicate {
             kept.push((node, event));
         }
     }
+
     kept.sort_by_key(|(_, event)| event.at);
     kept.into_iter().rev().take(MAX_EVENTS).map(|(_, event)| event).collect()
 }
@@ -193,7 +228,10 @@ pub(crate) fn merge(nodes: Vec<Vec<Event>>) -> Vec<Event> {
 mod tests {
     use super::*;
 
-    struct Node(Events, Situation);
+    struct Node {
+        events: Events,
+        situation: Situation,
+    }
 
     impl Node {
         /// Starts a follower of node 1, or that leader, at this time.
@@ -202,14 +240,14 @@ mod tests {
             let replicated = Some(Replicated { members, ..Replicated::default() });
             let first =
                 Situation { id, term: 1, leader: Some(1), replicated, ..Situation::default() };
-            let mut node = Self(Events::default(), first);
+            let mut node = Self { events: Events::default(), situation: first };
             node.sees(at, |_| {});
             node
         }
 
         fn sees(&mut self, at: u64, change: impl FnOnce(&mut Situation)) {
-            change(&mut self.1);
-            self.0.record(at, self.1.clone());
+            change(&mut self.situation);
+            self.events.record(at, self.situation.clone());
         }
 
         fn applies(&mut self, at: u64, index: u64, change: impl FnOnce(&mut Replicated)) {
@@ -223,10 +261,11 @@ mod tests {
 
     /// Returns the merged events from this time on, the oldest first.
     fn story(since: u64, nodes: &[&Node]) -> Vec<String> {
-        let lists = nodes.iter().map(|node| node.0.list().iter().cloned().collect());
+        let lists = nodes.iter().map(|node| node.events.list().iter().cloned().collect());
         let events = merge(lists.collect()).into_iter().rev().filter(|it| it.at >= since);
         let line = |it: Event| {
-            format!("{} {}: {}", ["by", "at"][usize::from(it.is_exact)], it.at, it.text)
+            let precision = if it.is_exact { "at" } else { "by" };
+            format!("{precision} {}: {}", it.at, it.text)
         };
         events.map(line).collect()
     }
@@ -236,12 +275,15 @@ mod tests {
         let mut leader = Node::start(1, 0);
         leader.sees(5000, |it| it.silent = [2, 3].into());
         leader.sees(6000, |it| it.silent = [3].into());
+
         assert_eq!(story(1, &[&leader]), ["at 6000: node 3 does not respond to node 1"]);
     }
 
     #[test]
     fn a_restart_is_no_election_and_only_the_leader_knows_the_time_of_one() {
-        let (leader, restarted) = (Node::start(1, 0), Node::start(2, 50));
+        let leader = Node::start(1, 0);
+        let restarted = Node::start(2, 50);
+
         assert_eq!(story(1, &[&restarted, &leader]), ["at 50: node 2 started"]);
         let alone = ["at 50: node 2 started", "by 50: node 1 became the leader of term 1"];
         assert_eq!(story(1, &[&restarted]), alone);
@@ -249,12 +291,15 @@ mod tests {
 
     #[test]
     fn each_alarm_is_listed_once_even_if_a_node_learns_of_it_late() {
-        let (mut leader, mut late) = (Node::start(1, 0), Node::start(2, 0));
+        let mut leader = Node::start(1, 0);
+        let mut late = Node::start(2, 0);
+
         for (node, delay) in [(&mut leader, 0), (&mut late, 100)] {
             node.applies(delay + 1, 10, |it| it.alarms = [Alarm::NoSpace].into());
             node.applies(delay + 2, 20, |it| it.alarms.clear());
         }
         late.applies(200, 30, |it| it.alarms = [Alarm::NoSpace].into());
+
         let expected = [
             "at 1: the alarm NOSPACE was raised",
             "at 2: the alarm NOSPACE was cleared",
@@ -267,8 +312,9 @@ mod tests {
     fn an_alarm_between_two_samples_is_known_by_the_writes_that_it_has_rejected() {
         let mut node = Node::start(1, 0);
         node.sees(1, |it| it.alarm_rejections = 1);
-        node.1.alarm_rejections = 2;
+        node.situation.alarm_rejections = 2;
         node.applies(2, 10, |it| it.alarms = [Alarm::NoSpace].into());
+
         let brief = "at 1: an alarm briefly rejected writes on node 1";
         assert_eq!(story(1, &[&node]), [brief, "at 2: the alarm NOSPACE was raised"]);
     }
@@ -277,11 +323,12 @@ mod tests {
     fn a_silent_member_has_not_returned_when_it_is_removed_or_the_leader_steps_down() {
         let mut node = Node::start(1, 0);
         node.sees(1, |it| it.silent = [3].into());
-        node.1.silent.clear();
+        node.situation.silent.clear();
         node.applies(2, 10, |it| it.members = [(1, true), (2, true), (4, false)].into());
         node.sees(3, |it| it.silent = [2].into());
-        node.1.silent.clear();
+        node.situation.silent.clear();
         node.sees(4, |it| it.leader = None);
+
         let expected = [
             "at 1: node 3 does not respond to node 1",
             "at 2: node 3 was removed",
@@ -295,12 +342,13 @@ mod tests {
     #[test]
     fn a_replayed_past_is_no_news_and_the_list_is_bounded() {
         let mut node = Node::start(2, 0);
-        let replicated = node.1.replicated.take();
+        let replicated = node.situation.replicated.take();
         node.sees(1, |_| {});
-        node.1.replicated = replicated;
+        node.situation.replicated = replicated;
         node.applies(2, 10, |it| it.is_importing = true);
         assert_eq!(story(1, &[&node]), [""; 0]);
+
         (2..500).for_each(|term| node.sees(term, |it| it.term = term));
-        assert_eq!(node.0.list().len(), MAX_EVENTS);
+        assert_eq!(node.events.list().len(), MAX_EVENTS);
     }
 }

@@ -13,10 +13,10 @@ pub(crate) enum Failure {
     Invalid(String),
     /// The key has changed since the page has read it.
     Conflict,
-    /// The store has no state before this revision any more.
+    /// The history before this revision has been compacted.
     Compacted(Revision),
     Rpc(RpcError),
-    /// As [`Rpc`](Self::Rpc), but it may have taken effect.
+    /// The error of a write, which may nevertheless have taken effect.
     Write(RpcError),
 }
 

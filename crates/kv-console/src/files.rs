@@ -13,6 +13,7 @@ pub fn file(path: &str) -> Option<(&'static str, &'static str)> {
             }
         };
     }
+
     files! {
         "image/svg+xml": ["icon.svg"]
         // A cluster may have no access to the internet, so the node serves this runbook. The file

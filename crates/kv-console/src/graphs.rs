@@ -13,7 +13,7 @@ pub(crate) const STEP_MILLIS: u64 = 10_000;
 
 const MAX_POINTS: usize = 360;
 
-/// The number of durations up to each limit in seconds, and above the limit before it.
+/// A histogram of durations: each bucket's upper bound in seconds, and its own count.
 type Buckets = Vec<(f64, u64)>;
 
 /// What a node has counted since its start, and its size.
@@ -22,7 +22,7 @@ pub struct Totals {
     pub writes: Buckets,
     pub reads: Buckets,
     pub failures: u64,
-    /// `None` while its state is incomplete.
+    /// `None` while the node's state is incomplete.
     pub size_bytes: Option<u64>,
 }
 
@@ -47,18 +47,23 @@ impl Graphs {
         if self.last.as_ref().is_some_and(|(then, _)| step(*then) == step(now)) {
             return;
         }
+
         let totals = totals();
         let at = step(now) * STEP_MILLIS;
         // The clock may have been set back.
         self.points.retain(|(other, _)| *other < at);
-        // After a pause of the process, one point would average over all of it.
-        if let Some((then, before)) = self.last.take().filter(|it| step(it.0) + 1 == step(now)) {
+
+        // A pause of the process leaves a gap, because one point would average over the pause.
+        if let Some((then, before)) = self.last.take()
+            && step(then) + 1 == step(now)
+        {
             let seconds = now.uptime.saturating_sub(then.uptime).as_secs_f64();
             if self.points.len() == MAX_POINTS {
                 self.points.pop_front();
             }
             self.points.push_back((at, point(at, seconds, &before, &totals).to_string()));
         }
+
         self.last = Some((now, totals));
     }
 
@@ -73,12 +78,11 @@ impl Graphs {
 fn point(at: u64, seconds: f64, before: &Totals, now: &Totals) -> Value {
     let rounded = |value: f64| (value * 100.0).round() / 100.0;
     let rate = |count: u64| rounded(count as f64 / seconds);
-    let [writes, reads] = [(&now.writes, &before.writes), (&now.reads, &before.reads)].map(
-        |(now, before)| -> Buckets {
-            now.iter().zip(before).map(|(now, was)| (now.0, now.1.saturating_sub(was.1))).collect()
-        },
-    );
+
+    let writes = increase(&before.writes, &now.writes);
+    let reads = increase(&before.reads, &now.reads);
     let count = |buckets: &Buckets| buckets.iter().map(|(_, count)| count).sum();
+
     json!([
         at,
         rate(count(&writes)),
@@ -90,11 +94,18 @@ fn point(at: u64, seconds: f64, before: &Totals, now: &Totals) -> Value {
     ])
 }
 
+/// Returns what each bucket has counted between two samples.
+fn increase(before: &Buckets, now: &Buckets) -> Buckets {
+    let pairs = before.iter().zip(now);
+    pairs.map(|(&(_, old), &(bound, new))| (bound, new.saturating_sub(old))).collect()
+}
+
 /// Interpolates within a bucket, as Prometheus does. Without requests, there is no latency.
 #[expect(clippy::cast_precision_loss, reason = "a graph shows a few digits")]
 fn p99_millis(buckets: &Buckets) -> Option<f64> {
     let mut wanted = 0.99 * buckets.iter().map(|(_, count)| *count as f64).sum::<f64>();
     let mut low = 0.0;
+
     for &(high, count) in buckets {
         if count > 0 && count as f64 >= wanted {
             let above = if high.is_finite() { (high - low) * wanted / count as f64 } else { 0.0 };

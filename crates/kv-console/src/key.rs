@@ -9,7 +9,7 @@ use kv_undo::{Difference, kubernetes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::content::Content;
+use crate::content::{Content, Secrets};
 use crate::diff::compare;
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
@@ -21,9 +21,8 @@ pub(crate) struct Get {
     key: Bytes,
     /// The revision that the page has. Its value is not sent again.
     known: Option<Number>,
-    /// The user has asked to see secrets.
-    #[serde(default)]
-    reveal: bool,
+    #[serde(default, rename = "reveal")]
+    secrets: Secrets,
 }
 
 /// A change that the user is about to make: to a `value`, to the state at a `revision`, or with
@@ -33,8 +32,8 @@ pub(crate) struct Preview {
     key: Bytes,
     value: Option<Bytes>,
     revision: Option<Number>,
-    #[serde(default)]
-    reveal: bool,
+    #[serde(default, rename = "reveal")]
+    secrets: Secrets,
 }
 
 #[derive(Deserialize)]
@@ -63,23 +62,27 @@ pub(crate) struct Restore {
 
 /// Returns a key, and what may change without a new revision: its TTL, the user's right to write
 /// it, and how far its history reaches.
-pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, reveal }: &Get) -> Result {
-    let mut pair = read(node, key, None, known.is_some())?;
+pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, secrets }: &Get) -> Result {
+    // The page polls, so the value is read only if the page does not have it.
+    let mut pair = if known.is_some() { read_metadata(node, key)? } else { read(node, key, None)? };
     let revision = pair.as_ref().map(|pair| pair.mod_revision).unwrap_or_default();
     let is_unchanged = known.is_some_and(|known| known.revision() == revision);
     if known.is_some() && !is_unchanged {
-        pair = read(node, key, None, false)?;
+        pair = read(node, key, None)?;
     }
-    let (principal, wanted) = (node.principal(), key.clone());
+
+    let principal = node.principal();
+    let wanted = key.clone();
     let lease = pair.as_ref().and_then(|pair| pair.lease);
     let (ttl, may_write, compacted) = node.inspect(move |store| {
         let write = Write::Transaction(Transaction::new([], [Delete::key(&wanted).into()]));
         let may_write = store.authorize(principal, Need::Write(&write)).is_ok();
         (lease.and_then(|id| ttl(store, id)), may_write, store.compacted_revision())
     })?;
+
     Ok(json!({
         "isUnchanged": is_unchanged,
-        "pair": pair.filter(|_| !is_unchanged).map(|pair| describe(key, &pair, *reveal)),
+        "pair": pair.filter(|_| !is_unchanged).map(|pair| describe(key, &pair, *secrets)),
         "ttl": ttl,
         "isKubernetes": kubernetes::is_object(key, &[]),
         "mayWrite": may_write,
@@ -87,14 +90,14 @@ pub(crate) fn get(node: &impl Node, Get { key: Bytes(key), known, reveal }: &Get
     }))
 }
 
-fn describe(key: &[u8], pair: &KeyValue, reveal: bool) -> Value {
+fn describe(key: &[u8], pair: &KeyValue, secrets: Secrets) -> Value {
     let content = Content::of(key, Some(&pair.value));
     json!({
-        "value": (reveal || !content.is_secret).then(|| base64(&pair.value)),
+        "value": (!content.is_hidden(secrets)).then(|| base64(&pair.value)),
         "bytes": pair.value.len(),
         "isKubernetes": kubernetes::is_object(key, &pair.value),
         "isSecret": content.is_secret,
-        "object": content.describe_object(reveal),
+        "object": content.describe_object(secrets),
         "encryption": content.encryption,
         "created": pair.create_revision.to_string(),
         "revision": pair.mod_revision.to_string(),
@@ -103,8 +106,10 @@ fn describe(key: &[u8], pair: &KeyValue, reveal: bool) -> Value {
     })
 }
 
-/// Any user may ask for the TTL of a lease, but that request needs a leader. So this looks into the
-/// node's own list, which only some users may read as a whole.
+/// Returns the granted and the remaining TTL of a lease.
+///
+/// Any user may request a lease's TTL, but that request needs a leader. So this function reads the
+/// node's own list of leases, with the node's rights.
 pub(crate) fn ttl(store: &Store, id: LeaseId) -> Option<Value> {
     let previous = id.get().checked_sub(1).map(LeaseId::new);
     let mut leases = store.browse(Principal::Node).ok()?.leases(previous).ok()?;
@@ -114,15 +119,17 @@ pub(crate) fn ttl(store: &Store, id: LeaseId) -> Option<Value> {
 
 /// Returns what a change would do, and the guard with which it does exactly that or nothing.
 pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
-    let Preview { key: Bytes(key), value, revision, reveal } = preview;
-    // First, so that a write between the two reads fails the guard.
+    let Preview { key: Bytes(key), value, revision, secrets } = preview;
+
+    // The revision is read before the key, so that a write between the two fails the guard.
     let seen = node.inspect(Store::revision)?;
-    let current = read(node, key, None, false)?;
-    let past = revision.map(|it| read(node, key, Some(it.revision()), false)).transpose()?;
+    let current = read(node, key, None)?;
+    let past = revision.map(|it| read(node, key, Some(it.revision()))).transpose()?;
     let new = match &past {
         Some(pair) => pair.as_ref().map(|pair| &*pair.value),
         None => value.as_ref().map(|value| &*value.0),
     };
+
     let restored = past.as_ref().and_then(Option::as_ref);
     let held = current.as_ref().and_then(|it| it.lease);
     let lease = restored.filter(|old| old.lease != held).map(|old| {
@@ -138,7 +145,7 @@ pub(crate) fn preview(node: &impl Node, preview: &Preview) -> Result {
     Ok(json!({
         "lostMove": lost_move.transpose()?,
         "lease": lease,
-        "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *reveal),
+        "diff": compare(key, current.as_ref().map(|pair| &*pair.value), new, *secrets),
         "deletes": new.is_none(),
         "expected": current.map(|pair| pair.mod_revision).unwrap_or_default().to_string(),
         "seen": seen.to_string(),
@@ -150,10 +157,20 @@ pub(crate) fn read(
     node: &impl Node,
     key: &[u8],
     revision: Option<Revision>,
-    keys_only: bool,
 ) -> Result<Option<KeyValue>> {
     let mut range = Range::key(key);
-    (range.options.revision, range.options.keys_only) = (revision, keys_only);
+    range.options.revision = revision;
+    read_stale(node, range)
+}
+
+/// Reads a key without its value.
+fn read_metadata(node: &impl Node, key: &[u8]) -> Result<Option<KeyValue>> {
+    let mut range = Range::key(key);
+    range.options.keys_only = true;
+    read_stale(node, range)
+}
+
+fn read_stale(node: &impl Node, mut range: Range) -> Result<Option<KeyValue>> {
     range.options.consistency = Consistency::Stale;
     match node.retry(&Rpc::Range(range))? {
         (_, RpcReply::Range(reply)) => Ok(reply.kvs.into_iter().next()),
@@ -171,7 +188,8 @@ pub(crate) fn save(node: &impl Node, Save { key, value, expected }: &Save) -> Re
 
 pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
     let Restore { key: Bytes(key), revision, expected, seen, may_lose_lease } = restore;
-    let old = read(node, key, Some(revision.revision()), false)?;
+    let old = read(node, key, Some(revision.revision()))?;
+
     let guard = match seen.filter(|_| expected.0 == 0) {
         Some(seen) => Compare::untouched_since(key, seen.revision()),
         None => Compare::unchanged_since(key, expected.revision()),
@@ -180,12 +198,14 @@ pub(crate) fn restore(node: &impl Node, restore: &Restore) -> Result {
         LeaseChange::Attach(_) if *may_lose_lease => (&*old.value, LeaseChange::Detach),
         lease => (&*old.value, lease),
     });
+
     match replace(node, key, restored, guard) {
         Err(Failure::Write(RpcError::LeaseNotFound { .. })) => Ok(json!({ "hasLeaseEnded": true })),
         result => result.map(|()| json!({})),
     }
 }
 
+/// Chooses the lease for restoring `old`. `exists` says whether the key exists now.
 fn restored_lease(old: &KeyValue, exists: bool) -> LeaseChange {
     match old.lease {
         // A permanent value must not expire with the lease of the mistake that has replaced it.
@@ -207,6 +227,7 @@ fn replace(
         Some((value, lease)) => Put { lease, ..Put::new(key, value) }.into(),
         None => Delete::key(key).into(),
     };
+
     match node.write(&Write::Transaction(Transaction::new([guard], [operation])))? {
         (_, RpcReply::Transaction(reply)) if reply.succeeded => Ok(()),
         (_, RpcReply::Transaction(_)) => Err(Failure::Conflict),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_proto::{LeaseCommand, LeaseId, RpcError, Write};
+use kv_proto::{LeaseCommand, LeaseId, Revision, RpcError, Write};
+use kv_store::Browser;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -21,7 +22,7 @@ const MAX_LEASES: usize = 4096;
 const MAX_KEYS_PER_LEASE: usize = 64;
 const MAX_KEYS: usize = 4096;
 
-/// The holders and waiters whose values are read, and the length of a value that names one.
+/// The number of holders and waiters whose values are shown, and the maximum size of such a value.
 const MAX_VALUES: usize = 50;
 const MAX_VALUE_BYTES: u32 = 256;
 
@@ -62,39 +63,78 @@ pub(crate) fn revoke(node: &impl Node, lease: &Lease) -> Result {
     Ok(json!({}))
 }
 
+/// The holder of a lock, or a waiter. The order is that of the queue.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Contender {
+    created: Revision,
+    lease: LeaseId,
+    key: Vec<u8>,
+    value_bytes: u32,
+}
+
+/// The result of a search for locks.
+struct Locks {
+    /// The contenders by the name of their lock.
+    queues: BTreeMap<Vec<u8>, Vec<Contender>>,
+    /// Whether a limit has cut the search short.
+    is_partial: bool,
+}
+
 /// Returns the queues of keys `NAME/LEASE`, which both protocols use. The oldest key is the holder.
 pub(crate) fn locks(node: &impl Node) -> Result {
-    let (queues, is_partial) = node.browse(|browser| {
-        let (mut leases, mut queues) = (browser.leases(None)?, BTreeMap::<_, Vec<_>>::new());
-        let (mut budget, mut is_partial) = (MAX_KEYS, false);
-        for lease in leases.by_ref().take(MAX_LEASES) {
-            let (suffix, mut keys) = (format!("/{}", lease.id), browser.keys_of(lease.id));
-            for it in keys.by_ref().take(MAX_KEYS_PER_LEASE.min(budget)) {
-                budget -= 1;
-                if let Some(name) = it.key.strip_suffix(suffix.as_bytes()) {
-                    let place = (it.created, lease.id, it.key.to_vec(), it.value_bytes);
-                    queues.entry(name.to_vec()).or_default().push(place);
-                }
-            }
-            is_partial |= keys.next().is_some();
-        }
-        Ok((queues, is_partial || leases.next().is_some()))
-    })?;
-    let (mut locks, mut reads) = (Vec::new(), 0..MAX_VALUES);
+    let Locks { queues, is_partial } = node.browse(find_locks)?;
+
+    let mut locks = Vec::new();
+    let mut reads = 0;
     for (name, mut queue) in queues {
         queue.sort_unstable();
-        let mut places = Vec::new();
-        for (created, lease, key, value_bytes) in queue {
-            let is_read = (1..=MAX_VALUE_BYTES).contains(&value_bytes) && reads.next().is_some();
-            let pair = if is_read { read(node, &key, None, false)? } else { None };
-            places.push(json!({
+
+        let mut rows = Vec::new();
+        for Contender { created, lease, key, value_bytes } in queue {
+            let pair = if (1..=MAX_VALUE_BYTES).contains(&value_bytes) && reads < MAX_VALUES {
+                reads += 1;
+                read(node, &key, None)?
+            } else {
+                None
+            };
+
+            rows.push(json!({
                 "key": base64(&key),
                 "lease": lease.to_string(),
                 "token": created.to_string(),
                 "value": pair.map(|pair| base64(&pair.value)),
             }));
         }
-        locks.push(json!({ "name": base64(&name), "queue": places }));
+        locks.push(json!({ "name": base64(&name), "queue": rows }));
     }
+
     Ok(json!({ "locks": locks, "isPartial": is_partial }))
+}
+
+/// Searches the keys of the leases. The search runs on the apply thread, hence its limits.
+fn find_locks(browser: Browser<'_>) -> Result<Locks> {
+    let mut queues = BTreeMap::<_, Vec<_>>::new();
+    let mut is_partial = false;
+    let mut budget = MAX_KEYS;
+
+    let mut leases = browser.leases(None)?;
+    for lease in leases.by_ref().take(MAX_LEASES) {
+        let suffix = format!("/{}", lease.id);
+        let mut keys = browser.keys_of(lease.id);
+
+        for summary in keys.by_ref().take(MAX_KEYS_PER_LEASE.min(budget)) {
+            budget -= 1;
+            if let Some(name) = summary.key.strip_suffix(suffix.as_bytes()) {
+                queues.entry(name.to_vec()).or_default().push(Contender {
+                    created: summary.created,
+                    lease: lease.id,
+                    key: summary.key.to_vec(),
+                    value_bytes: summary.value_bytes,
+                });
+            }
+        }
+        is_partial |= keys.next().is_some();
+    }
+
+    Ok(Locks { queues, is_partial: is_partial || leases.next().is_some() })
 }

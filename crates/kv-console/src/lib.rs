@@ -12,7 +12,7 @@
 //! * `document` reads a value's fields, `content` finds its secrets, and `diff` compares values.
 //! * `changes` is the timeline of the whole store, from `past` and `authors`.
 //! * `undo` reverts changes, which it finds in `local_history`. `top` ranks clients and keys.
-//! * `cluster` asks the members, and `steps` records Raft's steps for it.
+//! * `members` queries the members, and `cluster` shows their reports and recorded Raft `steps`.
 //! * `lag` compares this node's revision with the leader's.
 //! * `trends` records a node's recent past: its `graphs` and its `events`.
 //! * `leases` and `users` have the other operations, and `demo` the controls of a demo.
@@ -35,6 +35,7 @@ mod key;
 mod lag;
 mod leases;
 mod local_history;
+mod members;
 mod node;
 mod past;
 mod session;
@@ -70,6 +71,7 @@ fn route(node: &impl Node, name: &str, request: &[u8]) -> Result {
                 .map_err(|why| Failure::Invalid(format!("invalid request: {why}")))?
         };
     }
+
     match name {
         "session" => session::describe(node),
         "lag" => lag::measure(node),

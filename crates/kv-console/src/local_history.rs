@@ -10,7 +10,7 @@ use kv_undo::{Difference, Events, History, Spans};
 use crate::failure::{Failure, Result};
 use crate::key;
 use crate::node::Node;
-use crate::past::{Past, Place};
+use crate::past::{ChangeId, Past};
 
 /// The limits of a plan, which is in the node's memory. `kv-cli undo` has none.
 const MAX_KEYS: usize = 5_000;
@@ -96,20 +96,19 @@ impl<N: Node> History for LocalHistory<'_, N> {
             b"",
             span,
             || self.check_time(),
-            |place, change| {
+            |id, change| {
                 let is_wanted = match events {
                     Events::Puts => change.kind() == EventKind::Put,
                     Events::Deletions => change.kind() == EventKind::Delete,
                     Events::All | Events::WithPrevious => true,
                 };
-                if !is_wanted || !revisions.contains(place.revision) || !keys.contains(change.key())
-                {
+                if !is_wanted || !revisions.contains(id.revision) || !keys.contains(change.key()) {
                     return Ok(());
                 }
 
                 let mut event = change.event(None);
                 if events == Events::WithPrevious {
-                    event.prev = self.past.before(place)?;
+                    event.prev = self.past.before(id)?;
                 }
 
                 // The planner keeps no pairs from the other scans.
@@ -128,14 +127,15 @@ impl<N: Node> History for LocalHistory<'_, N> {
         before: Revision,
         after: Revision,
     ) -> Result<Vec<Difference>> {
-        let mut changed = BTreeMap::<Vec<u8>, (Place, Place)>::new();
+        // The first and the last change of each key.
+        let mut changed = BTreeMap::<Vec<u8>, (ChangeId, ChangeId)>::new();
         self.past.scan(
             prefix,
             (before, after),
             || self.check_time(),
-            |place, change| {
-                let (_, last) = changed.entry(change.key().into()).or_insert((place, place));
-                *last = place;
+            |id, change| {
+                let (_, last) = changed.entry(change.key().into()).or_insert((id, id));
+                *last = id;
                 self.check_keys(changed.len())
             },
         )?;
@@ -155,7 +155,7 @@ impl<N: Node> History for LocalHistory<'_, N> {
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
         self.check_time()?;
-        key::read(self.node, key, None, false)
+        key::read(self.node, key, None)
     }
 
     fn has_lease(&self, id: LeaseId) -> Result<bool> {

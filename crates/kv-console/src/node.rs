@@ -26,10 +26,10 @@ pub trait Node: Sync {
     ///
     /// # Errors
     ///
-    /// Those that any client gets.
+    /// The same errors that any client can get.
     fn send(&self, call: &Rpc<'_>) -> RpcResult;
 
-    /// Shows the store to `look`, on the apply thread: it must return within milliseconds.
+    /// Runs `look` on the apply thread, so `look` must return within milliseconds.
     ///
     /// # Errors
     ///
@@ -39,8 +39,8 @@ pub trait Node: Sync {
         look: impl Fn(&Store) -> T + Send + Sync + 'static,
     ) -> std::result::Result<T, RpcError>;
 
-    /// Lets `ask` send requests to a member. They have the rights of the node, except that another
-    /// member makes a report with keys or users for the caller.
+    /// Lets `ask` send requests to a member. The requests have this node's rights, except that
+    /// another member limits a report with keys or users to what the caller may see.
     ///
     /// # Errors
     ///
@@ -68,7 +68,7 @@ pub trait Peer {
 
 /// The requests that several calls share.
 pub(crate) trait Requests: Node {
-    /// Sends a request again while it has had no effect and may yet succeed, as in an election.
+    /// Retries a request while it has had no effect and may yet succeed, as during an election.
     fn retry(&self, call: &Rpc<'_>) -> RpcResult {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
@@ -87,10 +87,12 @@ pub(crate) trait Requests: Node {
     fn write(&self, write: &Write<'_>) -> Result<(Header, RpcReply)> {
         let mut bytes = Vec::new();
         write.encode(&mut bytes).map_err(RpcError::from)?;
-        // etcd's API stores larger values than a plain write may have. One with an ID may too.
+
+        // etcd's API can store larger values than a plain write allows. A write with an ID can too.
         let is_large = bytes.len() > Limits::default().max_value_bytes as usize;
         let id = if is_large { self.write_id()? } else { None };
         let call = id.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
+
         let (header, reply) = self.retry(&call).map_err(Failure::Write)?;
         self.reaches(header.revision);
         Ok((header, reply))
@@ -107,11 +109,12 @@ pub(crate) trait Requests: Node {
         }
     }
 
-    /// Returns a new ID, unless the cluster has none yet.
+    /// Returns a new write ID, or `None` if the cluster does not support them yet.
     fn write_id(&self) -> Result<Option<WriteId>> {
         let (_, RpcReply::Time(millis)) = self.retry(&Rpc::Time)? else {
             return Err(Failure::unexpected());
         };
+
         let mut ids = WriteIds::default();
         ids.learn_time(millis, Duration::ZERO);
         Ok(ids.allocate())

@@ -8,7 +8,7 @@ use kv_store::{Change, Feed, FeedError, FeedPosition, Need, Previous};
 use crate::failure::{Failure, Result};
 use crate::node::Node;
 
-/// The changes that are read at a time.
+/// The size of the changes that are read at a time.
 const STEP_BYTES: usize = 256 << 10;
 
 pub(crate) struct Past {
@@ -16,9 +16,9 @@ pub(crate) struct Past {
     principal: Principal,
 }
 
-/// Identifies a change.
+/// Identifies a change in the store's feed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ChangeId {
     number: u64,
     pub(crate) revision: Revision,
 }
@@ -35,7 +35,7 @@ impl Past {
         self.feed.end().revision
     }
 
-    /// Returns the oldest state. The changes after it are retained.
+    /// Returns the oldest readable revision. The changes after it are retained.
     pub(crate) fn oldest(&self) -> Revision {
         self.feed.compacted().max(Revision::FRESH)
     }
@@ -57,16 +57,19 @@ impl Past {
         prefix: &[u8],
         (after, until): (Revision, Revision),
         mut may_continue: impl FnMut() -> Result<()>,
-        mut visit: impl FnMut(Place, Change<'_>) -> Result<()>,
+        mut visit: impl FnMut(ChangeId, Change<'_>) -> Result<()>,
     ) -> Result<()> {
-        let (mut at, end) = (self.feed.after(after)?, self.feed.after(until)?.next);
+        let mut at = self.feed.after(after)?;
+        let end = self.feed.after(until)?.next;
+
         while at.next < end {
             may_continue()?;
             let changes = self.feed.read(at, STEP_BYTES)?;
             if changes.is_empty() {
                 return Err(Failure::unexpected());
             }
-            // After the read: the changes may be newer than a revoked right.
+
+            // The rights are fetched after the read, because the changes may follow a revocation.
             let auth = self.feed.auth();
             let is_wanted = |it: &Change<'_>| {
                 it.revision() <= until
@@ -74,7 +77,7 @@ impl Past {
                     && auth.authorize(self.principal, Need::Read(it.key(), b"")).is_ok()
             };
             for change in changes.iter().filter(is_wanted) {
-                visit(Place { number: change.number, revision: change.revision() }, change)?;
+                visit(ChangeId { number: change.number, revision: change.revision() }, change)?;
             }
             at = changes.end();
         }
@@ -82,18 +85,22 @@ impl Past {
     }
 
     /// Returns the pair that a change has replaced.
-    pub(crate) fn before(&self, place: Place) -> Result<Option<KeyValue>> {
-        let pair = self.feed.previous_pairs(true).get(place.number).map_err(FeedError::from)?;
-        // A compacted pair looks like none. An undo would then delete the key.
+    pub(crate) fn before(&self, id: ChangeId) -> Result<Option<KeyValue>> {
+        let pair = self.feed.previous_pairs(true).get(id.number).map_err(FeedError::from)?;
+
+        // A compacted pair looks like a key that did not exist, which an undo would delete.
         let oldest = self.oldest();
         match pair {
-            Previous::Known(pair) if pair.is_some() || place.revision > oldest => Ok(pair),
+            Previous::Known(pair) if pair.is_some() || id.revision > oldest => Ok(pair),
             _ => Err(FeedError::Compacted(oldest).into()),
         }
     }
 
     /// Returns the pair that a change has put.
-    pub(crate) fn after(&self, Place { number, revision }: Place) -> Result<Option<KeyValue>> {
+    pub(crate) fn after(
+        &self,
+        ChangeId { number, revision }: ChangeId,
+    ) -> Result<Option<KeyValue>> {
         let from = FeedPosition { next: number, revision: Revision::new(revision.get() - 1) };
         let until = FeedPosition { next: number + 1, ..from };
         let changes = self.feed.read_only(&[number], from, until, usize::MAX)?;

@@ -1,4 +1,4 @@
-//! Who uses the console, and where.
+//! The login, and what every page shows about the user and the node.
 
 use kv_proto::auth::{AuthCall, AuthReply, Credentials};
 use kv_store::Need;
@@ -17,7 +17,9 @@ pub(crate) struct Login {
 /// Returns what every page shows. Its revision tells the pages when to read again.
 pub(crate) fn describe(node: &impl Node) -> Result {
     let principal = node.principal();
-    // First, so that a login form that is left open does not fill the audit log with denials.
+
+    // The rights are checked before any request is sent. Otherwise a login form that is left open
+    // would fill the audit log with denials.
     let rights = node.inspect(move |store| {
         let auth = store.auth();
         let user = auth.name_of(principal).filter(|_| auth.is_enabled()).map(str::to_owned);
@@ -26,6 +28,7 @@ pub(crate) fn describe(node: &impl Node) -> Result {
     });
     // A node without a trustworthy state still has a cluster to show.
     let (user, is_root, changes) = rights.unwrap_or(Ok((None, false, 0)))?;
+
     let (header, status) = node.status()?;
     Ok(json!({
         "node": header.node_id.to_string(),

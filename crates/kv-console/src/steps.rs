@@ -60,8 +60,9 @@ pub struct Recorder {
     dropped: Vec<Value>,
     /// What the latest entries do, by index.
     labels: BTreeMap<Index, String>,
-    /// The time and the state of the last step.
-    last: (u64, Value),
+    /// The time of the last step in microseconds since 1970; 0 before the first step.
+    last_at: u64,
+    last_state: Value,
     /// The election timer at the end of the previous iteration. A leader has none.
     timer: Option<Timer>,
 }
@@ -80,6 +81,8 @@ impl Timer {
     fn of(raft: &Raft, now: Time, previous: Option<Self>) -> Option<Self> {
         let due = raft.election_deadline()?;
         let suspected = raft.suspected_leader();
+
+        // A timer keeps its original length while it runs, even if a suspicion shortens it.
         let running = previous.filter(|it| it.due == due || suspected.is_some());
         let length = running.map_or(due.since(now), |it| it.length);
         Some(Self { due, length, suspected })
@@ -116,15 +119,19 @@ impl Recorder {
 
     fn state(&mut self, raft: &Raft) -> Value {
         let status = raft.status();
-        let (start, last) = (status.start.index.get(), status.last.index.get());
+
+        let start = status.start.index.get();
+        let last = status.last.index.get();
         let first = start.max(last.saturating_sub(SHOWN_ENTRIES.into())) + 1;
         self.labels.retain(|index, _| (first..=last).contains(&index.get()));
+
         let log = (first..=last).map(Index::new).map(|index| {
             let term = raft.term_at(index).map(raft_core::Term::get);
             json!({ "index": index.get(), "term": term, "label": self.labels.get(&index) })
         });
         let matched =
             status.peers.iter().map(|it| (it.id.get().to_string(), it.matched.get().into()));
+
         json!({
             "role": match status.role {
                 RoleKind::Leader => "leader",
@@ -146,17 +153,19 @@ impl Recorder {
 
 impl<A: Application> Observer<A> for Recorder {
     fn receive(&mut self, message: &Message) -> bool {
-        let arrives = !lock(&self.partition.0).contains(&message.from.get());
-        let messages = if arrives { &mut self.received } else { &mut self.dropped };
+        let is_delivered = !lock(&self.partition.0).contains(&message.from.get());
+        let messages = if is_delivered { &mut self.received } else { &mut self.dropped };
         if self.steps.is_some() && messages.len() < SHOWN_MESSAGES {
             messages.push(describe(message));
         }
-        arrives
+        is_delivered
     }
 
     fn end_iteration(&mut self, now: Time, raft: &Raft, effects: &[Effect<A>]) {
         let Some(steps) = self.steps.clone() else { return };
-        let (mut sent, mut events) = (Vec::new(), Vec::new());
+
+        let mut sent = Vec::new();
+        let mut events = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Send(message) if sent.len() < SHOWN_MESSAGES => {
@@ -173,22 +182,24 @@ impl<A: Application> Observer<A> for Recorder {
                 _ => {}
             }
         }
-        let (received, dropped) = (mem::take(&mut self.received), mem::take(&mut self.dropped));
+
+        let received = mem::take(&mut self.received);
+        let dropped = mem::take(&mut self.dropped);
         let state = self.state(raft);
         let previous_timer = self.timer;
         self.timer = Timer::of(raft, now, previous_timer);
-        if [&sent, &events, &received, &dropped].iter().all(|it| it.is_empty())
-            && state == self.last.1
-            && self.timer == previous_timer
-        {
+
+        let is_quiet = [&sent, &events, &received, &dropped].iter().all(|it| it.is_empty());
+        if is_quiet && state == self.last_state && self.timer == previous_timer {
             return;
         }
+
         // The time also identifies a step, across restarts, so it must rise.
         let micros = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
-        let at = u64::try_from(micros).unwrap_or_default().max(self.last.0 + 1);
+        let at = u64::try_from(micros).unwrap_or_default().max(self.last_at + 1);
         let step = json!({
             "at": at,
-            "isFirst": self.last.0 == 0,
+            "isFirst": self.last_at == 0,
             "received": received,
             "dropped": dropped,
             "sent": sent,
@@ -197,7 +208,9 @@ impl<A: Application> Observer<A> for Recorder {
             "timerMillis": self.timer.map_or(0.0, |it| it.due.since(now).as_secs_f64() * 1e3),
             "timer": self.timer.map(Timer::describe),
         });
-        self.last = (at, state);
+        self.last_at = at;
+        self.last_state = state;
+
         let mut steps = lock(&steps.0);
         if steps.len() == MAX_STEPS {
             steps.pop_front();
@@ -235,6 +248,7 @@ fn describe(Message { from, to, term, body }: &Message) -> Value {
             json!({ "kind": "other" })
         }
     };
+
     message["from"] = from.get().to_string().into();
     message["to"] = to.get().to_string().into();
     message["term"] = term.get().into();
@@ -273,6 +287,7 @@ fn label(payload: &Payload) -> String {
         Payload::Config(_) => return "members".into(),
         Payload::Command(command) => LogCommand::decode(command),
     };
+
     let (verb, key): (_, &[u8]) = match &command {
         Ok(LogCommand::Write(write) | LogCommand::Identified(_, write)) => match write {
             Write::Command(Command::Put(put)) => ("put", put.key),
@@ -289,6 +304,7 @@ fn label(payload: &Payload) -> String {
         Ok(LogCommand::Cluster(command)) => return cluster_label(command).into(),
         _ => ("other", b""),
     };
+
     let key: String = String::from_utf8_lossy(key).chars().take(MAX_LABEL_CHARS).collect();
     if key.is_empty() { verb.into() } else { format!("{verb} {key}") }
 }

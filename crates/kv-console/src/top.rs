@@ -1,4 +1,4 @@
-//! Who is doing this: the busiest clients, prefixes and keys of all members.
+//! Ranks the busiest clients, prefixes and keys of all members.
 
 use kv_activity::{ClientRank, Counts, KeysRank, Order, Ranking, Report};
 use kv_proto::admin::ReportTopic;
@@ -7,9 +7,9 @@ use kv_store::Need;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cluster::{ask_all, report};
 use crate::failure::Result;
 use crate::json::{Bytes, base64};
+use crate::members::{ask_all, report};
 use crate::node::{Node, Requests};
 use crate::past::{Past, value};
 use crate::{changes, diff};
@@ -19,7 +19,7 @@ const ROWS: usize = 30;
 /// The keys whose last change is examined.
 const EXAMINED_KEYS: usize = 3;
 
-/// That change is looked for among this many revisions.
+/// The number of recent revisions that are searched for the last change of a key.
 const EXAMINED_REVISIONS: u64 = 2_000;
 
 #[derive(Deserialize)]
@@ -30,9 +30,11 @@ pub(crate) struct Top {
 }
 
 pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Result {
+    // A ranking expects the leader's report first.
     let status = node.status()?.1;
     let mut members = status.members;
     members.sort_by_key(|it| Some(it.id) != status.node.leader);
+
     let asked = ask_all(node, &members, |_, peer| {
         if peer.welcome().version < ACTIVITY_SINCE_VERSION {
             return Err("it runs an earlier release".into());
@@ -40,14 +42,16 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
         let (_, text) = report(peer, ReportTopic::Activity { seconds: *seconds })?.unzip();
         serde_json::from_str::<Report>(&text.unwrap_or_default()).map_err(|why| why.to_string())
     });
+
     let missing = members.iter().zip(&asked).filter_map(|(member, report)| {
         Some(json!({ "node": member.id.to_string(), "reason": report.as_ref().err()? }))
     });
     let missing: Value = missing.collect();
     let mut reports: Vec<_> = asked.into_iter().flatten().collect();
 
-    // This node's own report has everything.
-    let (auth, viewer) = (node.inspect(|store| store.auth().clone())?, node.principal());
+    // Other members have restricted their reports to the viewer, but this node's has everything.
+    let auth = node.inspect(|store| store.auth().clone())?;
+    let viewer = node.principal();
     auth.authorize(viewer, Need::AnyUser)?;
     if auth.authorize(viewer, Need::Root).is_err() {
         let may_read =
@@ -57,7 +61,9 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
         }
     }
 
-    let (ranking, past) = (Ranking::new(&reports, &prefix.0, *order, ROWS), Past::open(node)?);
+    let ranking = Ranking::new(&reports, &prefix.0, *order, ROWS);
+    let past = Past::open(node)?;
+
     let counts = |it: &Counts| {
         json!({
             "reads": ranking.per_second(it.reads),
@@ -69,6 +75,7 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
             "grownBytes": it.grown_bytes.significant(),
         })
     };
+
     let clients = ranking.clients.iter().map(|ClientRank { user, host, port, counts: all }| {
         json!({ "user": user, "host": host, "port": port, "counts": counts(all) })
     });
@@ -78,8 +85,10 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
     };
     let keys = ranking.keys.iter().enumerate().map(|(at, it)| {
         let is_examined = at < EXAMINED_KEYS && it.counts.changes > 0.0;
-        row(it, is_examined.then(|| changed_fields(&past, &it.key)).flatten().unwrap_or_default())
+        let fields = if is_examined { changed_fields(&past, &it.key) } else { None };
+        row(it, fields.unwrap_or_default())
     });
+
     Ok(json!({
         "millis": ranking.millis,
         "isEstimate": ranking.is_estimate,
@@ -95,9 +104,12 @@ pub(crate) fn rank(node: &impl Node, Top { prefix, order, seconds }: &Top) -> Re
 fn changed_fields(past: &Past, key: &[u8]) -> Option<Vec<String>> {
     let newest = past.newest();
     let span = (Revision::new(newest.get().saturating_sub(EXAMINED_REVISIONS)), newest);
-    // The key is also the prefix of others.
+
+    // The search also finds longer keys that begin with this one, so it asks for a few entries.
     let (entries, _) = changes::search(past, &changes::Selection::prefix(key), span, 4).ok()?;
-    let (_, place) = entries.iter().flat_map(|it| &it.listed).find(|(found, _)| found == key)?;
-    let (old, new) = (past.before(*place).ok()?, past.after(*place).ok()?);
+    let (_, id) = entries.iter().flat_map(|it| &it.listed).find(|(found, _)| found == key)?;
+
+    let old = past.before(*id).ok()?;
+    let new = past.after(*id).ok()?;
     Some(diff::changed_fields(key, value(old.as_ref()), value(new.as_ref())))
 }

@@ -20,6 +20,9 @@ const PAGE_ROWS: usize = 100;
 /// The keys that the apply thread visits at a time. That takes about a millisecond.
 const SLICE_KEYS: usize = 4096;
 
+/// In the budget of a search, a shorter key counts as this long.
+const MIN_KEY_COST_BYTES: usize = 32;
+
 /// After this time, a search returns what it has found, and the page continues it.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
@@ -42,15 +45,21 @@ pub(crate) fn children(node: &impl Node, level: &Level) -> Result {
     node.browse(move |browser| {
         let whole = Range::prefix(&prefix);
         let mut from = from.clone().unwrap_or_default().0.max(whole.key.clone());
-        let (mut rows, mut budget, mut next) = (Vec::new(), SLICE_KEYS as u64, None);
+
+        let mut rows = Vec::new();
+        let mut budget = SLICE_KEYS as u64;
+        let mut next = None;
         loop {
             let Some(first) = browser.keys(span(&from, &whole.range_end)).next() else { break };
             if rows.len() == PAGE_ROWS {
                 next = Some(base64(first.key));
                 break;
             }
+
             // A slash at the beginning, as in `/registry/`, makes no level of its own.
             let slash = first.key.iter().skip(prefix.len() + 1).position(|byte| *byte == b'/');
+
+            // The next lookup skips all keys that the new row stands for.
             from = if let Some(slash) = slash {
                 let below = &first.key[..prefix.len() + slash + 2];
                 rows.push(prefix_row(browser, below, &mut budget));
@@ -60,6 +69,7 @@ pub(crate) fn children(node: &impl Node, level: &Level) -> Result {
                 [first.key, b"\0"].concat()
             };
         }
+
         let keys = browser.count(span(&whole.key, &whole.range_end));
         Ok(json!({ "rows": rows, "next": next, "keys": keys }))
     })
@@ -92,7 +102,9 @@ fn size_bytes(key: KeySummary<'_>) -> u64 {
 /// Returns the size of the keys and values with a prefix.
 pub(crate) fn usage(node: &impl Node, level: &Level) -> Result {
     let Range { key, range_end, .. } = Range::prefix(&level.prefix.0);
-    let (mut next, mut bytes) = (Some(key), 0);
+
+    let mut bytes = 0;
+    let mut next = Some(key);
     while let Some(from) = next {
         let end = range_end.clone();
         let (sum, rest) = node.browse(move |browser| {
@@ -100,37 +112,50 @@ pub(crate) fn usage(node: &impl Node, level: &Level) -> Result {
             let sum: u64 = keys.by_ref().take(SLICE_KEYS).map(size_bytes).sum();
             Ok((sum, keys.next().map(|it| it.key.to_vec())))
         })?;
-        (bytes, next) = (bytes + sum, rest);
+        bytes += sum;
+        next = rest;
     }
+
     Ok(json!({ "bytes": bytes }))
 }
 
 /// Returns keys that contain a text, ignoring ASCII case, and where the search continues.
 pub(crate) fn search(node: &impl Node, search: &Search) -> Result {
     let Range { key, range_end, .. } = Range::prefix(b"");
-    let (mut rows, started_at) = (Vec::new(), Instant::now());
+    let started_at = Instant::now();
+
+    let mut rows = Vec::new();
     let mut next = Some(search.from.clone().unwrap_or_default().0.max(key));
-    while let Some(from) =
-        next.take_if(|_| rows.len() < PAGE_ROWS && started_at.elapsed() < SEARCH_TIME)
+    while rows.len() < PAGE_ROWS
+        && started_at.elapsed() < SEARCH_TIME
+        && let Some(from) = next.take()
     {
-        let (text, end, wanted) =
-            (search.text.0.clone(), range_end.clone(), PAGE_ROWS - rows.len());
+        let text = search.text.0.clone();
+        let end = range_end.clone();
+        let wanted = PAGE_ROWS - rows.len();
+
         let (found, rest) = node.browse(move |browser| {
             let mut keys = browser.keys(span(&from, &end));
+            let mut found = Vec::new();
+
             // Long keys take longer to search, so they shorten the slice.
-            let (mut found, mut budget) = (Vec::new(), 32 * SLICE_KEYS);
+            let mut budget = MIN_KEY_COST_BYTES * SLICE_KEYS;
             while found.len() < wanted
                 && budget > 0
                 && let Some(it) = keys.next()
             {
-                budget = budget.saturating_sub(it.key.len().max(32));
-                found.extend(contains(it.key, &text).then(|| key_row(it)));
+                budget = budget.saturating_sub(it.key.len().max(MIN_KEY_COST_BYTES));
+                if contains(it.key, &text) {
+                    found.push(key_row(it));
+                }
             }
             Ok((found, keys.next().map(|it| it.key.to_vec())))
         })?;
+
         rows.extend(found);
         next = rest;
     }
+
     Ok(json!({ "rows": rows, "next": next.as_deref().map(base64) }))
 }
 

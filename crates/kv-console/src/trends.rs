@@ -12,7 +12,8 @@ use crate::graphs::{Graphs, Moment, STEP_MILLIS, Totals};
 pub struct Trends(Arc<Mutex<(Graphs, Events)>>);
 
 impl Trends {
-    /// Takes a sample, which the node must do about once a second. Most need no totals.
+    /// Takes a sample, which the node must do about once a second. `totals` is called only when a
+    /// point of the graphs is due.
     pub fn record(&self, now: Moment, situation: Situation, totals: impl FnOnce() -> Totals) {
         let (graphs, events) = &mut *self.lock();
         graphs.record(now, totals);
@@ -32,14 +33,17 @@ impl Trends {
 
 /// Combines the reports of the members, by id. A member without one has `null` for its points.
 pub(crate) fn combine(reports: Map<String, Value>, unix_millis: u64) -> Value {
-    let (mut points, mut lists) = (Map::new(), Vec::new());
+    let mut points = Map::new();
+    let mut lists = Vec::new();
     for (id, mut report) in reports {
         let mut take = |field| report.get_mut(field).map(Value::take).unwrap_or_default();
         points.insert(id, take("points"));
+
         let list: Vec<Value> = serde_json::from_value(take("events")).unwrap_or_default();
-        // A later release may have more kinds.
+        // Skip the events of a later release whose kind is unknown here.
         lists.push(list.into_iter().filter_map(|it| serde_json::from_value(it).ok()).collect());
     }
+
     let events = events::merge(lists);
     json!({ "now": unix_millis, "stepMillis": STEP_MILLIS, "points": points, "events": events })
 }

@@ -13,7 +13,7 @@ use kv_undo::{Difference, LostMove, Plan, Reason, Request, Revisions, Rewrites, 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::changes::describe_key;
+use crate::changes::{Detail, describe_key};
 use crate::failure::{Failure, Result};
 use crate::json::{Bytes, Number, base64};
 use crate::local_history::LocalHistory;
@@ -67,8 +67,10 @@ pub(crate) fn preview(node: &impl Node, choice: &Choice) -> Result {
     let mut steps: Vec<_> = plan.steps.iter().collect();
     steps.sort_by_key(|step| (step.before.is_some(), step.key()));
     let keys = steps.iter().enumerate().map(|(position, step)| {
-        let values = (value(step.after.as_ref()), value(step.before.as_ref()));
-        describe_key(step.key(), values, position < COMPARED_KEYS)
+        let current = value(step.after.as_ref());
+        let restored = value(step.before.as_ref());
+        let detail = if position < COMPARED_KEYS { Detail::WithDiff } else { Detail::KindOnly };
+        describe_key(step.key(), current, restored, detail)
     });
 
     let regaining = plan.steps.iter().filter(|step| step.regains_lease()).map(Difference::key);

@@ -20,22 +20,26 @@ pub(crate) struct Audit {
     after: Option<AuditCursor>,
 }
 
-/// Returns the users and roles that the caller may read: all for root, and its own for others.
+/// Returns the users and roles that the caller may read: all for root, otherwise the caller's own.
 pub(crate) fn users(node: &impl Node) -> Result {
     let principal = node.principal();
     node.inspect(move |store| {
         store.authorize(principal, Need::AnyUser)?;
         let auth = store.auth();
         let may_read = |call: AuthCall| store.authorize(principal, Need::Auth(&call)).is_ok();
+
         let users = auth.users().into_iter().filter(|name| may_read(AuthCall::User(name.clone())));
-        let users = users.map(|name| json!({ "roles": auth.roles_of(&name).ok(), "name": name }));
+        let users: Value =
+            users.map(|name| json!({ "roles": auth.roles_of(&name).ok(), "name": name })).collect();
+
         let roles = auth.roles().into_iter().filter(|name| may_read(AuthCall::Role(name.clone())));
         let roles = roles.map(|name| {
             let permissions = auth.permissions_of(&name).unwrap_or_default();
             let permissions: Value = permissions.iter().map(describe).collect();
             json!({ "name": name, "permissions": permissions })
         });
-        let (users, roles): (Value, Value) = (users.collect(), roles.collect());
+        let roles: Value = roles.collect();
+
         Ok(json!({ "isEnabled": auth.is_enabled(), "users": users, "roles": roles }))
     })?
 }
@@ -46,6 +50,7 @@ fn describe(Permission { right, key, range_end, .. }: &Permission) -> Value {
         Right::Write => "write",
         Right::ReadWrite => "read, write",
     };
+
     let kind = match (&**key, &**range_end) {
         (_, []) => "key",
         ([0], [0]) => "all",
@@ -53,6 +58,7 @@ fn describe(Permission { right, key, range_end, .. }: &Permission) -> Value {
         (_, [0]) => "from",
         _ => "range",
     };
+
     json!({ "right": right, "kind": kind, "key": base64(key), "end": base64(range_end) })
 }
 
@@ -63,6 +69,7 @@ pub(crate) fn audit(node: &impl Node, Audit { prefix, user, after }: &Audit) -> 
     let filter = AuditFilter::Records { keys, user: user.clone(), since_unix_millis: 0 };
     let mut query = AuditQuery::new(filter, PAGE_RECORDS);
     query.after = *after;
+
     let AuthReply::Audit(page) = node.auth(AuthCall::Audit(query))? else {
         return Err(Failure::unexpected());
     };

@@ -21,12 +21,14 @@ fn walk(json: &RawValue, fields: &mut Fields) -> Option<()> {
         if members.is_empty() {
             return fields.push("{}");
         }
+
         members.iter().try_for_each(|(name, it)| fields.below(Step::Name(name), |to| walk(it, to)))
     } else if text.starts_with('[') {
         let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
         if items.is_empty() {
             return fields.push("[]");
         }
+
         let mut items = items.iter().enumerate();
         items.try_for_each(|(index, it)| fields.below(Step::Index(index), |to| walk(it, to)))
     } else {

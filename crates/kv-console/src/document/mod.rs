@@ -12,7 +12,7 @@ use std::fmt::Write;
 
 use crate::json::base64;
 
-/// What is nested deeper is one field, or in CBOR an error.
+/// A value that is nested deeper becomes a single field, or in CBOR an error.
 const MAX_DEPTH: usize = 32;
 
 const MAX_FIELDS: usize = 50_000;
@@ -34,7 +34,7 @@ pub(crate) fn parse(value: &[u8]) -> Option<Vec<Field>> {
         protobuf::read(rest, &mut fields)?;
     } else if let Some(rest) = value.strip_prefix(cbor::MAGIC) {
         cbor::read(rest, &mut fields)?;
-    } else if is_attempted(value) {
+    } else if looks_structured(value) {
         json::read(value, &mut fields)?;
     } else {
         return None;
@@ -43,7 +43,7 @@ pub(crate) fn parse(value: &[u8]) -> Option<Vec<Field>> {
 }
 
 /// Returns whether a value begins like a structured one.
-pub(crate) fn is_attempted(value: &[u8]) -> bool {
+pub(crate) fn looks_structured(value: &[u8]) -> bool {
     let beginnings = [protobuf::MAGIC, cbor::MAGIC, b"{", b"["];
     beginnings.iter().any(|it| value.trim_ascii_start().starts_with(it))
 }
@@ -77,9 +77,11 @@ impl Fields {
             Step::Index(index) => write!(self.path, "[{index}]"),
         }
         .ok()?;
+
         self.depth += 1;
         let result = read(self);
         self.depth -= 1;
+
         self.path.truncate(length);
         result
     }
@@ -125,9 +127,9 @@ pub(crate) mod tests {
     fn a_stored_object_has_the_fields_that_kubectl_shows() {
         for name in ["configmap", "deployment-2", "lease", "node", "widget"] {
             let mut expected = lines(&format!("{name}.json"));
-            // The API server derives it from the key's revision.
+            // The API server derives this field from the key's revision.
             expected.retain(|line| !line.starts_with("metadata.resourceVersion"));
-            // A time that is not set.
+            // `kubectl` shows a time that is not set as null.
             expected.retain(|line| !line.ends_with("Time: null"));
             assert_eq!(lines(&format!("{name}.bin")), expected);
         }
@@ -158,6 +160,7 @@ pub(crate) mod tests {
     fn nesting_and_announced_lengths_are_limited() {
         assert_eq!(parse(&[cbor::MAGIC, &vec![0x81; 100_000], &[0]].concat()), None);
         assert_eq!(parse(&[cbor::MAGIC, &[0x9b], &[0xff; 8], &[0]].concat()), None);
+
         let mut nested = Vec::new();
         for _ in 0..4_000 {
             let length = [nested.len() & 0x7f | 0x80, nested.len() >> 7];

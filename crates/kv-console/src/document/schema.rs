@@ -43,13 +43,16 @@ pub(super) enum Type {
 
 static MESSAGES: LazyLock<HashMap<&str, Message>> = LazyLock::new(|| {
     let lines = include_str!("schema.txt").lines().filter(|line| !line.starts_with('#'));
-    let (mut messages, mut name) = (HashMap::<_, Message>::new(), "");
+
+    let mut messages = HashMap::<_, Message>::new();
+    let mut name = "";
     for word in lines.flat_map(str::split_whitespace) {
-        match word.split_once('=').and_then(|(number, rest)| Some((number.parse().ok()?, rest))) {
-            Some((number, rest)) => {
-                messages.entry(name).or_default().insert(number, member(rest));
-            }
-            None => name = word,
+        if let Some((number, field)) = word.split_once('=')
+            && let Ok(number) = number.parse()
+        {
+            messages.entry(name).or_default().insert(number, member(field));
+        } else {
+            name = word;
         }
     }
     messages
@@ -62,12 +65,14 @@ pub(super) fn message(name: &str) -> Option<&'static Message> {
 fn member(text: &'static str) -> Member {
     let (marked, kind) = text.split_once(':').unwrap_or((text, ""));
     let name = marked.trim_end_matches(|it: char| it.is_ascii_punctuation());
+
     let shape = match &marked[name.len()..] {
         "!" => Shape::One,
         "[]" => Shape::List,
         "{}" => Shape::Map,
         _ => Shape::UnlessZero,
     };
+
     let kind = match kind {
         "" => Type::Scalar,
         "bool" => Type::Bool,
@@ -77,6 +82,7 @@ fn member(text: &'static str) -> Member {
         "json" => Type::Json,
         message => Type::Message(message),
     };
+
     Member { name, shape, kind }
 }
 

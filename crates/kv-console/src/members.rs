@@ -1,0 +1,64 @@
+//! Sends requests to the members of the cluster.
+//!
+//! A member responds with the rights of this node, so a call must check its caller's rights itself.
+
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use kv_proto::admin::ReportTopic;
+use kv_proto::{AdminCall, AdminReply, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION};
+
+use crate::node::{Node, Peer};
+
+/// A member's response, or the reason for its absence as the page shows it.
+pub(crate) type MemberResult<T> = Result<T, String>;
+
+/// Asks all members concurrently, so that the timeouts of those that are down do not add up.
+pub(crate) fn ask_all<T: Send>(
+    node: &impl Node,
+    members: &[Member],
+    ask: impl Fn(&Member, &mut dyn Peer) -> MemberResult<T> + Sync,
+) -> Vec<MemberResult<T>> {
+    thread::scope(|scope| {
+        let start = |member| {
+            let ask = &ask;
+            let work = move || node.with_member(member, |peer| ask(member, peer));
+            thread::Builder::new().name("console".into()).spawn_scoped(scope, work)
+        };
+        let threads: Vec<_> = members.iter().map(start).collect();
+
+        let results = threads.into_iter().map(|thread| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|_| Err("the request has failed".into())),
+            Err(why) => Err(why.to_string()),
+        });
+        results.collect()
+    })
+}
+
+/// Returns a member's clock and its report, or `None` if its release has no reports.
+pub(crate) fn report(
+    peer: &mut dyn Peer,
+    topic: ReportTopic,
+) -> MemberResult<Option<(SystemTime, String)>> {
+    Ok(match admin_if_supported(peer, AdminCall::Report(topic))? {
+        Some(AdminReply::Report { unix_millis, text }) => {
+            Some((SystemTime::UNIX_EPOCH + Duration::from_millis(unix_millis), text))
+        }
+        _ => None,
+    })
+}
+
+/// Sends a request, unless the member's protocol version is too old to decode it.
+pub(crate) fn admin_if_supported(
+    peer: &mut dyn Peer,
+    call: AdminCall,
+) -> MemberResult<Option<AdminReply>> {
+    if peer.welcome().version < TIMELINE_SINCE_VERSION {
+        return Ok(None);
+    }
+
+    Ok(match peer.call(Rpc::Admin(call))? {
+        (_, RpcReply::Admin(reply)) => Some(*reply),
+        _ => None,
+    })
+}
