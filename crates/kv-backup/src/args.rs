@@ -214,7 +214,7 @@ pub(crate) struct PruneArgs {
 fn interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(50)..=Duration::from_mins(1);
     let interval = duration_with_unit(text)?;
-    allowed.contains(&interval).then_some(interval).ok_or_else(|| "expected 50ms to 1m".into())
+    if allowed.contains(&interval) { Ok(interval) } else { Err("expected 50ms to 1m".into()) }
 }
 
 /// Only `run` connects to a cluster, so only its help has the options for that.
@@ -223,11 +223,13 @@ fn command() -> Command {
         command
             .mut_args(|it| if it.get_help_heading() == Some(COMMON) { it.hide(true) } else { it })
     };
-    // As in `KV_BACKUP_KEEP=`, which sets an empty variable.
+
+    // An empty variable, as from the line `KV_BACKUP_KEEP=`, counts as unset.
     let is_blank = |name: &OsStr| env::var(name).is_ok_and(|value| value.trim().is_empty());
     let mut command = Args::command().mut_subcommands(|command| {
         command.mut_args(|it| if it.get_env().is_some_and(is_blank) { it.env(None) } else { it })
     });
+
     // This copies the global options into the subcommands.
     command.build();
     hide(command).mut_subcommands(|it| if it.get_name() == "run" { it } else { hide(it) })
@@ -251,36 +253,44 @@ pub(crate) fn load() -> Result<Option<Args>, Failure> {
         ConfigurationError::Flags(error) => error.exit(),
         ConfigurationError::Elsewhere(why) => Failure::usage(why),
     })?;
+
     for warning in &found.warnings {
         let _ = writeln!(io::stderr(), "kv-backup: {warning}");
     }
     args.connect.weigh_origins(&found);
+
     let out = &mut io::stdout();
     let printed = match args.configuration {
         ConfigurationFlags { generate: Some(kind), .. } => found.generate(kind, out),
         ConfigurationFlags { print_config: true, .. } => write!(out, "{found}"),
         ConfigurationFlags { check_config: true, .. } => {
-            complete(&mut args.connect)
-                .and_then(|()| args.connect.config())
-                .map_err(Failure::usage)?;
-            let Some(Action::Run(run)) = &args.action else {
-                let text = "the connection options are valid; add 'run' to check its options too";
-                return written(writeln!(out, "{text}")).map(|()| None);
-            };
-            Keys::for_writing(&run.recipient)?;
-            run.location.open(false)?;
-            writeln!(out, "the configuration is valid")
+            let verdict = check_config(&mut args)?;
+            writeln!(out, "{verdict}")
         }
         _ => return Ok(Some(args)),
     };
     written(printed).map(|()| None)
 }
 
+/// `--check-config`: returns the message for a valid configuration.
+fn check_config(args: &mut Args) -> Result<&'static str, Failure> {
+    complete(&mut args.connect).map_err(Failure::usage)?;
+    args.connect.config().map_err(Failure::usage)?;
+
+    let Some(Action::Run(run)) = &args.action else {
+        return Ok("the connection options are valid; add 'run' to check its options too");
+    };
+    Keys::for_writing(&run.recipient)?;
+    run.location.open()?;
+    Ok("the configuration is valid")
+}
+
 /// Completes the options that name the cluster as `kv-cli` does.
 pub(crate) fn complete(connect: &mut ConnectArgs) -> Result<(), String> {
     connect.open_context(Fallbacks::ALL)?;
     connect.open_credentials();
-    // A service retries for ever, so this cannot wait for a failure.
+
+    // An archiver retries for ever, so this hint cannot wait for a final error.
     if let Some(ignored) = connect.ignored_variables() {
         log::warn!("{ignored}");
     }

@@ -62,35 +62,35 @@ impl Target {
         span.fulls.iter().copied().rfind(|full| self.includes(full.moment))
     }
 
-    /// Returns the parts of a span that it can be in. Gaps have revisions, but no times.
+    /// Returns the parts of a span that the target can be in. Gaps have revisions, but no times.
     fn ranges(self, span: &Span) -> Vec<(Moment, Moment)> {
         if let Self::At(_) = self { span.ranges() } else { vec![(span.start, span.end)] }
     }
 }
 
+/// Returns the only span that has the target. An error names the nearest moments, or the choices.
 pub(crate) fn choose<'a>(
     all: &[Candidate<'a>],
     target: Target,
     zone: &Zone,
 ) -> Result<Candidate<'a>, Failure> {
-    let Some(&newest) = all.iter().max_by_key(|(id, span)| (*id, span.end.index)) else {
+    let Some(newest) = all.iter().map(|(id, _)| *id).max() else {
         return Err(Failure::not_found("the archive has no complete full backup yet"));
     };
-    let fits = |&(id, span): &Candidate<'_>| {
-        if target != Target::Newest {
-            let has =
-                |&(from, to): &(Moment, Moment)| target.includes(from) && target.is_reached_by(to);
-            return target.ranges(span).iter().any(has);
+
+    let fits = |&(id, span): &Candidate<'_>| match target {
+        Target::Newest => may_be_newest((id, span), newest, all),
+        Target::At(_) | Target::Revision(_) => {
+            let ranges = target.ranges(span);
+            ranges.iter().any(|&(from, to)| target.includes(from) && target.is_reached_by(to))
         }
-        // After a disaster, the newest backup may be that of a cluster that has started empty, or
-        // from an old copy of its disks. No clock decides this: it may have been wrong.
-        let first = all.iter().filter(|it| it.0 == newest.0).map(|it| it.1.start.index).min();
-        id == newest.0 || id.timeline != newest.0.timeline || Some(span.end.index) > first
     };
     let mut fitting: Vec<_> = all.iter().copied().filter(fits).collect();
+
     // Spans of one series agree with each other, so its last one stands for it.
     fitting.sort_by_key(|(id, span)| (*id, std::cmp::Reverse((span.end.index, span.end.millis))));
     fitting.dedup_by_key(|(id, _)| *id);
+
     match *fitting {
         [] => Err(nearest(all, target, zone)),
         [only] => Ok(only),
@@ -98,14 +98,28 @@ pub(crate) fn choose<'a>(
     }
 }
 
+/// Returns true unless the series `newest` has certainly superseded the candidate.
+///
+/// After a disaster, the newest series may be that of a cluster that has started empty, or from an
+/// old copy of its disks. Times do not decide this, because a clock may have been wrong.
+fn may_be_newest((id, span): Candidate<'_>, newest: SeriesId, all: &[Candidate<'_>]) -> bool {
+    let of_newest = all.iter().filter(|(id, _)| *id == newest);
+    let first_index = of_newest.map(|(_, span)| span.start.index).min();
+
+    id == newest || id.timeline != newest.timeline || Some(span.end.index) > first_index
+}
+
+/// Returns the error for a target that no span has.
 fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
     let ends = all.iter().flat_map(|(_, span)| target.ranges(span)).flat_map(<[Moment; 2]>::from);
     let (before, after): (Vec<_>, Vec<_>) = ends.partition(|it| target.includes(*it));
+
     let (what, key): (_, fn(&&Moment) -> u64) = match target {
         Target::At(millis) => (zone.text(millis), |it| it.millis),
         Target::Revision(revision) => (format!("revision {revision}"), |it| it.revision),
         Target::Newest => ("the newest moment".into(), |it| it.millis),
     };
+
     let text = |it: &Moment| format!("{} (revision {})", zone.text(it.millis), it.revision);
     let why = match (before.iter().max_by_key(key), after.iter().min_by_key(key)) {
         (Some(before), Some(after)) => {
@@ -135,9 +149,11 @@ fn nearest(all: &[Candidate<'_>], target: Target, zone: &Zone) -> Failure {
 fn ambiguous(mut fitting: Vec<Candidate<'_>>, zone: &Zone) -> Failure {
     let mut text =
         "several series fit, and their histories may differ: choose one with --series".to_owned();
+
     fitting.sort_by_key(|(_, span)| span.end.millis);
     for (id, Span { start, end, .. }) in fitting {
-        let (from, to) = (zone.text(start.millis), zone.text(end.millis));
+        let from = zone.text(start.millis);
+        let to = zone.text(end.millis);
         let _ = write!(
             text,
             "\n  {id}  {from} to {to}, revisions {} to {}",
@@ -174,6 +190,7 @@ mod tests {
         }
         assert_eq!(chosen(&all, Target::Revision(25)), Ok(0));
         assert_eq!(chosen(&all, Target::Newest), Ok(1));
+
         for (target, end) in [
             (Target::At(20_001), "so --revision can choose among them"),
             (Target::At(60_000), "(revision 50) and 1970-01-01 00:01:10.000+00:00 (revision 70)"),
@@ -192,9 +209,11 @@ mod tests {
     #[test]
     fn it_never_guesses_between_clusters_or_between_copies_of_one() {
         let asks = |all: &[_], target| chosen(all, target).is_err_and(|it| it.contains("--series"));
+
         let one_after_the_other = [(1, 10, 50, &[][..]), (2, 70, 90, &[])];
         assert!(asks(&one_after_the_other, Target::Newest));
         assert_eq!(chosen(&one_after_the_other, Target::At(40_000)), Ok(0));
+
         assert!(asks(&[(1, 10, 50, &[][..]), (1, 20, 30, &[])], Target::Newest), "a rollback");
         let copies = [(1, 10, 80, &[][..]), (1, 70, 90, &[])];
         for target in [Target::Newest, Target::At(75_000), Target::Revision(75)] {

@@ -90,11 +90,12 @@ pub(crate) fn write(
 
         for pair in pairs.map_err(io::Error::other)?.iter().filter(|it| it.key.starts_with(prefix))
         {
-            let place = pair.lease.and_then(|id| leases.binary_search_by_key(&id, |it| it.0).ok());
+            let position =
+                pair.lease.and_then(|id| leases.binary_search_by_key(&id, |it| it.0).ok());
             let record = Record {
                 pair: JsonPair::new(&pair.key, Some(&pair.value)),
                 lease: pair.lease.map(|id| id.to_string()),
-                lease_ttl_ms: place.map(|place| leases[place].1),
+                lease_ttl_ms: position.map(|position| leases[position].1),
             };
             writeln!(out, "{}", json_line(&record)?)?;
 

@@ -17,7 +17,7 @@ use crate::time::{Zone, rfc_3339};
 
 pub(crate) fn run(args: &ListArgs, out: &mut impl Write) -> Result<(), Failure> {
     let zone = Zone::of_system()?;
-    let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
+    let archive = Archive { storage: args.location.open()?, keys: Keys::default() };
 
     let progress = Progress::new(READING_INDEX);
     let all = Series::load_all(&archive)?;
@@ -44,6 +44,7 @@ fn print(all: &[Series], zone: &Zone, out: &mut impl Write) -> io::Result<()> {
             series.id,
             size_text(series.size_bytes())
         )?;
+
         for span in &series.spans {
             let mut next = span.start.revision;
             for (from, to) in span.ranges() {
@@ -51,7 +52,9 @@ fn print(all: &[Series], zone: &Zone, out: &mut impl Write) -> io::Result<()> {
                     let last = from.revision - 1;
                     writeln!(out, "  {:<62}  revisions {next} to {last}", "at unknown times")?;
                 }
-                let (start, end) = (zone.text(from.millis), zone.text(to.millis));
+
+                let start = zone.text(from.millis);
+                let end = zone.text(to.millis);
                 writeln!(
                     out,
                     "  {start} to {end}  revisions {} to {}",
@@ -75,6 +78,7 @@ fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
             })
         });
         let revisions = series.spans.iter().map(|it| [it.start.revision, it.end.revision]);
+
         json!({
             "series": series.id.to_string(),
             "full_backups": series.fulls.len(),
@@ -85,5 +89,6 @@ fn print_json(all: &[Series], out: &mut impl Write) -> io::Result<()> {
             "problems": series.problems.iter().map(|it| &it.text).collect::<Vec<_>>(),
         })
     };
+
     writeln!(out, "{}", all.iter().map(describe).collect::<serde_json::Value>())
 }

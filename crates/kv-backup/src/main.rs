@@ -52,6 +52,7 @@ use crate::failure::{Failure, visible};
 fn main() -> ExitCode {
     // Archives, keys and restored files are as private as a node's data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+
     match args::load().and_then(|args| args.map_or(Ok(()), execute)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -66,7 +67,8 @@ fn execute(args: Args) -> Result<(), Failure> {
     let Some(action) = args.action else {
         return Err(Failure::usage("a command is required: see 'kv-backup --help'"));
     };
-    start_logging(matches!(action, Action::Run(_)));
+    start_logging(&action);
+
     let out = &mut io::stdout();
     match action {
         Action::Run(options) => run::run(args.connect, &options),
@@ -81,7 +83,9 @@ fn execute(args: Args) -> Result<(), Failure> {
 }
 
 /// A service logs with times. The other commands print warnings in the same form as errors.
-fn start_logging(is_service: bool) {
+fn start_logging(action: &Action) {
+    let is_service = matches!(action, Action::Run(_));
+
     let mut logger =
         env_logger::Builder::from_env(Env::default().default_filter_or("warn,kv_backup=info"));
     logger.format(move |out, record| {

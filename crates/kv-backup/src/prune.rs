@@ -28,11 +28,11 @@ use crate::time::Zone;
 pub(crate) struct Pruner {
     archive: Archive,
     keep_millis: u64,
-    /// Whether that also replaces the longer `--keep` of another series.
+    /// Whether `keep_millis` also replaces the longer `--keep` of another series.
     is_forced: bool,
     /// The series that the operator has named. Nobody expects that one to go entirely.
     named: Option<SeriesId>,
-    /// Full backups that need not be read again.
+    /// The full backups that were found damaged, and need not be read again.
     damaged: BTreeSet<(SeriesId, u64)>,
     /// In a dry run, the full backup at which each changed series would begin, if any would stay.
     planned: Option<BTreeMap<SeriesId, Option<Manifest>>>,
@@ -54,23 +54,29 @@ impl Pruner {
     pub(crate) fn prune(&mut self, current: &Series) -> Result<(), Failure> {
         let Some((_, own)) = current.tip else { return Ok(()) };
         self.shorten(current, own.watched_millis.checked_sub(self.keep_millis))?;
+
         let others = self.archive.series()?.0.into_iter();
         for id in others.filter(|id| id.timeline == current.id.timeline && *id != current.id) {
             let series = Series::load(&self.archive, id, Scope::Newest)?;
             if series.first_full == ALL_PRUNED {
                 self.sweep(id, None)?;
             }
+
             // Without its last segment, it is unknown how far the series reaches.
             let Some((_, tip)) = series.tip else { continue };
             let recorded = if self.is_forced { 0 } else { tip.keep.unwrap_or(u64::MAX) };
             let keep_millis = recorded.max(self.keep_millis);
+
             // A series that still grows may have been watched for less than this one.
             let idle_millis = own.newest.millis.saturating_sub(tip.newest.millis);
             let now = own.watched_millis.min(tip.watched_millis.saturating_add(idle_millis));
             let cutoff = now.checked_sub(keep_millis);
+
             let is_due = Some(tip.watched_millis) < cutoff && Some(id) != self.named;
-            let base = current.base_of_tip().filter(|_| is_due);
-            if base.map_or(Ok(false), |base| self.is_intact(current.id, base))? {
+            if is_due
+                && let Some(base) = current.base_of_tip()
+                && self.is_intact(current.id, base)?
+            {
                 self.discard(id, None)?;
             } else {
                 self.shorten(&series, cutoff)?;
@@ -79,6 +85,7 @@ impl Pruner {
         Ok(())
     }
 
+    /// Discards what precedes the newest intact full backup at or before `cutoff`, a watched time.
     fn shorten(&mut self, series: &Series, cutoff: Option<u64>) -> Result<(), Failure> {
         let mut old = Vec::new();
         for number in &series.listed_fulls {
@@ -87,6 +94,7 @@ impl Pruner {
                 Err(failure) if !failure.is_damage() => return Err(failure),
                 Ok(None) | Err(_) => continue,
             };
+
             if full.number == series.first_full {
                 if series.has_leftovers {
                     self.sweep(series.id, Some(full))?;
@@ -97,6 +105,7 @@ impl Pruner {
                 break;
             }
         }
+
         for base in old.into_iter().rev() {
             if self.is_intact(series.id, base)? {
                 self.discard(series.id, Some(base))?;
@@ -110,6 +119,7 @@ impl Pruner {
         if self.damaged.contains(&(series, full.number)) {
             return Ok(false);
         }
+
         let names = part_names(series, full);
         match self.archive.each(names, |it, name| it.check(name).map(drop)).collect() {
             Ok(()) => Ok(true),
@@ -131,7 +141,8 @@ impl Pruner {
 
         let name = series.marker(base.map_or(ALL_PRUNED, |it| it.number));
         let marker = self.archive.seal(&name, (), Vec::new())?;
-        // Another archiver may have written it.
+
+        // Another archiver may have written the same marker.
         let mark = || self.archive.storage.create(&name, &marker).map(drop);
         match mark() {
             // Freeing space must not need space.
@@ -186,7 +197,7 @@ fn extent(series: SeriesId, base: Option<Manifest>) -> String {
 
 /// `prune`: applies `--keep` to all series of one cluster, whatever their archivers had.
 pub(crate) fn run(args: &PruneArgs, out: &mut impl Write) -> Result<(), Failure> {
-    let archive = Archive { storage: args.location.open(false)?, keys: Keys::default() };
+    let archive = Archive { storage: args.location.open()?, keys: Keys::default() };
     let all = Series::load_all(&archive)?;
     let selected = Series::select(&all, args.series.as_deref())?;
     let timeline = selected[0].id.timeline;

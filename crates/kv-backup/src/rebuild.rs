@@ -195,7 +195,7 @@ fn find<'a>(
         for problem in &series.problems {
             warn!("{problem}");
         }
-        for name in &series.strangers {
+        for name in &series.foreign_names {
             warn!("ignoring {name}, which no archiver has written");
         }
     }
@@ -209,11 +209,15 @@ fn find<'a>(
         }
         _ => failure,
     })?;
-    if target != Target::Newest {
-        return Ok((id, span));
-    }
 
-    // The newest moment that can be restored may not be the one that the user has in mind.
+    if target == Target::Newest {
+        check_newest(all, id, span, zone)?;
+    }
+    Ok((id, span))
+}
+
+/// Fails or warns if the end of `span` may not be the newest moment that the user has in mind.
+fn check_newest(all: &[&Series], id: SeriesId, span: &Span, zone: &Zone) -> Result<(), Failure> {
     for series in all {
         if series.id.timeline != id.timeline {
             return Err(Failure::usage(format!(
@@ -223,15 +227,15 @@ fn find<'a>(
             )));
         }
 
-        // An old copy of the cluster may have overtaken it, or be the only one that is restorable.
-        let is_left = |later: &&Series| {
+        // A later series may come from an old copy of the cluster, and lack this series' writes.
+        let diverges = |later: &&Series| {
             let start = later.spans.first().map(|it| it.start.index);
             let overlaps =
                 series.last_readable.zip(start).is_some_and(|(it, start)| it.newest.index > start);
             let has_forked = later.last_readable.is_some_and(|it| it.fork > series.id.number);
             later.id > series.id && later.id <= id && (overlaps || has_forked)
         };
-        if all.iter().any(is_left) {
+        if all.iter().any(diverges) {
             return Err(Failure::usage(format!(
                 "series {} has writes that the cluster of {id} may have lost, because it was \
                  started from an old copy of its disks: choose one with --series",
@@ -249,7 +253,7 @@ fn find<'a>(
         }
         warn!("series {} has later writes, but no full backup to apply them to yet", series.id);
     }
-    Ok((id, span))
+    Ok(())
 }
 
 /// Names the archived moments that may not be the past of the restored one. Usually, a node has
@@ -257,6 +261,7 @@ fn find<'a>(
 fn warn_of_doubts(all: &[Series], id: SeriesId, restored: Moment, zone: &Zone) {
     let chosen = all.iter().find(|it| it.id == id).and_then(|it| it.last_readable);
     let unproven_series = chosen.map_or(0, |it| it.unproven_series);
+
     for series in all.iter().filter(|it| it.id.timeline == id.timeline && it.id <= id) {
         let end = series.last_readable.filter(|_| series.id.number < unproven_series);
         for doubt in series.unproven.iter().copied().chain(end.map(|it| it.newest)) {
@@ -276,6 +281,7 @@ fn warn_of_doubts(all: &[Series], id: SeriesId, restored: Moment, zone: &Zone) {
     }
 }
 
+/// Returns the end of an error message, which suggests restoring the last intact moment.
 fn instead(series: SeriesId, intact: Moment, zone: &Zone) -> String {
     let time = zone.text(intact.millis);
     let revision = intact.revision;
@@ -295,8 +301,11 @@ fn with_remedy(mut failure: Failure, replay: &Replay, zone: &Zone) -> Failure {
 fn prove(replay: &mut Replay, index: u64, zone: &Zone) -> Result<(), Failure> {
     let is_proven = |replay: &Replay| replay.verified.index >= index;
     let result = replay.advance(|_, it| is_proven(it), |_| Ok(())).and_then(|()| {
-        let unproven = || Failure::damage("the log ends before the next digest of the cluster");
-        is_proven(replay).then_some(()).ok_or_else(unproven)
+        if is_proven(replay) {
+            Ok(())
+        } else {
+            Err(Failure::damage("the log ends before the next digest of the cluster"))
+        }
     });
     result.map_err(|failure| with_remedy(failure, replay, zone))
 }
@@ -335,7 +344,7 @@ fn replay_to(
     });
     match result {
         Ok(()) => {}
-        // The replay has only looked ahead.
+        // The damage lies after the target, which is already proven.
         Err(failure)
             if failure.is_damage()
                 && replay.is_verified()
@@ -348,14 +357,13 @@ fn replay_to(
 
     let index = replay.store().applied_index();
     let revision = replay.store().revision().get();
-    match target {
-        Target::Revision(asked) if asked != revision => {
-            return Err(Failure::not_found(format!(
-                "the cluster never had revision {asked}: an import has skipped from an earlier one \
-                 to {revision}"
-            )));
-        }
-        _ => {}
+    if let Target::Revision(asked) = target
+        && asked != revision
+    {
+        return Err(Failure::not_found(format!(
+            "the cluster never had revision {asked}: an import has skipped from an earlier one \
+             to {revision}"
+        )));
     }
 
     let snapshot = replay.snapshot()?;

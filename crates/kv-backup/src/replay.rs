@@ -28,9 +28,10 @@ pub(crate) struct Replay {
     segments: Segments,
     /// The number of the segment that is being applied.
     pub(crate) segment: u64,
-    /// The segments just before it that cannot be read. The next batch shows whether that matters.
+    /// The unreadable segments just before `segment`. The next batch shows whether they matter.
     unreadable: Vec<Failure>,
-    /// Unreadable segments that have had no entry that was needed, or that follow one that had.
+    /// The unreadable segments that were not returned as an error: either they had no needed
+    /// entry, or an earlier one was returned.
     pub(crate) skipped: Vec<Failure>,
     batches: vec::IntoIter<Batch>,
     /// The batch that is being applied.
@@ -60,6 +61,7 @@ impl Replay {
             let dir = work_dir.display();
             Failure::usage(format!("cannot create a directory in {dir}: {why}; see --work-dir"))
         })?;
+
         let name = series.parts(full.number, full.attempt);
         let failed = |error| match error {
             SnapshotError::Store(error) => local(&error),
@@ -69,6 +71,7 @@ impl Replay {
             }
             error => Failure::damage(format!("{name} is damaged: {error}")),
         };
+
         let mut restore = Restore::begin(dir.path()).map_err(failed)?;
         progress.begin(format!("loading full backup {}", full.number));
         for (done, part) in (1..).zip(archive.parts(series, full)) {
@@ -85,15 +88,18 @@ impl Replay {
         restore.finish().map_err(failed)?.put_in_place().map_err(|it| local(&it))?;
         let options = Options { scrub_bytes_per_second: 0, reserve_bytes: 0, ..Options::default() };
         let mut store = Store::open(dir.path(), &options).map_err(|it| local(&it))?;
+
         let found = (store.cluster().timeline.id(), store.applied_index(), store.revision().get());
         let expected = (Some(series.timeline), full.moment.index, full.moment.revision);
         if found != expected || store.begin_replay().is_none() {
             return Err(Failure::damage(format!("{name} is foreign: it has another state")));
         }
-        // A store waits for space, where a command must fail.
+
+        // On a full disk the store waits for space, but a command must fail instead.
         let is_disk_full = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_disk_full);
         store.on_full_disk(move |is_full| flag.store(is_full, Ordering::Relaxed));
+
         Ok(Self {
             series,
             segments: Box::new(archive.segments(series, full.segment + 1..=last_segment)),
@@ -124,9 +130,10 @@ impl Replay {
         self.verified.index == self.store.applied_index()
     }
 
-    /// Applies entries until the segments end, or `stops` returns true. That gets the state that
-    /// the next entry belongs to, and the replay so far. `observe` is called after each entry, and
-    /// after each comparison with a digest.
+    /// Applies entries until the segments end, or `stops` returns true.
+    ///
+    /// `stops` gets the goal of the next entry's batch, and the replay so far. `observe` is called
+    /// after each entry, and after each comparison with a digest.
     pub(crate) fn advance(
         &mut self,
         stops: impl Fn(Moment, &Self) -> bool,
@@ -160,6 +167,7 @@ impl Replay {
             if let Some(batch) = self.batch.take().or_else(|| self.batches.next()) {
                 break Some(batch);
             }
+
             let Some(segment) = self.segments.next() else { break None };
             self.segment += 1;
             match segment {
@@ -167,6 +175,8 @@ impl Replay {
                 batches => self.batches = batches?.into_iter(),
             }
         };
+
+        // Unreadable segments are harmless if the next batch continues the log without them.
         let continues = batch.as_ref().is_some_and(|it| it.after <= self.store.applied_index());
         let mut unreadable = self.unreadable.drain(..);
         let failure = if continues { None } else { unreadable.next() };
@@ -183,8 +193,10 @@ impl Replay {
     ) -> Result<bool, Failure> {
         let name = self.series.segment(self.segment);
         let damaged = |what: String| Failure::damage(format!("{name} {what}"));
+
         let first_needed = self.store.applied_index() + 1;
         if batch.goal.index + 1 < first_needed {
+            // The full backup already has this batch.
             return Ok(true);
         }
         if stops(batch.goal, self) {
@@ -195,6 +207,7 @@ impl Replay {
                 "does not continue the log: entry {first_needed} is missing"
             )));
         }
+
         for (index, entry) in (batch.after + 1..).zip(LogEntry::decode_all(&batch.entries)) {
             let entry = entry.map_err(|why| damaged(format!("is damaged: {why}")))?;
             if index < first_needed {
@@ -203,6 +216,7 @@ impl Replay {
             if stops(batch.goal, self) {
                 return Ok(false);
             }
+
             let at = Position { term: entry.term, index };
             let applied = match entry.content {
                 EntryContent::Noop => self.store.skip(at),
@@ -210,6 +224,7 @@ impl Replay {
                 EntryContent::Members(members) => self.store.set_members(at, members),
             };
             applied.map_err(|it| local(&it))?;
+
             self.millis = self.millis.max(batch.goal.millis);
             observe(self)?;
         }
@@ -224,6 +239,7 @@ impl Replay {
                     batch.digest
                 )));
             }
+
             self.compared_digests += 1;
             self.millis = self.millis.max(batch.goal.millis);
             self.verified = Moment { millis: self.millis, ..batch.goal };

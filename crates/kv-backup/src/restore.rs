@@ -31,11 +31,11 @@ pub(crate) fn run(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let target = Target::from_flags(args.at.as_deref(), args.revision, &zone)?;
     let file = output_file(args)?;
     let keys = Keys::for_reading(&args.replay.identity)?;
-    let archive = Archive { storage: args.location.open(false)?, keys };
+    let archive = Archive { storage: args.location.open()?, keys };
     signals::catch()?;
     signals::catch_hangup()?;
 
-    let partial = file.map(|file| create_partial(file, args.force)).transpose()?;
+    let partial = file.map(|file| create_partial(file, args)).transpose()?;
     let default_dir = file.map_or_else(env::temp_dir, |file| durable_fs::parent(file).into());
     let work_dir = args.replay.work_dir.as_deref().unwrap_or(&default_dir);
     let rebuilt = rebuild(&archive, args.replay.series.as_deref(), target, work_dir, &zone)?;
@@ -108,7 +108,7 @@ fn next_step(format: FileFormat, file: &str, moment: Moment, latest: Moment) -> 
             "the member's own flags, or its --config, or etcd's --config-file",
         ),
         FileFormat::Etcd => {
-            // The same as `kv-server restore` would choose, which etcd's file cannot tell.
+            // etcd's file cannot record the bump, so suggest what `kv-server restore` would choose.
             let since = now_millis().saturating_sub(latest.millis).saturating_mul(1000);
             let bump = latest.revision.saturating_sub(moment.revision) + since + 1_000_000_000;
             on_each_member(
@@ -169,14 +169,15 @@ fn key_count(exported: Exported) -> String {
     }
 }
 
-/// Fails early if the file cannot be written.
-fn create_partial(file: &Path, force: bool) -> Result<NamedTempFile, Failure> {
+/// Creates the temporary file that becomes `file`, so that a mistake shows before the replay.
+fn create_partial(file: &Path, args: &RestoreArgs) -> Result<NamedTempFile, Failure> {
     let shown = file.display();
     if file.is_dir() {
         return Err(Failure::usage(format!("--output {shown} is no file: specify a file name")));
     }
+
     match file.symlink_metadata() {
-        Ok(_) if !force => {
+        Ok(_) if !args.force => {
             let remedy = "choose another name, or overwrite it with --force";
             Err(Failure::usage(format!("{shown} already exists: {remedy}")))
         }
@@ -237,6 +238,7 @@ fn cannot_write(file: &Path, why: &io::Error) -> Failure {
     signals::check().err().unwrap_or(failure)
 }
 
+/// A writer that shows its progress, and fails once a signal has arrived.
 struct Counted<'a> {
     file: &'a File,
     bytes: u64,

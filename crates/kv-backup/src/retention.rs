@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_confirmation_is_for_one_value_one_cluster_and_one_day() {
         let dir = tempfile::tempdir().unwrap();
-        let storage = location(dir.path().to_str().unwrap()).open(false).unwrap();
+        let storage = location(dir.path().to_str().unwrap()).open().unwrap();
         let archive = Archive { storage, keys: Keys::default() };
         let confirmations = Confirmations::of(&archive, 1);
         confirmations.record(1000, 4).unwrap();

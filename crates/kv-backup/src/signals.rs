@@ -17,10 +17,12 @@ static SIGNAL: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
 pub(crate) fn catch() -> Result<(), Failure> {
     let catch = || {
-        // Not for SIGTERM, which `timeout` sends twice. Handlers run in the order of registration.
+        // Only a second SIGINT kills, because `timeout` sends SIGTERM twice. Handlers run in the
+        // order of registration, so the first SIGINT finds the flag unset.
         let has_arrived = Arc::new(AtomicBool::new(false));
         flag::register_conditional_default(SIGINT, Arc::clone(&has_arrived))?;
         flag::register(SIGINT, has_arrived)?;
+
         [SIGINT, SIGTERM].into_iter().try_for_each(|signal| {
             let number = signal.unsigned_abs() as usize;
             flag::register_usize(signal, Arc::clone(&SIGNAL), number).map(drop)

@@ -32,7 +32,7 @@ enum Depth<'a> {
 
 pub(crate) fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<(), Failure> {
     let keys = Keys::for_reading(&args.replay.identity)?;
-    let archive = Archive { storage: args.location.open(false)?, keys };
+    let archive = Archive { storage: args.location.open()?, keys };
     let work_dir = &args.replay.work_dir.clone().unwrap_or_else(env::temp_dir);
     let depth = if args.checksums_only { Depth::Checksums } else { Depth::Replay { work_dir } };
     signals::catch()?;
@@ -94,7 +94,7 @@ struct Verification<'a> {
     archive: &'a Archive,
     series: &'a Series,
     depth: Depth<'a>,
-    /// As of the last time that an object was missing.
+    /// How far the series was pruned when an object was last found missing.
     pruned: Pruned,
     /// By their messages, because the index and a replay may find the same problem.
     problems: BTreeMap<String, Failure>,
@@ -120,8 +120,8 @@ impl<'a> Verification<'a> {
     fn run(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         if let Depth::Replay { work_dir } = self.depth {
             for span in self.series.spans.iter().rev() {
-                for place in (0..span.fulls.len()).rev() {
-                    self.replay(span, place, work_dir, progress)?;
+                for position in (0..span.fulls.len()).rev() {
+                    self.replay(span, position, work_dir, progress)?;
                 }
             }
         }
@@ -141,16 +141,16 @@ impl<'a> Verification<'a> {
         Ok(())
     }
 
-    /// Replays from the full backup at `place` to the first digest at or after the next one.
+    /// Replays from the full backup at `position` to the first digest at or after the next one.
     fn replay(
         &mut self,
         span: &Span,
-        place: usize,
+        position: usize,
         work_dir: &Path,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
-        let full = span.fulls[place];
-        let next = span.fulls.get(place + 1);
+        let full = span.fulls[position];
+        let next = span.fulls.get(position + 1);
         if self.pruned.covers(Name::Manifest(full.number)) {
             return Ok(());
         }
@@ -177,7 +177,10 @@ impl<'a> Verification<'a> {
 
         self.read_segments.extend(full.segment + 1..=replay.segment);
         self.digests += replay.compared_digests;
-        result.err().into_iter().chain(replay.skipped).try_for_each(|it| self.note(it))
+        for failure in result.err().into_iter().chain(replay.skipped) {
+            self.note(failure)?;
+        }
+        Ok(())
     }
 
     fn check_unread_fulls(&mut self, progress: &mut Progress) -> Result<(), Failure> {

@@ -27,9 +27,10 @@ fn a_mistake_names_its_remedy_and_creates_nothing() {
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kv-backup"));
         command.env_clear().env("HOME", dir.path()).current_dir(&dir);
-        // As an environment file has it.
+        // An environment file may set variables to blank values.
         command.env("KV_BACKUP_KEEP", "").env("KV_BACKUP_RECIPIENT", " ");
         let output = command.args(arguments.split_whitespace()).output().unwrap();
+
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {said}");
         assert!(said.contains(part) && !said.contains("1XYZ"), "{arguments}: {said}");

@@ -26,13 +26,16 @@ impl Keys {
         let mut texts: Vec<_> = recipients.iter().map(|it| it.trim().to_lowercase()).collect();
         texts.sort();
         texts.dedup();
+
         let keys = Self {
             recipients: texts.iter().map(|it| recipient(it)).collect::<Result<_, _>>()?,
             fingerprint: (!texts.is_empty()).then(|| crc32c::crc32c(texts.join(" ").as_bytes())),
             ..Self::default()
         };
-        // Not every kind of recipient can be combined with every other.
-        keys.encrypt(Vec::new()).map(|_| keys)
+
+        // Not all kinds of recipients can be combined. A trial reports that before any upload.
+        keys.encrypt(Vec::new())?;
+        Ok(keys)
     }
 
     pub(crate) fn for_reading(files: &[PathBuf]) -> Result<Self, Failure> {
@@ -42,14 +45,17 @@ impl Keys {
                 Failure::usage(format!("cannot read an age key from {}: {why}", name_of(file)))
             };
             let text = fs::read_to_string(file).map_err(|why| failed(&why))?;
+
             // Editors add a byte order mark, and pasting adds spaces.
             let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
             let text = lines.collect::<Vec<_>>().join("\n");
+
             let found = IdentityFile::from_buffer(text.as_bytes()).ok();
             let found = found.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
             let expected = "expected lines that begin with AGE-SECRET-KEY-, without a passphrase";
             identities.extend(found.ok_or_else(|| failed(&expected))?);
         }
+
         Ok(Self { identities: identities.into(), ..Self::default() })
     }
 
@@ -58,6 +64,7 @@ impl Keys {
         if self.recipients.is_empty() {
             return Ok(plain);
         }
+
         let encrypt = || -> io::Result<_> {
             let recipients = self.recipients.iter().map(|it| &**it as &dyn age::Recipient);
             let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
@@ -75,6 +82,7 @@ impl Keys {
             Decryptor::new_buffered(encrypted)?.decrypt(identities)?.read_to_end(&mut plain)?;
             Ok(plain)
         };
+
         decrypt().map_err(|error| match error {
             DecryptError::NoMatchingKeys => {
                 let remedy = match &*self.identities {
@@ -88,7 +96,7 @@ impl Keys {
     }
 }
 
-/// Somebody may pass the secret itself in place of a file.
+/// Names the file for a message, unless the user has passed the secret key in place of a path.
 fn name_of(file: &Path) -> String {
     let name = file.display().to_string();
     if is_secret(&name) { "--identity, which must be a file and not the key".into() } else { name }
@@ -106,6 +114,7 @@ fn recipient(text: &str) -> Result<Box<dyn age::Recipient + Send + Sync>, Failur
     if let Ok(recipient) = text.parse::<pq::Recipient>() {
         return Ok(Box::new(recipient));
     }
+
     let what = if is_secret(text) { "a secret key".into() } else { format!("{text:?}") };
     Err(Failure::usage(format!(
         "--recipient is {what}: expected a public key that begins with age1, as 'kv-backup keygen' \
@@ -118,6 +127,7 @@ fn recipient(text: &str) -> Result<Box<dyn age::Recipient + Send + Sync>, Failur
 pub(crate) fn generate(file: &Path, out: &mut impl Write) -> Result<(), Failure> {
     let identity = x25519::Identity::generate();
     let recipient = identity.to_public();
+
     let write = || {
         let mut out = File::create_new(file)?;
         writeln!(out, "# public key: {recipient}\n{}", identity.to_string().expose_secret())?;
@@ -125,6 +135,7 @@ pub(crate) fn generate(file: &Path, out: &mut impl Write) -> Result<(), Failure>
         durable_fs::sync_name(file)
     };
     write().map_err(|why| Failure::usage(format!("cannot create {}: {why}", file.display())))?;
+
     log::info!("keep {} outside the cluster: without it, nothing can be restored", file.display());
     written(writeln!(out, "{recipient}"))
 }

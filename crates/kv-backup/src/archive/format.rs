@@ -7,8 +7,9 @@
 //! SERIES/log/000000004711                a segment: the entries of a few seconds
 //! ```
 //!
-//! Every object begins with a line of plaintext, which has its own name and a checksum. So it can
-//! be checked, continued and pruned without a key. Keys, values and digests are only in the rest.
+//! Every object begins with a header: a line of plaintext with the object's name and a checksum. So
+//! an archive can be checked, continued and pruned without a key. Keys, values and digests are only
+//! in the body that follows.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,7 +21,7 @@ use crate::failure::Failure;
 
 const FORMAT: u32 = 1;
 
-/// More than the first line of any object.
+/// An upper bound for the first line of any object.
 pub(super) const MAX_HEADER_BYTES: u64 = 2048;
 
 /// The name of a series: a part of a cluster's log without a missing entry, with its full backups.
@@ -53,6 +54,7 @@ impl SeriesId {
         format!("{}/{number:010}", self.index())
     }
 
+    /// Names the object which says that everything before full backup `first` was pruned.
     pub(crate) fn marker(self, first: u64) -> String {
         format!("{}.first", self.manifest(first))
     }
@@ -97,6 +99,7 @@ impl Name {
             let is_valid = text.len() == digits && text.bytes().all(|it| it.is_ascii_digit());
             text.parse::<u64>().ok().filter(|_| is_valid)
         };
+
         match (dir.rsplit('/').next()?, name.strip_suffix(".first")) {
             ("log", None) => number(name, 12).map(Self::Segment),
             ("index", None) => number(name, 10).map(Self::Manifest),
@@ -148,7 +151,7 @@ pub(crate) const MAX_BLIND_MILLIS: u64 = 10_000;
 pub(crate) struct Gap {
     pub(crate) from: Moment,
     pub(crate) to: Moment,
-    /// The segment that has ended it. The one before names the previous gap.
+    /// The segment in which the gap ends. The header of the segment before has the previous gap.
     pub(crate) segment: u64,
 }
 
@@ -164,7 +167,7 @@ pub(crate) struct LogEnd {
 /// The first line of a segment: the state of the series, up to and including this segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SegmentHeader {
-    /// The index before its first entry.
+    /// The index before the segment's first entry.
     pub(crate) after: u64,
     pub(crate) end: LogEnd,
     /// The newest state whose entries are complete.
@@ -181,7 +184,7 @@ pub(crate) struct SegmentHeader {
     /// from there on is certain to fit the later entries.
     pub(crate) unproven: u64,
     /// The number of the last series that has begun without a proof that it continues the one
-    /// before, or 0. Later series inherit this and `fork`, because that one may be pruned first.
+    /// before, or 0. Later series inherit this and `fork`, because that series may be pruned.
     pub(crate) unproven_series: u32,
     /// The number of the last series that has begun because the cluster had another history, or 0.
     pub(crate) fork: u32,
@@ -206,24 +209,26 @@ pub(crate) struct Manifest {
 pub(crate) struct Header<T> {
     format: u32,
     name: String,
-    /// The [fingerprint](super::encryption::Keys) of the recipients, if the rest is encrypted.
+    /// The [fingerprint](super::encryption::Keys) of the recipients, if the body is encrypted.
     pub(crate) key: Option<u32>,
-    /// The size and the checksum of the rest.
+    /// The size and the checksum of the body.
     bytes: usize,
     checksum: u32,
     pub(crate) content: T,
 }
 
-/// Returns the first line for an object with this rest.
+/// Returns the first line for an object with this body.
 pub(super) fn header_line(
     name: &str,
     key: Option<u32>,
     content: impl Serialize,
-    rest: &[u8],
+    body: &[u8],
 ) -> String {
-    let (bytes, checksum) = (rest.len(), crc32c::crc32c(rest));
+    let bytes = body.len();
+    let checksum = crc32c::crc32c(body);
     let header = Header { format: FORMAT, name: name.into(), key, bytes, checksum, content };
-    // Only maps with unusual keys have no JSON.
+
+    // Serialization fails only for maps with unusual keys, which no header has.
     let json = serde_json::to_string(&header).unwrap_or_default();
     format!("{json} {:08x}\n", crc32c::crc32c(json.as_bytes()))
 }
@@ -234,10 +239,15 @@ pub(super) fn split_header<'a, T: DeserializeOwned>(
     bytes: &'a [u8],
 ) -> Result<(Header<T>, &'a [u8]), Failure> {
     let damaged = || Failure::damage(format!("{name} is damaged: its first line is invalid"));
+
     let end = bytes.iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
-    let line = str::from_utf8(&bytes[..end]).ok().and_then(|line| line.rsplit_once(' '));
-    let is_intact = |it: &(&str, &str)| it.1 == format!("{:08x}", crc32c::crc32c(it.0.as_bytes()));
-    let (json, _) = line.filter(is_intact).ok_or_else(damaged)?;
+    let line = str::from_utf8(&bytes[..end]).map_err(|_| damaged())?;
+    let (json, checksum) = line.rsplit_once(' ').ok_or_else(damaged)?;
+    if checksum != format!("{:08x}", crc32c::crc32c(json.as_bytes())) {
+        return Err(damaged());
+    }
+
+    // The format is checked before the fields, so that a newer format is not reported as invalid.
     let value: serde_json::Value = serde_json::from_str(json).map_err(|_| damaged())?;
     if value["format"] != FORMAT {
         return Err(Failure::damage(format!("{name} has a format that needs a newer kv-backup")));
@@ -248,14 +258,16 @@ pub(super) fn split_header<'a, T: DeserializeOwned>(
             value["name"]
         )));
     }
-    Ok((serde_json::from_value(value).map_err(|_| damaged())?, &bytes[end + 1..]))
+
+    let header = serde_json::from_value(value).map_err(|_| damaged())?;
+    Ok((header, &bytes[end + 1..]))
 }
 
 impl<T> Header<T> {
-    pub(super) fn check(&self, rest: &[u8]) -> Result<(), Failure> {
-        let what = match rest.len() {
+    pub(super) fn check(&self, body: &[u8]) -> Result<(), Failure> {
+        let what = match body.len() {
             bytes if bytes != self.bytes => format!("it has {bytes} of {} bytes", self.bytes),
-            _ if crc32c::crc32c(rest) != self.checksum => "its checksum does not match".into(),
+            _ if crc32c::crc32c(body) != self.checksum => "its checksum does not match".into(),
             _ => return Ok(()),
         };
         Err(Failure::damage(format!("{} is damaged: {what}", self.name)))
@@ -292,6 +304,7 @@ impl Batch {
             let [millis, revision, index, digest, after, length] =
                 numbers.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
             let (entries, rest) = rest.split_at_checked(length.try_into().ok()?)?;
+
             let goal = Moment { millis, revision, index };
             batches.push(Self { goal, digest, after, entries: entries.to_vec() });
             bytes = rest;
@@ -315,6 +328,7 @@ mod tests {
         let object = [header_line("a/b", None, moment, b"rest").as_bytes(), b"rest"].concat();
         assert_eq!(open("a/b", &object), Ok(moment));
         assert!(open("a/c", &object).unwrap_err().text.contains("foreign"));
+
         for bit in 0..object.len() * 8 {
             let mut flipped = object.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -338,6 +352,7 @@ mod tests {
             unproven_series: u32::MAX,
             fork: u32::MAX,
         };
+
         let name = SeriesId { timeline: 1, number: 2 }.segment(u64::MAX);
         let line = header_line(&name, Some(u32::MAX), header, b"");
         assert!((line.len() as u64) < MAX_HEADER_BYTES / 2, "{line}");

@@ -80,7 +80,8 @@ pub(crate) struct Archive {
 impl Archive {
     /// Returns the series in order, and the names beside them that belong to none.
     pub(crate) fn series(&self) -> Result<(Vec<SeriesId>, Vec<String>), Failure> {
-        let (mut series, mut others) = (Vec::new(), Vec::new());
+        let mut series = Vec::new();
+        let mut others = Vec::new();
         for name in self.storage.children("")? {
             match name.parse() {
                 Ok(id) => series.push(id),
@@ -96,11 +97,11 @@ impl Archive {
         &self,
         name: &str,
         content: impl Serialize,
-        rest: Vec<u8>,
+        body: Vec<u8>,
     ) -> Result<PutPayload, Failure> {
-        let rest = if rest.is_empty() { rest } else { self.keys.encrypt(rest)? };
-        let line = header_line(name, self.keys.fingerprint, content, &rest);
-        Ok([line.into_bytes(), rest].into_iter().flat_map(PutPayload::from).collect())
+        let body = if body.is_empty() { body } else { self.keys.encrypt(body)? };
+        let line = header_line(name, self.keys.fingerprint, content, &body);
+        Ok([line.into_bytes(), body].into_iter().flat_map(PutPayload::from).collect())
     }
 
     /// Reads the first line of an object. `None` if it does not exist.
@@ -109,7 +110,10 @@ impl Archive {
         name: &str,
     ) -> Result<Option<Header<T>>, Failure> {
         let bytes = self.storage.get(name, Some(MAX_HEADER_BYTES))?;
-        bytes.map(|bytes| Ok(split_header(name, &bytes)?.0)).transpose()
+        let Some(bytes) = bytes else { return Ok(None) };
+
+        let (header, _) = split_header(name, &bytes)?;
+        Ok(Some(header))
     }
 
     pub(crate) fn manifest(&self, series: SeriesId, number: u64) -> Result<Manifest, Failure> {
@@ -117,18 +121,19 @@ impl Archive {
         Ok(self.header(&name)?.ok_or_else(|| missing(&name))?.content)
     }
 
-    /// Reads and checks an object. Returns the rest, and whether it is encrypted.
+    /// Reads and checks an object. Returns the body, and whether it is encrypted.
     pub(crate) fn check(&self, name: &str) -> Result<(Vec<u8>, bool), Failure> {
         let mut bytes = patiently(|| self.storage.get(name, None))?.ok_or_else(|| missing(name))?;
-        let (header, rest) = split_header::<IgnoredAny>(name, &bytes)?;
-        header.check(rest)?;
-        bytes.drain(..bytes.len() - rest.len());
+        let (header, body) = split_header::<IgnoredAny>(name, &bytes)?;
+        header.check(body)?;
+
+        bytes.drain(..bytes.len() - body.len());
         Ok((bytes, header.key.is_some()))
     }
 
     fn open(&self, name: &str) -> Result<Vec<u8>, Failure> {
-        let (rest, is_encrypted) = self.check(name)?;
-        if is_encrypted { self.keys.decrypt(name, &rest) } else { Ok(rest) }
+        let (body, is_encrypted) = self.check(name)?;
+        if is_encrypted { self.keys.decrypt(name, &body) } else { Ok(body) }
     }
 
     /// Reads the parts of a full backup, in order. Each is a sequence of snapshot pieces.
@@ -148,11 +153,7 @@ impl Archive {
     ) -> impl Iterator<Item = Result<Vec<Batch>, Failure>> + use<I> {
         self.each(numbers.map(move |it| series.segment(it)), |archive, name| {
             let compressed = archive.open(name)?;
-            // The size comes first, and is not trusted before it was checked.
-            let size = compressed.first_chunk().map(|it| u32::from_le_bytes(*it) as usize);
-            let plain = size.filter(|size| *size <= 4 * OBJECT_BYTES);
-            let plain = plain.and_then(|_| lz4_flex::decompress_size_prepended(&compressed).ok());
-            let batches = plain.and_then(|plain| Batch::decode_all(&plain));
+            let batches = decode_segment(&compressed);
             batches.ok_or_else(|| Failure::damage(format!("{name} is damaged: it has no entries")))
         })
     }
@@ -164,17 +165,31 @@ impl Archive {
         mut names: I,
         read: fn(&Self, &str) -> Result<T, Failure>,
     ) -> impl Iterator<Item = Result<T, Failure>> + use<T, I> {
-        let (archive, mut reads) = (self.clone(), VecDeque::new());
+        let archive = self.clone();
+        let mut reads = VecDeque::new();
+
         std::iter::from_fn(move || {
             for name in names.by_ref().take(READ_AHEAD - reads.len()) {
                 let archive = archive.clone();
                 reads.push_back(thread::Builder::new().spawn(move || read(&archive, &name)));
             }
+
             let result = reads.pop_front()?.ok().and_then(|thread| thread.join().ok());
             let result = result.unwrap_or_else(|| Err(Failure::unavailable("a thread has failed")));
             Some(signals::check().and(result))
         })
     }
+}
+
+fn decode_segment(compressed: &[u8]) -> Option<Vec<Batch>> {
+    // The decompressor allocates the size that the data announces, so that size needs a limit.
+    let size = u32::from_le_bytes(*compressed.first_chunk()?) as usize;
+    if size > 4 * OBJECT_BYTES {
+        return None;
+    }
+
+    let plain = lz4_flex::decompress_size_prepended(compressed).ok()?;
+    Batch::decode_all(&plain)
 }
 
 pub(crate) fn part_names(series: SeriesId, full: Manifest) -> impl Iterator<Item = String> {
@@ -187,11 +202,14 @@ pub(crate) fn missing(name: &str) -> Failure {
 
 /// Retries a request for a while, so that a short outage does not undo long work.
 pub(crate) fn patiently<T>(request: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
-    let (start, mut has_warned) = (Instant::now(), false);
+    let start = Instant::now();
+    let mut has_warned = false;
+
     loop {
         match request() {
             Err(failure) if failure.is_temporary() && start.elapsed() < PATIENCE => {
-                if !std::mem::replace(&mut has_warned, true) {
+                if !has_warned {
+                    has_warned = true;
                     warn!("{failure}; trying again");
                 }
                 signals::sleep(Duration::from_secs(1));

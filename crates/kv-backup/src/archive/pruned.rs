@@ -15,7 +15,7 @@ const MAX_ATTEMPTS: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pruned {
-    /// Also if the marker is unreadable, because only an intact marker excuses a missing object.
+    /// There is no intact marker. Only an intact marker excuses a missing object.
     Nothing,
     /// Everything that precedes this full backup.
     Before(Manifest),
@@ -32,6 +32,7 @@ impl Pruned {
         Ok(Self::Nothing)
     }
 
+    /// Returns `None` if the newest marker or its manifest cannot be read.
     fn try_read(archive: &Archive, series: SeriesId) -> Result<Option<Self>, Failure> {
         let index = series.index();
         let listed = archive.storage.list(&index, None)?;

@@ -25,7 +25,7 @@ pub(crate) struct Sample {
 impl Sample {
     pub(crate) fn with_fulls(count: u64) -> Self {
         let dir = TempDir::new().unwrap();
-        let storage = location(dir.path().to_str().unwrap()).open(false).unwrap();
+        let storage = location(dir.path().to_str().unwrap()).open().unwrap();
         let sample = Self { archive: Archive { storage, keys: Keys::default() }, dir };
 
         let mut header = SegmentHeader::default();

@@ -50,13 +50,13 @@ pub(crate) struct Series {
     /// The moments that the log continues without a proof, the oldest first.
     /// Empty for [`Scope::Newest`].
     pub(crate) unproven: Vec<Moment>,
-    /// The fingerprint of its recipients.
+    /// The fingerprint of the recipients, if the series is encrypted.
     pub(crate) key: Option<u32>,
     pub(crate) spans: Vec<Span>,
     /// The objects that are missing, or whose first line is damaged or foreign.
     pub(crate) problems: Vec<Failure>,
     /// Objects with names that no archiver writes.
-    pub(crate) strangers: Vec<String>,
+    pub(crate) foreign_names: Vec<String>,
 }
 
 impl Series {
@@ -75,13 +75,18 @@ impl Series {
             if !series.problems.is_empty() && scope != Scope::All {
                 series = Self::load(archive, id, Scope::All)?;
             }
-            all.extend(Some(series).filter(|it| !it.is_empty()));
+            if !series.is_empty() {
+                all.push(series);
+            }
         }
+
+        // The last series of each timeline decides where that timeline is sorted.
         let mut ends = BTreeMap::new();
         for series in &all {
             ends.insert(series.id.timeline, series.newest_millis());
         }
         all.sort_by_key(|it| (ends[&it.id.timeline], it.id));
+
         if all.is_empty() {
             let url = archive.storage.url();
             return Err(Failure::not_found(format!("{url} has no backup: check the URL")));
@@ -148,17 +153,17 @@ impl Series {
             key: None,
             spans: Vec::new(),
             problems: Vec::new(),
-            strangers: Vec::new(),
+            foreign_names: Vec::new(),
         }
     }
 
-    /// Returns the time of the newest thing in it, restorable or not.
+    /// Returns the time of the newest moment, whether or not that moment can be restored.
     pub(crate) fn newest_millis(&self) -> Option<u64> {
         let of_log = self.tip.map(|(_, header)| header.newest.millis);
         of_log.max(self.spans.iter().map(|it| it.end.millis).max())
     }
 
-    /// Returns true if it was pruned or never written. Some servers list such a directory.
+    /// Returns true if the series was pruned or never written. Some servers still list its name.
     pub(crate) fn is_empty(&self) -> bool {
         self.first_full == ALL_PRUNED
             || self.segments.is_empty() && self.listed_fulls.is_empty() && self.problems.is_empty()
@@ -166,14 +171,17 @@ impl Series {
 
     /// Returns the newest full backup if the log from there to the tip is complete.
     pub(crate) fn base_of_log(&self) -> Option<Manifest> {
-        let (full, (tip, _)) = (self.fulls.last()?, self.tip?);
+        let full = self.fulls.last()?;
+        let (tip, _) = self.tip?;
+
         let is_complete = self.segments.range(full.segment..).count() as u64 + full.segment > tip;
         (is_complete && full.segment <= tip).then_some(*full)
     }
 
-    /// The same, if that log is also proven to continue the backup.
+    /// As [`base_of_log`](Self::base_of_log), if the log is also proven to continue the backup.
     pub(crate) fn base_of_tip(&self) -> Option<Manifest> {
-        self.base_of_log().filter(|full| self.tip.is_some_and(|it| it.1.unproven <= full.segment))
+        let (_, tip) = self.tip?;
+        self.base_of_log().filter(|full| tip.unproven <= full.segment)
     }
 
     /// Returns the number for another full backup.
@@ -199,6 +207,7 @@ impl Series {
                 Name::Segment(_) | Name::Part { .. } => false,
             };
         }
+
         // A marker makes the next pruning delete what precedes it, so it must be genuine.
         for first in markers.iter().copied().rev() {
             if self.header::<()>(archive, &self.id.marker(first))?.is_some() {
@@ -206,6 +215,7 @@ impl Series {
                 break;
             }
         }
+
         let kept = numbers.split_off(&self.first_full);
         self.has_leftovers = !numbers.is_empty() || self.first_full == ALL_PRUNED;
         for number in kept.iter().copied().rev() {
@@ -217,7 +227,8 @@ impl Series {
         Ok(())
     }
 
-    /// Reports the manifests that must exist, but were not listed.
+    /// Reports the manifests that must exist, but were not listed. `named` is the newest full
+    /// backup according to the last readable segment.
     fn find_missing_fulls(
         &mut self,
         archive: &Archive,
@@ -227,6 +238,7 @@ impl Series {
         let newest_read = self.fulls.last().map_or(0, |it| it.number);
         // Only an intact object counts, or one stray name would hide all numbers below it.
         self.last_full = newest_read.max(named).max(self.first_full - 1);
+
         let first =
             if scope == Scope::All { self.first_full } else { newest_read.max(self.first_full) };
         for number in first..=self.last_full {
@@ -242,8 +254,8 @@ impl Series {
         let header = self.header::<Manifest>(archive, &self.id.manifest(number))?;
         let Some(full) = header.map(|it| it.content) else { return Ok(None) };
 
-        let place = self.fulls.partition_point(|it| it.number < number);
-        self.fulls.insert(place, full);
+        let position = self.fulls.partition_point(|it| it.number < number);
+        self.fulls.insert(position, full);
         Ok(Some(full))
     }
 
@@ -252,32 +264,21 @@ impl Series {
         let has_oldest = self.fulls.first().is_some_and(|it| it.number == self.first_full);
         let from = self.fulls.iter().map(|it| it.segment).min();
         let from = from.filter(|_| has_oldest || scope != Scope::All);
+
         let after = from.map(|first| segment_name(first.saturating_sub(1)));
         for (name, object) in self.list(archive, &self.id.log(), after.as_deref())? {
             if let Name::Segment(number) = name {
                 self.segments.insert(number, object.bytes);
             }
         }
-        let ranges = self.find_runs(archive, from)?;
-        let mut runs = Vec::<Run>::new();
-        for range in ranges {
-            let first = *range.start();
-            let Some(mut run) = self.load_run(archive, range, scope)? else { continue };
-            // The missing segments before it may have had no entries.
-            if scope == Scope::All && from.is_some_and(|from| from < first) || !runs.is_empty() {
-                let header = self.header::<SegmentHeader>(archive, &self.id.segment(first))?;
-                run.after = header.map(|it| it.content.after);
-            }
-            match runs.last_mut().filter(|it| run.after == Some(it.end.end.index)) {
-                Some(before) => before.extend(run),
-                None => runs.push(run),
-            }
-        }
+        let mut runs = self.load_runs(archive, from, scope)?;
+
         let last = self.segments.last_key_value().map(|(number, _)| *number);
         let tip = runs.last().map(|run| (*run.segments.end(), run.end));
         self.last_readable = tip.map(|(_, header)| header);
         self.tip = tip.filter(|(number, _)| Some(*number) == last);
         self.find_missing_fulls(archive, scope, tip.map_or(0, |(_, header)| header.full))?;
+
         // Parts are written only after the first segment.
         if self.is_empty() && !archive.storage.list(&self.id.fulls(), None)?.is_empty() {
             self.problems.push(missing(&self.id.log()));
@@ -292,6 +293,33 @@ impl Series {
         }
         self.spans = spans(&self.fulls, &runs);
         Ok(())
+    }
+
+    /// Reads the runs of a log that should begin at segment `from`.
+    fn load_runs(
+        &mut self,
+        archive: &Archive,
+        from: Option<u64>,
+        scope: Scope,
+    ) -> Result<Vec<Run>, Failure> {
+        let mut runs = Vec::<Run>::new();
+        for range in self.find_runs(archive, from)? {
+            let first = *range.start();
+            let Some(mut run) = self.load_run(archive, range, scope)? else { continue };
+
+            // Missing segments before this run may have had no entries. Its first index shows that.
+            let lacks_beginning = scope == Scope::All && from.is_some_and(|from| from < first);
+            if lacks_beginning || !runs.is_empty() {
+                let header = self.header::<SegmentHeader>(archive, &self.id.segment(first))?;
+                run.after = header.map(|it| it.content.after);
+            }
+
+            match runs.last_mut() {
+                Some(before) if run.after == Some(before.end.end.index) => before.extend(run),
+                _ => runs.push(run),
+            }
+        }
+        Ok(runs)
     }
 
     /// Extends the newest run to the oldest full backup, without listing the segments in between.
@@ -366,7 +394,8 @@ impl Series {
         Ok(())
     }
 
-    /// Each header names the last unproven segment, and the header before that one the previous.
+    /// Follows the chain of unproven segments. Each header names the latest such segment, and the
+    /// header before that segment names the previous one.
     fn load_unproven(&mut self, archive: &Archive, runs: &[Run]) -> Result<(), Failure> {
         let mut next = self.last_readable.map_or(0, |it| it.unproven);
         while let Some(run) = runs.iter().rfind(|it| *it.segments.start() < next) {
@@ -420,14 +449,18 @@ impl Series {
         let proven = self.fulls.iter().map(|it| it.segment).max();
         let ends = self.segments.keys().copied().chain(proven.map(|it| it + 1));
         let ends: BTreeSet<u64> = ends.collect();
-        let (mut runs, mut next) = (Vec::<RangeInclusive<u64>>::new(), from);
+
+        // Walk up to each listed segment, and probe the numbers that the listing has skipped.
+        let mut runs = Vec::<RangeInclusive<u64>>::new();
+        let mut next = from;
         for end in ends {
             let mut number = next.unwrap_or(end);
             while number <= end {
-                // As for manifests, the listing alone does not prove that one is missing.
+                // A listing may miss a segment that is created meanwhile, so it proves no absence.
                 let name = self.id.segment(number);
                 let exists = self.segments.contains_key(&number)
                     || number < end && archive.storage.get(&name, Some(1))?.is_some();
+
                 if exists {
                     self.segments.entry(number).or_default();
                     match runs.last_mut() {
@@ -435,13 +468,7 @@ impl Series {
                         _ => runs.push(number..=number),
                     }
                 } else if number < end {
-                    let others = match end - number - 1 {
-                        0 => String::new(),
-                        others => format!(", and so are the {others} after it"),
-                    };
-                    // A pruning explains the hole only if it explains the hole's last segment.
-                    let text = format!("{}{others}", missing(&name));
-                    self.problems.push(Failure { text, ..missing(&self.id.segment(end - 1)) });
+                    self.problems.push(self.missing_segments(number, end - 1));
                     number = end - 1;
                 }
                 number += 1;
@@ -449,6 +476,18 @@ impl Series {
             next = Some(end + u64::from(self.segments.contains_key(&end)));
         }
         Ok(runs)
+    }
+
+    /// Describes a hole in the log, including both of its ends.
+    fn missing_segments(&self, first: u64, last: u64) -> Failure {
+        let others = match last - first {
+            0 => String::new(),
+            others => format!(", and so are the {others} after it"),
+        };
+        let text = format!("{}{others}", missing(&self.id.segment(first)));
+
+        // A pruning explains the hole only if it explains the hole's last segment.
+        Failure { text, ..missing(&self.id.segment(last)) }
     }
 
     /// Reads where a run ends, and its gaps. Unreadable segments at its end do not count.
@@ -460,6 +499,8 @@ impl Series {
     ) -> Result<Option<Run>, Failure> {
         let first = *segments.start();
         let Some((last, end)) = self.last_header(archive, segments)? else { return Ok(None) };
+
+        // A header has only the latest gap. The segment before that gap has the previous one.
         let mut gaps: Vec<Gap> = Vec::new();
         let mut next = end.last_gap.filter(|_| scope == Scope::All);
         while let Some(gap) = next.filter(|gap| (first..=last).contains(&gap.segment)) {
@@ -467,6 +508,7 @@ impl Series {
             let before = self.last_header(archive, first..=gap.segment - 1)?;
             next = before.and_then(|(_, it)| it.last_gap).filter(|it| it.segment < gap.segment);
         }
+
         gaps.reverse();
         Ok(Some(Run { segments: first..=last, after: None, end, gaps }))
     }
@@ -513,7 +555,7 @@ impl Series {
         for object in archive.storage.list(dir, after)? {
             match Name::parse(dir, &object.name) {
                 Some(Name::Segment(0) | Name::Manifest(0) | Name::Marker(0)) | None => {
-                    self.strangers.push(format!("{dir}/{}", object.name));
+                    self.foreign_names.push(format!("{dir}/{}", object.name));
                 }
                 Some(name) => known.push((name, object)),
             }

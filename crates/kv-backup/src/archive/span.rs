@@ -8,15 +8,26 @@ use super::format::{Gap, Manifest, Moment, SegmentHeader};
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) segments: RangeInclusive<u64>,
-    /// The index before its first entry, if segments before it are missing.
+    /// The index before the run's first entry, if segments before the run are missing.
     pub(crate) after: Option<u64>,
-    /// The header of the last one.
+    /// The header of the last segment.
     pub(crate) end: SegmentHeader,
-    /// In order.
+    /// The oldest first.
     pub(crate) gaps: Vec<Gap>,
 }
 
 impl Run {
+    /// Returns true if the run has every entry from a full backup to the run's end.
+    fn continues(&self, full: &Manifest) -> bool {
+        let index = full.moment.index;
+        let reaches_back = *self.segments.start() <= full.segment + 1
+            || self.after.is_some_and(|after| after <= index);
+
+        // A backup may be ahead of the log. The revisions in between are then missing.
+        let reaches_backup = full.segment <= *self.segments.end() && self.end.newest.index >= index;
+        reaches_back && reaches_backup
+    }
+
     pub(crate) fn extend(&mut self, next: Self) {
         self.segments = *self.segments.start()..=*next.segments.end();
         self.end = next.end;
@@ -40,17 +51,12 @@ pub(crate) struct Span {
 pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
     let mut fulls = fulls.to_vec();
     fulls.sort_by_key(|it| (it.moment.index, it.moment.millis));
+
     let mut spans: Vec<Span> = Vec::new();
     for full in fulls {
         let start = full.moment;
-        // A backup may be ahead of the log. The revisions in between are then missing.
-        let follows = |run: &&Run| {
-            let (first, last) = (*run.segments.start(), *run.segments.end());
-            let reaches_back =
-                first <= full.segment + 1 || run.after.is_some_and(|it| it <= start.index);
-            reaches_back && full.segment <= last && run.end.newest.index >= start.index
-        };
-        let Some(run) = runs.iter().find(follows) else {
+        let Some(run) = runs.iter().find(|run| run.continues(&full)) else {
+            // Without a log, the backup can restore only its own moment.
             spans.push(Span {
                 start,
                 end: start,
@@ -60,9 +66,12 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
             });
             continue;
         };
+
+        // All backups that one run continues share a span.
         let last_segment = *run.segments.end();
         if !spans.iter().any(|it| it.last_segment == last_segment) {
-            let (end, gaps) = (run.end.newest, run.gaps.clone());
+            let end = run.end.newest;
+            let gaps = run.gaps.clone();
             spans.push(Span { start, end, fulls: Vec::new(), last_segment, gaps });
         }
         for span in spans.iter_mut().filter(|it| it.last_segment == last_segment) {
@@ -71,6 +80,7 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
             span.end.millis = span.end.millis.max(start.millis);
         }
     }
+
     spans.sort_by_key(|it| (it.end.index, it.end.millis));
     spans
 }
@@ -78,11 +88,15 @@ pub(crate) fn spans(fulls: &[Manifest], runs: &[Run]) -> Vec<Span> {
 impl Span {
     /// Returns the first and the last moment of each part whose times are known.
     pub(crate) fn ranges(&self) -> Vec<(Moment, Moment)> {
-        let (mut ranges, mut start) = (Vec::new(), self.start);
+        let mut ranges = Vec::new();
+        let mut start = self.start;
         for gap in self.gaps.iter().filter(|gap| gap.to.millis > self.start.millis) {
-            ranges.push((start, if gap.from.millis > start.millis { gap.from } else { start }));
+            // The span may begin within a gap.
+            let end = if gap.from.millis > start.millis { gap.from } else { start };
+            ranges.push((start, end));
             start = gap.to;
         }
+
         ranges.push((start, self.end));
         ranges
     }

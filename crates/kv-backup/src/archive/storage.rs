@@ -61,12 +61,12 @@ pub(crate) struct Storage {
     url: String,
     store: Arc<dyn ObjectStore>,
     prefix: Path,
-    place: Arc<Place>,
+    backend: Arc<Backend>,
     runtime: Arc<Runtime>,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Backend {
     Directory(PathBuf),
     Bucket(Box<Bucket>),
 }
@@ -91,19 +91,29 @@ pub(crate) struct Listed {
 impl Location {
     /// Checks the options, without any access to the storage.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        self.place().map(drop)
+        self.backend().map(drop)
     }
 
-    /// Opens the storage. `creates` allows creating a directory.
-    pub(crate) fn open(&self, creates: bool) -> Result<Storage, Failure> {
-        let place = self.place()?;
-        if let Place::Directory(path) = &place {
-            prepare_directory(path, creates)?;
+    /// Opens a storage that must exist.
+    pub(crate) fn open(&self) -> Result<Storage, Failure> {
+        let backend = self.backend()?;
+        if let Backend::Directory(path) = &backend {
+            fs::read_dir(path).map_err(|why| unusable_directory(path, &why))?;
         }
-        Storage::new(self.url.trim(), place)
+        Storage::new(self.url.trim(), backend)
     }
 
-    fn place(&self) -> Result<Place, Failure> {
+    /// Opens the storage, and first creates a directory that does not exist.
+    pub(crate) fn open_or_create(&self) -> Result<Storage, Failure> {
+        if let Backend::Directory(path) = self.backend()?
+            && !path.exists()
+        {
+            create_directory(&path).map_err(|why| unusable_directory(&path, &why))?;
+        }
+        self.open()
+    }
+
+    fn backend(&self) -> Result<Backend, Failure> {
         let url = self.url.trim();
         match url.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
@@ -112,10 +122,10 @@ impl Location {
                 });
                 self.bucket(rest, variables)
             }
-            Some(("file", path)) if path.starts_with('/') => Ok(Place::Directory(path.into())),
+            Some(("file", path)) if path.starts_with('/') => Ok(Backend::Directory(path.into())),
             // A typo must not put the backups into a local directory named "s3:".
             None if !url.is_empty() && !url.to_lowercase().starts_with("s3:") => {
-                Ok(Place::Directory(url.into()))
+                Ok(Backend::Directory(url.into()))
             }
             _ => Err(Failure::usage(
                 "expected a directory, file:///DIRECTORY or s3://BUCKET/PREFIX; the address of an \
@@ -128,19 +138,20 @@ impl Location {
         &self,
         rest: &str,
         variables: impl Iterator<Item = (String, String)>,
-    ) -> Result<Place, Failure> {
+    ) -> Result<Backend, Failure> {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_valid = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
         if bucket.is_empty() || !bucket.chars().all(is_valid) || prefix.contains('?') {
-            // Without the URL, which may have a secret.
+            // The message omits the URL, which may contain a secret.
             return Err(Failure::usage(
                 "expected s3://BUCKET/PREFIX: the server belongs in --s3-endpoint, and the \
                  credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             ));
         }
+
         let prefix = Path::parse(prefix).map_err(|why| Failure::usage(why.to_string()))?;
         let builder = self.configure(variables)?.with_bucket_name(bucket);
-        Ok(Place::Bucket(Box::new(Bucket { builder, prefix, with_checksums: OnceLock::new() })))
+        Ok(Backend::Bucket(Box::new(Bucket { builder, prefix, with_checksums: OnceLock::new() })))
     }
 
     fn configure(
@@ -148,17 +159,22 @@ impl Location {
         variables: impl Iterator<Item = (String, String)>,
     ) -> Result<AmazonS3Builder, Failure> {
         use AmazonS3ConfigKey as Key;
+
         let mut builder = AmazonS3Builder::new();
         for (name, value) in variables.filter(|(name, _)| name.starts_with("AWS_")) {
             // A secret that was made from a file often ends with a newline.
-            if let (Ok(key), false) = (name.to_lowercase().parse(), value.trim().is_empty()) {
+            let value = value.trim();
+            if let Ok(key) = name.to_lowercase().parse()
+                && !value.is_empty()
+            {
                 // The library panics on a value that cannot be in a header.
-                if value.trim().contains(char::is_control) {
+                if value.contains(char::is_control) {
                     return Err(Failure::usage(format!("{name} has a control character")));
                 }
-                builder = builder.with_config(key, value.trim());
+                builder = builder.with_config(key, value);
             }
         }
+
         // Without a key, the library would ask the metadata service of a cloud.
         if builder.get_config_value(&Key::AccessKeyId).is_none() && !self.instance_credentials {
             return Err(Failure::usage(
@@ -166,62 +182,61 @@ impl Location {
                  --instance-credentials to use the role of this pod or machine",
             ));
         }
+
         if let Some(region) = &self.s3_region {
             builder = builder.with_region(region.trim());
         }
+
         let configured = [Key::S3Endpoint, Key::Endpoint].map(|it| builder.get_config_value(&it));
         let endpoint = self.s3_endpoint.clone().or(configured.into_iter().flatten().next());
         if let Some(endpoint) = endpoint.as_deref().map(str::trim) {
             let is_plaintext = endpoint.starts_with("http://");
             let has_host = endpoint.parse::<http::Uri>().is_ok_and(|it| it.host().is_some());
-            if !has_host
-                || endpoint.contains('@')
-                || !is_plaintext && !endpoint.starts_with("https://")
-            {
+            let has_scheme = is_plaintext || endpoint.starts_with("https://");
+            if !has_scheme || !has_host || endpoint.contains('@') {
                 return Err(Failure::usage(
                     "the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT]",
                 ));
             }
+
             builder = builder.with_config(Key::S3Endpoint, endpoint).with_allow_http(is_plaintext);
             if is_plaintext && !self.instance_credentials {
-                // The library fails on a machine without any, even if it needs none.
+                // The library fails on a machine without CA certificates, even if it needs none.
                 let key = Key::Client(ClientConfigKey::NoSystemCertificates);
                 builder = builder.with_config(key, "true");
             }
         }
+
         // Not every server has DeleteObjects. The library sends 20 single requests concurrently.
         builder = builder.with_disable_bulk_delete(true);
+
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(2), ..Default::default() };
         let retry = RetryConfig { backoff, max_retries: 4, retry_timeout: TIMEOUT / 2 };
-        // Its limit of 30 s for a complete request is too short for a slow link.
+        // The library's limit of 30 s for a complete request is too short for a slow link.
         Ok(builder.with_retry(retry).with_config(Key::Client(ClientConfigKey::Timeout), "10m"))
     }
 }
 
-fn prepare_directory(path: &FilePath, creates: bool) -> Result<(), Failure> {
-    let failed = |why: io::Error| {
-        let cause = match why.kind() {
-            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                ProblemCause::Denied
-            }
-            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => ProblemCause::NotFound,
-            io::ErrorKind::StorageFull => ProblemCause::Full,
-            _ => ProblemCause::Other,
-        };
-        Failure::usage(format!("cannot use {}: {why}", path.display())).because(cause)
-    };
+/// Creates a directory and its missing parents, so that they survive a crash.
+fn create_directory(path: &FilePath) -> io::Result<()> {
+    let new = path.ancestors().take_while(|it| !it.exists() && !it.as_os_str().is_empty());
+    let new: Vec<PathBuf> = new.map(Into::into).collect();
 
-    if creates && !path.exists() {
-        let new = path.ancestors().take_while(|it| !it.exists() && !it.as_os_str().is_empty());
-        let new: Vec<PathBuf> = new.map(Into::into).collect();
-        let synced =
-            fs::create_dir_all(path).and_then(|()| new.iter().try_for_each(durable_fs::sync_name));
-        synced.map_err(failed)?;
-    }
-    fs::read_dir(path).map(drop).map_err(failed)
+    fs::create_dir_all(path)?;
+    new.iter().try_for_each(durable_fs::sync_name)
 }
 
-impl Place {
+fn unusable_directory(path: &FilePath, why: &io::Error) -> Failure {
+    let cause = match why.kind() {
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => ProblemCause::Denied,
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => ProblemCause::NotFound,
+        io::ErrorKind::StorageFull => ProblemCause::Full,
+        _ => ProblemCause::Other,
+    };
+    Failure::usage(format!("cannot use {}: {why}", path.display())).because(cause)
+}
+
+impl Backend {
     fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
         Ok(match self {
             Self::Directory(path) => {
@@ -295,21 +310,27 @@ fn give_to_owner(top: &FilePath, path: &Path) {
 }
 
 impl Storage {
-    fn new(url: &str, place: Place) -> Result<Self, Failure> {
-        let store = place.store();
+    fn new(url: &str, backend: Backend) -> Result<Self, Failure> {
+        let store = backend.store();
         let store =
             store.map_err(|why| Failure::usage(format!("cannot use {url}: {}", causes(&why))))?;
         let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime =
             runtime.map_err(|why| Failure::unavailable(format!("cannot start a thread: {why}")))?;
 
-        let prefix = place.prefix(DIRECTORY);
-        Ok(Self { url: url.into(), store, prefix, place: place.into(), runtime: runtime.into() })
+        let prefix = backend.prefix(DIRECTORY);
+        Ok(Self {
+            url: url.into(),
+            store,
+            prefix,
+            backend: backend.into(),
+            runtime: runtime.into(),
+        })
     }
 
     /// Returns the storage of another directory at the same URL.
     pub(crate) fn sibling(&self, directory: &str) -> Self {
-        Self { prefix: self.place.prefix(directory), ..self.clone() }
+        Self { prefix: self.backend.prefix(directory), ..self.clone() }
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -321,6 +342,7 @@ impl Storage {
         if self.put(name, content)? {
             return Ok(true);
         }
+
         // An earlier attempt may have succeeded without a response. And S3 reports a conflict also
         // for a concurrent request, which may fail.
         let conflict = || Failure::unavailable(format!("another request is writing {name}"));
@@ -338,8 +360,8 @@ impl Storage {
         let is_rejected = || self.put(name, &content.into()).map(|is_created| !is_created);
         match is_rejected() {
             Ok(false) => is_rejected(),
-            // A directory always does, and one that is full must not hide its series.
-            Err(failure) if is_full(&failure) && matches!(*self.place, Place::Directory(_)) => {
+            // A directory always rejects overwrites, and a full one must not hide its series.
+            Err(failure) if is_full(&failure) && matches!(*self.backend, Backend::Directory(_)) => {
                 Ok(true)
             }
             result => result,
@@ -351,11 +373,11 @@ impl Storage {
         let upload = Duration::from_secs(content.content_length() as u64 / MIN_BYTES_PER_SECOND);
         let limit = TIMEOUT + upload;
 
-        match &*self.place {
-            Place::Bucket(bucket) => {
+        match &*self.backend {
+            Backend::Bucket(bucket) => {
                 self.wait("write to", limit, bucket.put(&*self.store, &path, content))
             }
-            Place::Directory(top) => {
+            Backend::Directory(top) => {
                 let is_created =
                     self.wait("write to", limit, put_new(&*self.store, &path, content))?;
                 if is_created {
@@ -375,6 +397,7 @@ impl Storage {
         let path = self.path(name)?;
         let options =
             GetOptions { range: max_bytes.map(|it| (0..it).into()), ..Default::default() };
+
         let get = async {
             match self.store.get_opts(&path, options).await {
                 Ok(found) => Ok(Some(found.into_stream())),
@@ -387,13 +410,16 @@ impl Storage {
                 Err(error) => Err(error),
             }
         };
+
         let read = self.wait("read", TIMEOUT, get).and_then(|chunks| {
             let Some(chunks) = chunks else { return Ok(None) };
             let mut bytes = if max_bytes.is_some() { Vec::new() } else { super::object_buffer() };
             self.for_each("read", chunks, |chunk| bytes.extend_from_slice(&chunk))?;
             Ok(Some(bytes))
         });
-        // These concern one object, and do not pass. So moments that do not need it are restorable.
+
+        // These errors are permanent, and concern one object. As damage, they do not prevent the
+        // restore of a moment that does not need the object.
         read.map_err(|failure| match &failure.text {
             text if text.contains("InvalidObjectState") => {
                 Failure::damage(format!("{name} is in cold storage: retrieve it first"))
@@ -414,12 +440,14 @@ impl Storage {
             }
             None => self.store.list(Some(&path)),
         };
+
         let mut listed = Vec::new();
         self.for_each("list", objects, |object| {
             let name = object.location.as_ref().strip_prefix(path.as_ref()).unwrap_or_default();
-            listed
-                .push(Listed { name: name.trim_start_matches('/').to_owned(), bytes: object.size });
+            let name = name.trim_start_matches('/').to_owned();
+            listed.push(Listed { name, bytes: object.size });
         })?;
+
         // Some consoles of S3 create an empty object for each directory.
         listed.retain(|it| !it.name.is_empty());
         Ok(listed)
@@ -429,6 +457,7 @@ impl Storage {
     pub(crate) fn children(&self, dir: &str) -> Result<Vec<String>, Failure> {
         let path = self.path(dir)?;
         let found = self.wait("list", TIMEOUT, self.store.list_with_delimiter(Some(&path)))?;
+
         let paths = found.objects.into_iter().map(|it| it.location).chain(found.common_prefixes);
         let paths = paths.filter(|it| *it != path);
         let mut names: Vec<_> = paths.filter_map(|it| Some(it.filename()?.to_owned())).collect();
@@ -574,6 +603,7 @@ pub(crate) mod tests {
             let error = configure(variables).unwrap_err();
             assert!(error.text.contains("--instance-credentials"), "{error}");
         }
+
         let builder = configure(&[("AWS_ACCESS_KEY_ID", "key\n")]).unwrap();
         assert_eq!(builder.get_config_value(&AmazonS3ConfigKey::AccessKeyId).unwrap(), "key");
     }
@@ -582,7 +612,7 @@ pub(crate) mod tests {
     fn a_mistyped_url_is_no_directory_and_its_secret_is_not_repeated() {
         for url in ["s3:/b/p", "S3:b", "https://host/b", "gs://b", "s3://k:secret@b/p", "s3://", ""]
         {
-            let error = location(url).open(true).unwrap_err();
+            let error = location(url).open_or_create().unwrap_err();
             assert!(error.text.starts_with("expected") && !error.text.contains("secret"), "{url}");
         }
     }
@@ -590,10 +620,13 @@ pub(crate) mod tests {
     #[test]
     fn an_object_is_created_once_and_a_retry_is_no_conflict() {
         let dir = tempfile::tempdir().unwrap();
-        let storage = location(dir.path().join("a b/c").to_str().unwrap()).open(true).unwrap();
+        let storage =
+            location(dir.path().join("a b/c").to_str().unwrap()).open_or_create().unwrap();
+
         let created = ["one", "one", "two"].map(|it| storage.create("d/o", &it.into()).unwrap());
         assert_eq!(created, [true, true, false]);
         assert_eq!(storage.get("d/o", Some(100)).unwrap().unwrap(), b"one");
+
         assert!(storage.create("d/empty", &"".into()).unwrap());
         assert_eq!(storage.get("d/empty", Some(100)).unwrap().unwrap(), b"");
         assert_eq!(storage.children("").unwrap(), ["d"]);

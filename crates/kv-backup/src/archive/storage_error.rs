@@ -11,7 +11,7 @@ use crate::failure::Failure;
 /// How file systems and S3 servers say that they are full.
 const FULL: [&str; 4] = ["No space left", "quota exceeded", "StorageFull", "QuotaExceeded"];
 
-/// The last is the library's message for a redirect, whose body it drops.
+/// The signs of a wrong region. The last is the library's message for a redirect.
 const WRONG_REGION: [&str; 4] = [
     "AuthorizationHeaderMalformed",
     "IllegalLocationConstraint",

@@ -79,7 +79,7 @@ pub(crate) fn run(args: &ChangesArgs, out: &mut impl Write) -> Result<(), Failur
     let zone = &Zone::of_system()?;
     let period = Period::from_flags(args.since.as_deref(), args.until.as_deref(), zone)?;
     let keys = Keys::for_reading(&args.replay.identity)?;
-    let archive = &Archive { storage: args.location.open(false)?, keys };
+    let archive = &Archive { storage: args.location.open()?, keys };
     let work_dir = &args.replay.work_dir.clone().unwrap_or_else(env::temp_dir);
     signals::catch()?;
     signals::catch_hangup()?;

@@ -5,7 +5,7 @@ use crate::choice::{Target, parse_time};
 use crate::failure::Failure;
 use crate::time::Zone;
 
-/// Includes both of its ends.
+/// A range of times that includes both of its ends.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Period {
     since_millis: u64,

@@ -23,19 +23,21 @@ const MAX_AGE: Duration = Duration::from_mins(10);
 /// A member that does not respond must not delay the others for long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Clones share what is known.
+/// A handle to the cluster. Clones share what is known about the members.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
     /// The endpoints that the operator has named.
     given: Vec<String>,
     login: Arc<Login>,
     known: Arc<Mutex<Known>>,
+    /// How many of the best addresses this handle tries last.
     skipped: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Known {
     timeline: Option<u64>,
+    /// Whether the cluster has been told to expect a backup.
     is_announced: bool,
     /// The client addresses, with that of the leader last: reading costs a follower least.
     members: Vec<String>,
@@ -62,7 +64,8 @@ impl Cluster {
         if previous != Some(timeline) {
             *self.known() = Known { timeline: Some(timeline), ..Known::default() };
         }
-        // A node of an earlier release cannot be read, but can name the others.
+
+        // A node whose release lacks continuous backup can still name the other members.
         self.first(|address| self.learn_members(address, &mut self.log_in(address)?))?;
         self.check_service()?;
 
@@ -74,7 +77,7 @@ impl Cluster {
     }
 
     /// Returns true if the endpoints now belong to another cluster, as after a restore, and the
-    /// previous one does not serve. A node that is left of it has no quorum.
+    /// previous cluster does not serve. A leftover node of that cluster has no quorum.
     pub(super) fn is_replaced(&self) -> bool {
         let own = self.known().timeline;
         self.timeline_of_given().is_ok_and(|timeline| Some(timeline) != own)
@@ -82,13 +85,16 @@ impl Cluster {
     }
 
     fn check_service(&self) -> Result<(), Failure> {
-        let read = |it: &str| self.read(it, &mut self.connect(it)?, LogCall::default()).map(drop);
-        self.first(read)
+        self.first(|address| {
+            let mut connection = self.connect(address)?;
+            self.read(address, &mut connection, LogCall::default()).map(drop)
+        })
     }
 
     /// Returns the timeline of all endpoints that respond, or else that of their majority.
     fn timeline_of_given(&self) -> Result<u64, Failure> {
-        let (mut counts, mut failure) = (BTreeMap::<u64, usize>::new(), None);
+        let mut counts = BTreeMap::<u64, usize>::new();
+        let mut failure = None;
         for address in &self.given {
             match self.greet(address).map(|it| it.timeline()) {
                 Ok(Some(timeline)) => *counts.entry(timeline).or_default() += 1,
@@ -101,6 +107,7 @@ impl Cluster {
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
+
         let is_clear = |count: usize| counts.len() == 1 || 2 * count > self.given.len();
         match (counts.iter().find(|(_, count)| is_clear(**count)), failure) {
             (Some((timeline, _)), _) => Ok(*timeline),
@@ -116,6 +123,7 @@ impl Cluster {
         self.first(|address| {
             let mut client = self.client(address)?;
             let [set, _] = client.settings().map_err(|it| of_client(&it))?.reply;
+
             if set.get(Setting::BackupMaxAge) == Some(0) {
                 warn!(
                     "backup-max-age is 0, so the cluster neither monitors this backup nor retains \
@@ -138,6 +146,7 @@ impl Cluster {
         let mut addresses = self.known().members.clone();
         let others: Vec<_> = self.given.iter().filter(|it| !addresses.contains(it)).collect();
         addresses.extend(others.into_iter().cloned());
+
         let first = self.skipped % addresses.len().max(1);
         addresses.rotate_left(first);
         addresses
@@ -149,7 +158,7 @@ impl Cluster {
         connection.timeline() == timeline && self.addresses().iter().any(|it| it == address)
     }
 
-    /// Returns the first success at any address. Of the failures, a denial says the most.
+    /// Tries the addresses in order, and returns the first success. A denial ends the search.
     pub(super) fn first<T>(
         &self,
         mut attempt: impl FnMut(&str) -> Result<T, Failure>,
@@ -208,6 +217,7 @@ impl Cluster {
         if let (_, RpcReply::Status(mut status)) = self.call(address, connection, Rpc::Status)? {
             status.members.sort_by_key(|it| Some(it.id) == status.node.leader);
             let members = status.members.into_iter().filter_map(|it| it.client_address);
+
             let mut known = self.known();
             // A node without a leader may not know the addresses of the others.
             let is_informed = status.node.leader.is_some() || known.members.is_empty();
@@ -222,7 +232,9 @@ impl Cluster {
     pub(super) fn renew_login(&self, address: &str, connection: &mut Connection) {
         let Some(Credentials::Token(old)) = self.login.config().credentials else { return };
         let call = Rpc::Auth(Box::new(AuthCall::Login(Credentials::Token(old.clone()))));
-        // It fails while authentication is disabled. Any other cause fails the next report too.
+
+        // The login fails while authentication is disabled. Any other cause of a failure also
+        // fails the next report, so the error is ignored here.
         if let Ok((_, RpcReply::Admin(reply))) = self.call(address, connection, call)
             && let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = *reply
             && token != old
@@ -249,6 +261,7 @@ impl Cluster {
             }
             _ => Err(Failure::unavailable(format!("{address} does not have this cluster's state"))),
         };
+
         // An address that a member has given up may belong to anyone, who must get no password.
         let anonymous = check(self.greet(address)?)?;
         self.login.attempt(|config| match config.credentials {

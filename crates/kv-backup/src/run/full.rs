@@ -50,12 +50,12 @@ pub(super) struct Fulls {
     archive: Archive,
     interval: Duration,
     series: Option<SeriesId>,
-    /// The newest one from which the log is complete.
+    /// The newest full backup from which the log is complete.
     base: Option<Manifest>,
-    /// The cost of the segments since that one was started.
+    /// The cost of replaying the segments since `base` was started.
     log_bytes: u64,
     running: Option<Running>,
-    /// After each, another member is asked.
+    /// The consecutive failures. After each, another member is asked.
     failures: usize,
     /// Why the backup that is due fails.
     problem: Option<ProblemCause>,
@@ -66,7 +66,7 @@ pub(super) struct Fulls {
 #[derive(Debug)]
 struct Running {
     series: SeriesId,
-    /// The `log_bytes` that it makes unnecessary.
+    /// The part of `Fulls::log_bytes` that this backup makes unnecessary.
     log_bytes: u64,
     thread: JoinHandle<Result<Manifest, Failure>>,
 }
@@ -118,6 +118,8 @@ impl Fulls {
         if let Some(running) = self.running.take_if(|it| it.thread.is_finished()) {
             self.collect(running);
         }
+
+        // A backup from before an unproven segment may not fit the entries after that segment.
         self.base.take_if(|base| base.segment < header.unproven);
         let is_due = self.base.is_none_or(|base| {
             let age = header.watched_millis.saturating_sub(base.watched_millis);
@@ -132,11 +134,16 @@ impl Fulls {
             && Instant::now() >= self.not_before
             && segment >= header.unproven
             && !signals::is_stopping();
-        if let Some(series) = self.series.filter(|_| is_due && may_start) {
-            let (archive, cluster) = (self.archive.clone(), cluster.skipping(self.failures));
+        if is_due
+            && may_start
+            && let Some(series) = self.series
+        {
+            let archive = self.archive.clone();
+            let cluster = cluster.skipping(self.failures);
             let watched_millis = header.watched_millis;
             let moment = header.newest;
             let full = Manifest { moment, segment, watched_millis, ..Manifest::default() };
+
             let thread = thread::spawn(move || take(&archive, &cluster, series, full));
             self.running = Some(Running { series, log_bytes: self.log_bytes, thread });
         }
@@ -158,6 +165,7 @@ impl Fulls {
                 self.failures = 0;
                 self.problem = None;
             }
+            // The backup belongs to the series of an earlier session.
             Ok(_) => {}
             Err(_) if signals::is_stopping() => {}
             Err(failure) => {
@@ -174,6 +182,7 @@ impl Fulls {
     }
 }
 
+/// Writes the parts of a full backup, and then its manifest.
 fn take(
     archive: &Archive,
     cluster: &Cluster,
@@ -183,6 +192,7 @@ fn take(
     let number = Series::load(archive, series, Scope::Newest)?.next_full();
     let mut full = Manifest { number, attempt: random()?, ..begun };
     let start = Instant::now();
+
     let delete_attempts = |matches: &dyn Fn(u32) -> bool| {
         let is_part = |name| match name {
             Name::Part { full, attempt, .. } => full == number && matches(attempt),
@@ -197,15 +207,20 @@ fn take(
         delete_attempts(&|attempt| attempt == full.attempt);
         return Err(failure);
     }
-    // If this fails, the manifest may exist all the same, so the parts must stay.
+
+    // If the request fails, the manifest may exist all the same, so the parts must stay.
     let name = series.manifest(number);
     let object = archive.seal(&name, full, Vec::new())?;
     if !patiently(|| archive.storage.create(&name, &object))? {
+        // Another archiver has completed the same number first. Use its backup.
         delete_attempts(&|attempt| attempt == full.attempt);
         let other = archive.header(&name)?.ok_or_else(|| crate::archive::missing(&name))?;
         return Ok(other.content);
     }
-    let (size, revision, took) = (size_text(full.bytes), full.moment.revision, start.elapsed());
+
+    let size = size_text(full.bytes);
+    let revision = full.moment.revision;
+    let took = start.elapsed();
     info!("full backup {number} is complete: revision {revision}, {size} in {took:.1?}");
     delete_attempts(&|attempt| attempt != full.attempt);
     Ok(full)
@@ -229,8 +244,10 @@ fn write_parts(
     let backup = cluster.first(|address| {
         cluster.client(address)?.backup(BackupOptions::default()).map_err(|it| of_client(&it))
     })?;
-    let (millis, address) = (now_millis(), backup.address().to_owned());
+    let millis = now_millis();
+    let address = backup.address().to_owned();
     info!("taking full backup {} from {address}", full.number);
+
     let invalid = |why| Failure::unavailable(format!("{address} sent an invalid backup: {why}"));
     let mut progress = Progress::logged(format!("full backup {}", full.number));
     let mut verifier = Verifier::default();
@@ -241,6 +258,7 @@ fn write_parts(
         progress.show(piece.done, piece.total);
         Ok(piece.bytes)
     });
+
     // The pieces are compressed already.
     in_parts(pieces, KEEP_ALIVE, |part| {
         let name = series.part(full.number, full.attempt, full.parts);
@@ -248,14 +266,17 @@ fn write_parts(
         if !patiently(|| archive.storage.create(&name, &object))? {
             return Err(Failure::unavailable(format!("{name} exists")));
         }
+
         full.parts += 1;
         full.bytes += object.content_length() as u64;
         Ok(())
     })?;
+
     let summary = verifier.finish().map_err(invalid)?;
     if summary.timeline != Some(series.timeline) {
         return Err(Failure::unavailable(format!("{address} belongs to another cluster")));
     }
+
     // The backup is later than the header, and must not count as old before its time.
     full.watched_millis += millis.saturating_sub(full.moment.millis).min(MAX_START_MILLIS);
     full.moment = Moment { millis, revision: summary.revision, index: summary.position.index };
@@ -272,18 +293,20 @@ fn in_parts(
     thread::scope(|scope| {
         let (sender, parts) = bounded(0);
         let writer = scope.spawn(move || parts.into_iter().try_for_each(write));
+
         let mut part = object_buffer();
         for piece in pieces {
             part.extend_from_slice(&piece?);
             if part.len() >= OBJECT_BYTES {
-                match sender.send_timeout(std::mem::replace(&mut part, object_buffer()), keep_alive)
-                {
+                let complete = std::mem::replace(&mut part, object_buffer());
+                match sender.send_timeout(complete, keep_alive) {
                     Ok(()) => {}
                     Err(SendTimeoutError::Timeout(unsent)) => part = unsent,
                     Err(SendTimeoutError::Disconnected(_)) => break,
                 }
             }
         }
+
         if !part.is_empty() {
             // If this fails, the writer has the reason.
             let _ = sender.send(part);
@@ -306,6 +329,7 @@ mod tests {
             }
             Ok(vec![number; OBJECT_BYTES].into())
         });
+
         let mut written = Vec::new();
         let result = in_parts(pieces, Duration::from_millis(1), |part| {
             if written.is_empty() {
@@ -314,6 +338,7 @@ mod tests {
             written.extend(part.into_iter().step_by(OBJECT_BYTES));
             Ok(())
         });
+
         assert_eq!((result, written), (Ok(()), vec![0, 1, 2, 3, 4]));
     }
 
@@ -327,6 +352,7 @@ mod tests {
                 Duration::from_hours(24),
             )
         };
+
         assert!(due(1000, 10, 1001) && due(1, 10, 65) && due(1000, 24 * 60, 0));
         assert!(!due(1000, 600, 999) && !due(1, 600, 64) && !due(1, 9, 100_000));
     }

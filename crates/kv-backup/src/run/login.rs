@@ -20,7 +20,15 @@ pub(super) struct Login {
     args: ConnectArgs,
     /// With the credentials from the start, which may have come from a prompt or a pipe.
     config: Config,
-    denied: Mutex<Option<(Option<Credentials>, Instant, Failure)>>,
+    denied: Mutex<Option<Denial>>,
+}
+
+/// The last login that the cluster has denied.
+#[derive(Debug)]
+struct Denial {
+    credentials: Option<Credentials>,
+    at: Instant,
+    failure: Failure,
 }
 
 impl Login {
@@ -43,7 +51,10 @@ impl Login {
 
     /// Returns the configuration with the current credentials.
     pub(super) fn config(&self) -> Config {
-        let (mut config, login) = (self.config.clone(), &self.args.login);
+        let mut config = self.config.clone();
+
+        // A password from a prompt or a pipe cannot be read again.
+        let login = &self.args.login;
         if login.user.is_none() || login.password_file.as_ref().is_some_and(|it| it.is_file()) {
             config.credentials = self.args.credentials().unwrap_or(config.credentials);
         }
@@ -57,21 +68,27 @@ impl Login {
     ) -> Result<T, Failure> {
         let config = self.config();
         let denied = || self.denied.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((credentials, at, failure)) = &*denied()
+        if let Some(Denial { credentials, at, failure }) = &*denied()
             && *credentials == config.credentials
             && at.elapsed() < PAUSE_AFTER_DENIAL
         {
             return Err(failure.clone());
         }
+
         let result = log_in(&config);
         if let (Some(Credentials::Token(old)), Some(new)) =
             (&config.credentials, config.renewed_token())
         {
             logins::renew(old, &new);
         }
+
         result.inspect_err(|failure| {
             if failure.code == ExitCode::NotPermitted {
-                *denied() = Some((config.credentials, Instant::now(), failure.clone()));
+                *denied() = Some(Denial {
+                    credentials: config.credentials,
+                    at: Instant::now(),
+                    failure: failure.clone(),
+                });
             }
         })
     }

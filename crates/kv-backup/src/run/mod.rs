@@ -12,11 +12,13 @@
 //!
 //! [`cluster`] and [`login`] make the connections, and [`segment`] decides what a segment has.
 //! [`health`] has the verdict that is reported, and [`rivals`] the rules for several series.
+//! [`history`] decides whether the cluster continues a series.
 
 mod cluster;
 mod follower;
 mod full;
 mod health;
+mod history;
 mod login;
 mod reports;
 mod rivals;
@@ -34,9 +36,10 @@ use log::{info, warn};
 use pacing::{Backoff, LogThrottle};
 
 use self::cluster::Cluster;
-use self::follower::{End, Follower, History, compare, queue, warn_of_doubt};
+use self::follower::{End, Follower, queue};
 use self::full::Fulls;
 use self::health::Health;
+use self::history::{History, compare, warn_of_doubt};
 use self::segment::{CLOCK_TOLERANCE_MILLIS, OpenSegment};
 use self::status::Status;
 use self::upkeep::{Change, Upkeep};
@@ -72,7 +75,7 @@ pub(crate) fn run(mut connect: ConnectArgs, args: &RunArgs) -> Result<(), Failur
 
     let health = Health::default();
     let result = reports::during(&cluster, &health, || {
-        let storage = health.track(ArchiveTask::Open, args.location.open(true))?;
+        let storage = health.track(ArchiveTask::Open, args.location.open_or_create())?;
         Archiver::new(args, Archive { storage, keys }, cluster.clone(), health.clone()).run()
     });
 
@@ -104,7 +107,7 @@ struct Start {
     id: SeriesId,
     /// `None` for a new series.
     series: Option<Series>,
-    /// The number and the header of its last segment: see [`OpenSegment::after`].
+    /// The number and the header of the series' last segment: see [`OpenSegment::after`].
     tip: (u64, SegmentHeader),
 }
 
@@ -264,12 +267,15 @@ impl<'a> Archiver<'a> {
 
     /// Returns `None` while another archiver writes a series that this one cannot continue.
     fn find_start(&self, timeline: u64) -> Result<Option<Start>, Failure> {
-        let (archive, key) = (&self.archive, self.archive.keys.fingerprint);
-        let all =
-            archive.series()?.0.into_iter().map(|id| Series::load(archive, id, Scope::Newest));
+        let archive = &self.archive;
+        let key = archive.keys.fingerprint;
+
+        let (ids, _) = archive.series()?;
+        let all = ids.into_iter().map(|id| Series::load(archive, id, Scope::Newest));
         let mut all = all.collect::<Result<Vec<_>, _>>()?;
-        // Another archiver may be about to write the first segment of an empty one.
+        // Another archiver may be about to write the first segment of an empty series.
         all.retain(|it| !it.is_empty() || it.has_leftovers);
+
         let is_exclusive = archive.storage.rejects_overwrites(README.0, README.1)?;
         if !self.has_started {
             self.check_archive(&all, timeline, is_exclusive)?;
@@ -277,16 +283,20 @@ impl<'a> Archiver<'a> {
 
         all.retain(|it| it.id.timeline == timeline);
         let closed = self.closed.filter(|id| id.timeline == timeline);
-        // One key must be enough to restore a series, and its times must not go back.
+
+        // Continue the last series if possible. One key must be enough to restore a series, and
+        // its times must not go back.
         let last = all.last().filter(|it| it.key == key && Some(it.id) > closed);
         let latest = now_millis() + CLOCK_TOLERANCE_MILLIS;
-        if let Some(series) = last.filter(|_| is_exclusive)
+        if is_exclusive
+            && let Some(series) = last
             && let Some(tip) = series.tip.filter(|(_, header)| header.newest.millis <= latest)
         {
             return Ok(Some(Start { id: series.id, series: Some(series.clone()), tip }));
         }
 
-        if let Some(series) = all.last().filter(|_| self.has_rival)
+        if self.has_rival
+            && let Some(series) = all.last()
             && (rivals::is_growing(archive, &self.cluster, series, self.patience)?
                 || signals::is_stopping())
         {
@@ -294,7 +304,7 @@ impl<'a> Archiver<'a> {
         }
 
         // Archivers that start together choose the same number, and race for its first segment.
-        // Where the storage would let both win, they must not.
+        // If the storage would let both win that race, a random step separates them.
         let highest = all.iter().map(|it| it.id).chain(closed).max().map_or(0, |id| id.number);
         let step = 1 + if is_exclusive { 0 } else { random()? % 4096 };
         let id = SeriesId { timeline, number: highest.saturating_add(step) };
@@ -309,14 +319,19 @@ impl<'a> Archiver<'a> {
 
         header.keep = previous.keep;
         header.watched_millis = headers().map(|it| it.watched_millis).max().unwrap_or(0);
-        (header.unproven_series, header.fork) = (previous.unproven_series, previous.fork);
+        header.unproven_series = previous.unproven_series;
+        header.fork = previous.fork;
+
         match compare(&self.cluster, &previous)? {
             History::Same => {}
             History::Unknown => {
                 warn_of_doubt();
                 header.unproven_series = id.number;
             }
-            History::Different => (header.unproven_series, header.fork) = (id.number, id.number),
+            History::Different => {
+                header.unproven_series = id.number;
+                header.fork = id.number;
+            }
         }
         Ok(header)
     }
@@ -337,6 +352,7 @@ impl<'a> Archiver<'a> {
                  without encryption"
             )));
         }
+
         if all.iter().any(|it| it.id.timeline != timeline) {
             warn!(
                 "{url} also has backups of another cluster, or of this one before a restore: they \

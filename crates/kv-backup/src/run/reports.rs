@@ -1,7 +1,7 @@
 //! Tells every member how far the archive reaches, and what fails.
 //!
-//! The members then retain the entries that it lacks, so that the follower can change to any of
-//! them. And they export its age, which an archiver that has died could not.
+//! The members then retain the entries that the archive lacks, so that the follower can switch to
+//! any of them. They also export the archive's age, which a dead archiver could not.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::follower::{History, compare};
+use super::history::{History, compare};
 use crate::archive::Archive;
 use crate::archive::format::SeriesId;
 use crate::archive::series::{Scope, Series};

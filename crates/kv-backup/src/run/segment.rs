@@ -9,14 +9,15 @@ use crate::archive::format::{Batch, Gap, LogEnd, MAX_BLIND_MILLIS, SegmentHeader
 /// While a clock is set back by less, times stand still. Beyond it, a new series begins.
 pub(super) const CLOCK_TOLERANCE_MILLIS: u64 = 10_000;
 
+/// A batch on its way from the follower to the uploader.
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) batch: Batch,
-    /// The end of the log after it.
+    /// The end of the log after the batch.
     pub(super) end: LogEnd,
-    /// When its goal was the cluster's state.
+    /// When the batch's goal was the cluster's state.
     pub(super) at: Instant,
-    /// Nothing proves that it continues the batch before.
+    /// Nothing proves that the batch continues the previous one.
     pub(super) is_unproven: bool,
 }
 
@@ -54,23 +55,30 @@ impl OpenSegment {
 
     pub(super) fn add(&mut self, Received { batch, end, at, is_unproven }: Received) {
         if mem::take(&mut self.is_new_series) {
-            (self.header.after, self.header.newest) = (batch.after, batch.goal);
+            self.header.after = batch.after;
+            self.header.newest = batch.goal;
         }
-        let (from, to) = (self.header.newest, batch.goal);
+
         self.header.end = end;
         if is_unproven {
             self.header.unproven = self.number;
         }
-        if end.index == to.index {
+
+        // A goal becomes restorable with its last entry.
+        if end.index == batch.goal.index {
+            let from = self.header.newest;
+            let to = batch.goal;
             let pause_millis = to.millis.saturating_sub(from.millis);
-            // Not the revision: users, leases and settings change without it.
+            // The index shows every change. The revision misses users, leases and settings.
             if pause_millis > MAX_BLIND_MILLIS && to.index != from.index {
                 self.header.last_gap = Some(Gap { from, to, segment: self.number });
             }
+
             self.header.watched_millis += pause_millis.min(MAX_BLIND_MILLIS);
             self.header.newest = to;
             self.current_at = Some(at);
         }
+
         if batch.entries.is_empty() {
             self.idle = Some(batch);
         } else {
@@ -87,7 +95,7 @@ impl OpenSegment {
         !self.bytes.is_empty()
     }
 
-    /// Returns true if it must be written before the next batch. A header has room for one gap.
+    /// Returns true if the segment must be written before the next batch. A header holds one gap.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.len() >= OBJECT_BYTES
             || self.header.last_gap.is_some_and(|gap| gap.segment == self.number)
@@ -97,6 +105,7 @@ impl OpenSegment {
     pub(super) fn close(&mut self) -> Vec<u8> {
         self.keep_idle();
         let compressed = lz4_flex::compress_prepend_size(&self.bytes);
+
         self.bytes.clear();
         self.number += 1;
         self.header.after = self.header.end.index;
@@ -134,14 +143,17 @@ mod tests {
             segment.add(received);
             assert!(!segment.is_full());
         }
+
         // The state is restorable only when all its entries are there.
         segment.add(batch(521, 9, 7, b"x"));
         assert_eq!((segment.header.newest.revision, segment.header.last_gap), (6, None));
+
         segment.add(batch(521, 9, 9, b"x"));
         let gap = segment.header.last_gap.unwrap();
         assert_eq!((gap.from.millis, gap.to.millis, gap.segment), (510_000, 521_000, 1));
         assert!(segment.is_full());
         assert_eq!(segment.header.watched_millis, 30_000, "each pause counts ten seconds");
+
         segment.close();
         assert!(!segment.is_full() && segment.is_empty());
     }

@@ -10,11 +10,11 @@ use crate::signals;
 #[derive(Debug)]
 pub(super) struct Status {
     pub(super) health: Health,
-    shared: Mutex<Shared>,
+    state: Mutex<SessionState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SessionState {
     has_written: bool,
     watched_millis: u64,
     /// The full backup from which the newest moment can be restored.
@@ -24,7 +24,7 @@ struct Shared {
 
 impl Status {
     pub(super) fn new(health: Health) -> Self {
-        Self { health, shared: Mutex::default() }
+        Self { health, state: Mutex::default() }
     }
 
     /// Records the header of the last segment, and when its state was current.
@@ -32,10 +32,10 @@ impl Status {
         let index = tip.end.index;
         self.health.set_reach(Reach { index, current_at, has_full_backup: base.is_some() });
 
-        let mut shared = self.lock();
-        shared.has_written = true;
-        shared.watched_millis = tip.watched_millis;
-        shared.base = base;
+        let mut state = self.lock();
+        state.has_written = true;
+        state.watched_millis = tip.watched_millis;
+        state.base = base;
     }
 
     /// Returns true once this session has archived a moment, and so does not stand by.
@@ -65,7 +65,7 @@ impl Status {
         signals::sleep_unless(duration, || self.is_finished())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, SessionState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -113,7 +113,8 @@ impl Upkeep<'_> {
         Ok(confirmed.map(|_| Change::RetentionConfirmed))
     }
 
-    /// A directory that was emptied or unmounted takes new segments without any error.
+    /// Probes the base's manifest, because a directory that was emptied or unmounted accepts new
+    /// segments without any error.
     fn is_base_in_doubt(&self) -> bool {
         self.status.base().is_some_and(|base| {
             let manifest = self.archive.storage.get(&self.id.manifest(base.number), Some(1));
@@ -151,7 +152,7 @@ impl Upkeep<'_> {
         Ok(self.has_parts(full)?.then_some(series))
     }
 
-    /// Finding damaged content is the task of `verify`.
+    /// Checks that the parts exist. Finding damaged content is the task of `verify`.
     fn has_parts(&self, full: Manifest) -> Result<bool, Failure> {
         let parts = self.archive.storage.list(&self.id.parts(full.number, full.attempt), None)?;
         if parts.iter().map(|it| it.bytes).sum::<u64>() < full.bytes {

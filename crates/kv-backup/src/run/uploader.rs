@@ -39,7 +39,7 @@ pub(super) struct Uploader<'a> {
     pub(super) series: SeriesId,
     pub(super) segment: OpenSegment,
     pub(super) interval: Duration,
-    /// Whether to wait until another archiver that is running must have written the next segment.
+    /// Whether to wait first, for as long as an active archiver could take for the next segment.
     pub(super) defers: bool,
     pub(super) fulls: &'a mut Fulls,
     pub(super) status: &'a Status,
@@ -57,40 +57,22 @@ impl Uploader<'_> {
                 return Ok(Uploaded::LostRace);
             }
         }
-        let (mut written_at, mut is_last) = (None::<Instant>, false);
+
+        let mut written_at: Option<Instant> = None;
         let mut held = None;
-        while !is_last {
-            if self.status.is_finished() {
-                break;
-            }
-            let mut timeout = self.interval / 10;
-            // After an outage, many batches share a segment.
-            while !self.segment.is_full() {
-                let receive = || queue.channel.recv_timeout(std::mem::take(&mut timeout));
-                match held.take().map_or_else(receive, Ok) {
-                    // The header of the segment before a doubt names the last proven moment.
-                    Ok(received) if received.is_unproven && !self.segment.is_empty() => {
-                        held = Some(received);
-                        break;
-                    }
-                    Ok(received) => {
-                        queue.release(&received);
-                        self.segment.add(received);
-                    }
-                    Err(error) => {
-                        is_last = error == RecvTimeoutError::Disconnected;
-                        break;
-                    }
-                }
-            }
+        let mut is_last = false;
+        while !is_last && !self.status.is_finished() {
+            is_last = self.fill_segment(queue, &mut held) == Err(RecvTimeoutError::Disconnected);
+
             let intervals = if self.segment.has_entries() { 1 } else { IDLE_INTERVALS };
             let is_due = written_at.is_none_or(|at| at.elapsed() >= self.interval * intervals);
-            if !self.segment.is_empty()
-                && (is_due || is_last || held.is_some() || self.segment.is_full())
-            {
+            let must_close = is_last || held.is_some() || self.segment.is_full();
+            if !self.segment.is_empty() && (is_due || must_close) {
+                // A standby must not take over only to stop.
                 if written_at.is_none() && self.defers && signals::is_stopping() {
                     break;
                 }
+
                 let previous = written_at.replace(Instant::now());
                 if !self.write(previous)? {
                     return Ok(Uploaded::LostRace);
@@ -99,16 +81,46 @@ impl Uploader<'_> {
                     info!("no other archiver writes series {}: taking over", self.series);
                 }
             }
+
             // An archiver that has written nothing may be standing by.
             if written_at.is_some() && !is_last {
                 self.fulls.poll(self.cluster, self.segment.number - 1, &self.segment.header);
                 self.status.health.set(ArchiveTask::FullBackup, self.fulls.problem());
-                if let (Some(at), false) = (self.segment.current_at, self.segment.has_entries()) {
+                if let Some(at) = self.segment.current_at
+                    && !self.segment.has_entries()
+                {
                     self.status.note(&self.segment.header, at, self.fulls.base());
                 }
             }
         }
         Ok(Uploaded::All)
+    }
+
+    /// Moves batches into the open segment. Returns the queue's error if the queue runs empty.
+    ///
+    /// An unproven batch must begin a segment, so that the header before names the last proven
+    /// moment. Such a batch waits in `held` until the open segment is written.
+    fn fill_segment(
+        &mut self,
+        queue: &Queue<Receiver<Received>>,
+        held: &mut Option<Received>,
+    ) -> Result<(), RecvTimeoutError> {
+        // Only the first batch is awaited. After an outage, many more are already queued.
+        let mut timeout = self.interval / 10;
+        while !self.segment.is_full() {
+            let received = match held.take() {
+                Some(received) => received,
+                None => queue.channel.recv_timeout(std::mem::take(&mut timeout))?,
+            };
+            if received.is_unproven && !self.segment.is_empty() {
+                *held = Some(received);
+                break;
+            }
+
+            queue.release(&received);
+            self.segment.add(received);
+        }
+        Ok(())
     }
 
     /// Makes one attempt at a segment. Returns false if another archiver has written that number.
@@ -118,7 +130,7 @@ impl Uploader<'_> {
         object: &PutPayload,
         previous_at: Option<Instant>,
     ) -> Result<bool, Failure> {
-        // The pause may also fall into the request itself, so the check is repeated.
+        // This process may also be paused during the request, so the check is repeated after it.
         Ok(!self.is_overtaken(number, previous_at)?
             && self.archive.storage.create(&self.series.segment(number), object)?
             && !self.is_overtaken(number, previous_at)?)
@@ -145,6 +157,7 @@ impl Uploader<'_> {
         let name = self.series.segment(number);
         self.segment.header.full = self.segment.header.full.max(self.fulls.last_number());
         let object = self.archive.seal(&name, self.segment.header, self.segment.close())?;
+
         let mut retries = Retries::new();
         loop {
             let is_last_attempt = signals::is_stopping();

@@ -67,7 +67,7 @@ pub(crate) fn run(args: &ServeArgs, out: &mut impl Write) -> Result<(), Failure>
     let zone = Zone::of_system()?;
     let target = Target::from_flags(args.at.as_deref(), args.revision, &zone)?;
     let keys = Keys::for_reading(&args.replay.identity)?;
-    let archive = Archive { storage: args.location.open(false)?, keys };
+    let archive = Archive { storage: args.location.open()?, keys };
 
     signals::catch()?;
     signals::catch_hangup()?;
