@@ -1,6 +1,5 @@
 //! [`Address`]: `HOST:PORT`.
 
-use std::error::Error;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::str::FromStr;
@@ -72,6 +71,7 @@ impl FromStr for Address {
     }
 }
 
+/// Parses an address. The error becomes [`AddressError::reason`].
 fn parse(text: &str) -> Result<Address, &'static str> {
     let text = match text.split_once("://") {
         None => text,
@@ -80,6 +80,7 @@ fn parse(text: &str) -> Result<Address, &'static str> {
             return Err("use HOST:PORT; TLS is enabled by the options for certificates");
         }
     };
+
     let (host, port) = text.rsplit_once(':').ok_or("it has no port; use HOST:PORT")?;
     if host.is_empty() {
         return Err("it has no host; use HOST:PORT");
@@ -92,6 +93,7 @@ fn parse(text: &str) -> Result<Address, &'static str> {
     } else if host.contains(|c: char| c.is_whitespace() || "=,/[]".contains(c)) {
         return Err("the host name is invalid; use HOST:PORT");
     }
+
     match port.parse() {
         Ok(0) | Err(_) => Err("its port is not a number from 1 to 65535"),
         Ok(port) => Ok(Address { host: host.to_owned(), port }),
@@ -99,7 +101,8 @@ fn parse(text: &str) -> Result<Address, &'static str> {
 }
 
 /// The error for a string that is not a valid [`Address`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not an address: {reason}")]
 pub struct AddressError {
     text: String,
     reason: &'static str,
@@ -111,14 +114,6 @@ impl AddressError {
         self.reason
     }
 }
-
-impl fmt::Display for AddressError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not an address: {}", self.text, self.reason)
-    }
-}
-
-impl Error for AddressError {}
 
 #[cfg(test)]
 mod tests {
@@ -152,6 +147,7 @@ mod tests {
             ("host:65536", "1 to 65535"),
             ("host:http", "1 to 65535"),
         ];
+
         for (text, part) in bad {
             let error = text.parse::<Address>().expect_err(text).to_string();
             assert!(error.contains(part) && error.starts_with(&format!("{text:?}")), "{error}");
@@ -170,10 +166,9 @@ mod tests {
         for text in ["127.0.0.1:80", "[::1]:80"] {
             let socket_address: SocketAddr = text.parse().unwrap();
             let address = Address::from(socket_address);
-            assert_eq!(
-                (address.to_string(), address.to_socket_addr()),
-                (text.into(), Some(socket_address))
-            );
+
+            assert_eq!(address.to_string(), text);
+            assert_eq!(address.to_socket_addr(), Some(socket_address));
         }
         assert_eq!("localhost:80".parse::<Address>().unwrap().to_socket_addr(), None);
     }

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
 
-/// Resolves `address`, and sends the result to `answer`.
+/// Resolves `address`, and sends the result to `reply`.
 ///
 /// The system resolver has no timeout, and may take half a minute. So the name is resolved on a
 /// separate thread, and the caller decides how long to wait for the result. Dropping the receiver
@@ -15,26 +15,29 @@ use std::time::Duration;
 /// # Errors
 ///
 /// If the thread cannot be started. Nothing is sent then.
-pub fn look_up(address: &str, answer: Sender<io::Result<Vec<SocketAddr>>>) -> io::Result<()> {
-    let look_up = {
-        let address = address.to_owned();
-        move || {
-            let found = match address.to_socket_addrs().map(Vec::from_iter) {
-                Ok(found) if found.is_empty() => {
-                    Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
-                }
-                found => found,
-            };
-            // Sending fails if the caller has given up in the meantime.
-            let _ = answer.send(found);
-        }
+pub fn look_up(address: &str, reply: Sender<io::Result<Vec<SocketAddr>>>) -> io::Result<()> {
+    let is_ip_address = address.parse::<SocketAddr>().is_ok();
+    let address = address.to_owned();
+    let resolve_and_reply = move || {
+        // Sending fails if the caller has given up in the meantime.
+        let _ = reply.send(resolve_blocking(&address));
     };
+
     // An IP address needs no resolver, and so no thread.
-    if address.parse::<SocketAddr>().is_ok() {
-        look_up();
-        return Ok(());
+    if is_ip_address {
+        resolve_and_reply();
+    } else {
+        thread::Builder::new().name("resolver".into()).spawn(resolve_and_reply)?;
     }
-    thread::Builder::new().name("resolver".into()).spawn(look_up).map(drop)
+    Ok(())
+}
+
+fn resolve_blocking(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let found: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    if found.is_empty() {
+        return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+    }
+    Ok(found)
 }
 
 /// Resolves `address` to at least one socket address, and gives up after `timeout`.
@@ -43,9 +46,10 @@ pub fn look_up(address: &str, answer: Sender<io::Result<Vec<SocketAddr>>>) -> io
 ///
 /// If the name is unknown, or is not resolved in time.
 pub fn resolve(address: &str, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
-    let (answer, answered) = mpsc::channel();
-    look_up(address, answer)?;
-    answered.recv_timeout(timeout).unwrap_or_else(|_| {
+    let (sender, receiver) = mpsc::channel();
+    look_up(address, sender)?;
+
+    receiver.recv_timeout(timeout).unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, "name resolution timed out"))
     })
 }

@@ -1,8 +1,5 @@
 //! [`members`]: the list of a cluster's members.
 
-use std::error::Error;
-use std::fmt;
-
 use crate::address::{Address, AddressError};
 
 /// Parses a list of members, `ID=HOST:PORT` or `HOST:PORT`, separated by commas. A member without
@@ -20,12 +17,14 @@ use crate::address::{Address, AddressError};
 pub fn members(list: &str) -> Result<Vec<(u64, Address)>, MembersError> {
     let parts = list.split(',').map(str::trim).filter(|part| !part.is_empty());
     let mut members: Vec<(u64, Address)> = Vec::new();
+
     for (position, part) in (1..).zip(parts) {
         let (id, address) = match part.split_once('=') {
             Some((id, address)) => (parse_id(id.trim())?, address),
             None => (position, part),
         };
         let address = address.parse()?;
+
         // A cluster has few members, so this needs no set.
         if members.iter().any(|(other, _)| *other == id) {
             return Err(MembersError::IdTwice(id));
@@ -33,8 +32,10 @@ pub fn members(list: &str) -> Result<Vec<(u64, Address)>, MembersError> {
         if let Some((other, _)) = members.iter().find(|(_, other)| *other == address) {
             return Err(MembersError::AddressTwice { address, ids: [*other, id] });
         }
+
         members.push((id, address));
     }
+
     if members.is_empty() { Err(MembersError::Empty) } else { Ok(members) }
 }
 
@@ -44,18 +45,27 @@ fn parse_id(text: &str) -> Result<u64, MembersError> {
 }
 
 /// The error for a string that is not a valid member list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembersError {
     /// The list has no member.
+    #[error("the member list is empty: expected 1=HOST:PORT,2=HOST:PORT,...")]
     Empty,
     /// The text before `=` is not an id.
+    #[error("invalid node id {0:?}: expected a number, 1 or greater")]
     Id(String),
     /// An address is invalid.
-    Address(AddressError),
+    #[error(transparent)]
+    Address(#[from] AddressError),
     /// Two members have this id.
+    #[error("the id {0} is given twice: every member needs its own")]
     IdTwice(u64),
     /// Two members have the same address.
+    #[error(
+        "nodes {} and {} have the same address {address}: every member needs its own",
+        .ids[0],
+        .ids[1]
+    )]
     AddressTwice {
         /// The address.
         address: Address,
@@ -63,36 +73,6 @@ pub enum MembersError {
         ids: [u64; 2],
     },
 }
-
-impl From<AddressError> for MembersError {
-    fn from(error: AddressError) -> Self {
-        Self::Address(error)
-    }
-}
-
-impl fmt::Display for MembersError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => {
-                f.write_str("the member list is empty: expected 1=HOST:PORT,2=HOST:PORT,...")
-            }
-            Self::Id(text) => {
-                write!(f, "invalid node id {text:?}: expected a number, 1 or greater")
-            }
-            Self::Address(error) => error.fmt(f),
-            Self::IdTwice(id) => {
-                write!(f, "the id {id} is given twice: every member needs its own")
-            }
-            Self::AddressTwice { address, ids: [one, other] } => write!(
-                f,
-                "nodes {one} and {other} have the same address {address}: every member needs its \
-                 own"
-            ),
-        }
-    }
-}
-
-impl Error for MembersError {}
 
 #[cfg(test)]
 mod tests {
@@ -119,6 +99,7 @@ mod tests {
             ("2=a:1,b:1", "id 2 is given twice"),
             ("a:1,a:1", "nodes 1 and 2 have the same address a:1"),
         ];
+
         for (list, part) in bad {
             let error = members(list).expect_err(list).to_string();
             assert!(error.contains(part), "{list}: {error}");
