@@ -1,7 +1,7 @@
 //! I/O errors that name their path.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{error, fmt, io};
 
 /// Returns an error of the same kind as `cause` that reads "cannot `operation` `path`: `cause`".
 pub fn path_error(operation: &str, path: impl AsRef<Path>, cause: io::Error) -> io::Error {
@@ -17,17 +17,11 @@ pub fn os_error(error: &io::Error) -> Option<i32> {
     }
 }
 
-#[derive(Debug)]
+/// The message includes `cause`, which is therefore not also the error's `source`.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {operation} {path}: {cause}")]
 struct PathError {
     operation: String,
     path: PathBuf,
     cause: io::Error,
 }
-
-impl fmt::Display for PathError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot {} {}: {}", self.operation, self.path.display(), self.cause)
-    }
-}
-
-impl error::Error for PathError {}

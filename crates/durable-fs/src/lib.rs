@@ -44,7 +44,12 @@ pub fn sync_directory(path: impl AsRef<Path>) -> io::Result<()> {
 /// Like [`sync_directory`].
 pub fn sync_name(path: impl AsRef<Path>) -> io::Result<()> {
     let path = path.as_ref();
-    if sync_if_readable(parent(path))? { Ok(()) } else { File::open(path)?.sync_all() }
+    if sync_if_readable(parent(path))? {
+        return Ok(());
+    }
+
+    // The parent is unreadable. Common file systems write the name together with the file.
+    File::open(path)?.sync_all()
 }
 
 /// Renames a file durably, replacing any existing file with the new name. Both names must be in the
@@ -73,10 +78,12 @@ pub fn parent(path: &Path) -> &Path {
 #[cfg(unix)]
 fn sync_if_readable(path: &Path) -> io::Result<bool> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+
     let directory = match File::open(path) {
         Err(error) if error.kind() == PermissionDenied => return Ok(false),
         opened => opened?,
     };
+
     match directory.sync_all() {
         Err(error) if !matches!(error.kind(), InvalidInput | Unsupported) => Err(error),
         _ => Ok(true),
