@@ -53,6 +53,7 @@ impl<T> Receiver<T> {
         let Some(deadline) = Instant::now().checked_add(timeout) else {
             return Ok(self.recv()?);
         };
+
         // A wakeup may be left over from an item that was taken without waiting. So an empty queue
         // after a wait is no timeout yet: only the clock decides.
         loop {
