@@ -9,8 +9,11 @@ use std::time::Duration;
 pub struct Backoff {
     min: Duration,
     max: Duration,
+    /// The next delay, before jitter.
     next: Duration,
+    /// Hashes `drawn` into a random number.
     random: RandomState,
+    /// How many delays have been returned.
     drawn: u64,
 }
 
@@ -31,10 +34,12 @@ impl Backoff {
     pub fn next_wait(&mut self) -> Duration {
         let wait = self.next;
         self.next = (wait * 2).min(self.max);
+
         self.drawn += 1;
-        let random = self.random.hash_one(self.drawn) % 1024;
-        let off = u32::try_from(random).unwrap_or(0);
-        wait.saturating_sub(wait / 2 * off / 1024)
+        let random = u32::try_from(self.random.hash_one(self.drawn) % 1024).unwrap_or(0);
+        let jitter = wait / 2 * random / 1024;
+
+        wait.saturating_sub(jitter)
     }
 
     /// Resets to the minimum delay, after a success.
@@ -60,8 +65,10 @@ mod tests {
             let wait = backoff.next_wait();
             assert!(wait > ms(full) / 2 && wait <= ms(full), "{wait:?} of {full}");
         }
+
         backoff.reset();
         assert!(backoff.next_wait() <= ms(20));
+
         backoff.jump_to_max();
         assert!(backoff.next_wait() > ms(500));
     }

@@ -19,17 +19,19 @@ use std::collections::BTreeMap;
 /// ```
 #[derive(Debug)]
 pub struct FairQueue<T> {
-    items: BTreeMap<Place, Item<T>>,
+    items: BTreeMap<Position, Item<T>>,
     /// The flows that have items.
     flows: BTreeMap<u64, Flow>,
     /// The turn of the item that left last.
     turn: u64,
+    /// How many items have ever been pushed.
     pushed: u64,
     bytes: usize,
 }
 
+/// The sort key of an item. Items with the same turn leave in the order in which they were pushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Position {
     turn: u64,
     arrival: u64,
 }
@@ -45,6 +47,7 @@ struct Item<T> {
 #[derive(Debug, Default)]
 struct Flow {
     items: usize,
+    /// The turn of the flow's newest item.
     last_turn: u64,
 }
 
@@ -62,32 +65,35 @@ impl<T> FairQueue<T> {
 
     /// Like [`push`](Self::push), for an item that takes a turn as if its size were `cost`.
     pub fn push_with_cost(&mut self, flow: u64, bytes: usize, cost: usize, value: T) {
-        let own = self.flows.entry(flow).or_default();
-        own.items += 1;
-        own.last_turn = own.last_turn.max(self.turn) + cost as u64;
+        let backlog = self.flows.entry(flow).or_default();
+        backlog.items += 1;
+        // A flow that was idle starts at the current turn, so idleness earns no credit.
+        backlog.last_turn = backlog.last_turn.max(self.turn) + cost as u64;
+
         self.pushed += 1;
         self.bytes += bytes;
-        let place = Place { turn: own.last_turn, arrival: self.pushed };
-        self.items.insert(place, Item { flow, bytes, cost, value });
+
+        let position = Position { turn: backlog.last_turn, arrival: self.pushed };
+        self.items.insert(position, Item { flow, bytes, cost, value });
     }
 
     /// Removes the item whose turn it is.
     pub fn pop(&mut self) -> Option<T> {
-        let (place, item) = self.items.pop_first()?;
-        self.turn = place.turn;
-        Some(self.release(place, item))
+        let (position, item) = self.items.pop_first()?;
+        self.turn = position.turn;
+        Some(self.release(position, item))
     }
 
     /// Removes the item that would leave last: the newest one of the flow with the largest backlog.
     pub fn pop_last(&mut self) -> Option<T> {
-        let (place, item) = self.items.pop_last()?;
-        Some(self.release(place, item))
+        let (position, item) = self.items.pop_last()?;
+        Some(self.release(position, item))
     }
 
     /// Removes and returns the items for which `is_taken` returns true.
     pub fn take_if(&mut self, mut is_taken: impl FnMut(&T) -> bool) -> Vec<T> {
         let taken: Vec<_> = self.items.extract_if(.., |_, item| is_taken(&item.value)).collect();
-        taken.into_iter().map(|(place, item)| self.release(place, item)).collect()
+        taken.into_iter().map(|(position, item)| self.release(position, item)).collect()
     }
 
     /// Returns true if this flow has an item.
@@ -110,18 +116,23 @@ impl<T> FairQueue<T> {
         self.bytes
     }
 
-    fn release(&mut self, place: Place, Item { flow, bytes, cost, value }: Item<T>) -> T {
+    /// Updates the totals for an item that was removed from `items`, and returns its value.
+    fn release(&mut self, position: Position, Item { flow, bytes, cost, value }: Item<T>) -> T {
         self.bytes -= bytes;
+
         match self.flows.get_mut(&flow) {
-            Some(own) if own.items > 1 => {
-                own.items -= 1;
+            Some(backlog) if backlog.items > 1 => {
+                backlog.items -= 1;
                 // A flow does not pay for an item that was dropped from its end.
-                if own.last_turn == place.turn && place.turn > self.turn {
-                    own.last_turn -= cost as u64;
+                if backlog.last_turn == position.turn && position.turn > self.turn {
+                    backlog.last_turn -= cost as u64;
                 }
             }
-            _ => _ = self.flows.remove(&flow),
+            _ => {
+                self.flows.remove(&flow);
+            }
         }
+
         value
     }
 }
@@ -147,6 +158,7 @@ mod tests {
         let mut queue = FairQueue::default();
         (0..2).for_each(|_| queue.push(1, 300, 1));
         (0..6).for_each(|_| queue.push(2, 100, 2));
+
         assert_eq!(drain(&mut queue), [2, 2, 1, 2, 2, 2, 1, 2]);
         assert_eq!((queue.bytes(), queue.flows.len()), (0, 0));
     }
@@ -157,6 +169,7 @@ mod tests {
         (0..12).for_each(|_| queue.push(1, 100, 1));
         (0..10).for_each(|_| _ = queue.pop());
         (0..3).for_each(|_| queue.push(2, 100, 2));
+
         assert_eq!(drain(&mut queue), [1, 2, 1, 2, 2]);
     }
 
@@ -165,6 +178,7 @@ mod tests {
         let mut queue = FairQueue::default();
         (10..15).for_each(|value| queue.push(1, 100, value));
         (20..23).for_each(|value| queue.push(2, 90, value));
+
         assert_eq!([(); 3].map(|()| queue.pop_last()), [Some(14), Some(13), Some(12)]);
         queue.push(1, 10, 15);
         assert_eq!(queue.take_if(|value| *value == 20), [20]);

@@ -34,6 +34,7 @@ impl<K: Ord> LogThrottle<K> {
         if self.last.get(&key).is_some_and(is_recent) {
             return false;
         }
+
         if self.last.len() >= self.max_keys {
             self.last.retain(|_, last| is_recent(last));
         }
@@ -41,6 +42,7 @@ impl<K: Ord> LogThrottle<K> {
         if self.last.len() >= self.max_keys {
             return false;
         }
+
         self.last.insert(key, now);
         true
     }
@@ -59,7 +61,9 @@ mod tests {
 
     #[test]
     fn allows_the_first_message_of_a_key_and_the_next_after_the_interval() {
-        let (start, mut throttle) = (Instant::now(), LogThrottle::new(MINUTE));
+        let start = Instant::now();
+        let mut throttle = LogThrottle::new(MINUTE);
+
         assert!(throttle.is_due("a", start));
         assert!(!throttle.is_due("a", start));
         assert!(throttle.is_due("b", start));
@@ -70,8 +74,10 @@ mod tests {
 
     #[test]
     fn allows_a_message_again_after_a_reset() {
-        let (start, mut throttle) = (Instant::now(), LogThrottle::new(MINUTE));
+        let start = Instant::now();
+        let mut throttle = LogThrottle::new(MINUTE);
         assert!(throttle.is_due("a", start) && throttle.is_due("b", start));
+
         throttle.reset(|key| *key == "a");
         assert!(throttle.is_due("a", start));
         assert!(!throttle.is_due("b", start));
@@ -79,7 +85,9 @@ mod tests {
 
     #[test]
     fn remembers_a_limited_number_of_keys() {
-        let (start, mut throttle) = (Instant::now(), LogThrottle::new(MINUTE));
+        let start = Instant::now();
+        let mut throttle = LogThrottle::new(MINUTE);
+
         let due = (0..5000).filter(|key| throttle.is_due(*key, start)).count();
         assert_eq!(due, MAX_KEYS);
         assert!(throttle.is_due(5000, start + MINUTE), "room again");
