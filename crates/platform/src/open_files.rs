@@ -15,7 +15,8 @@ pub fn open_file_limit() -> Option<u64> {
 
 /// Raises the soft limit as far as the system allows.
 pub fn raise_open_file_limit() -> io::Result<()> {
-    Ok(setrlimit(Resource::Nofile, raised(getrlimit(Resource::Nofile)))?)
+    let limit = getrlimit(Resource::Nofile);
+    Ok(setrlimit(Resource::Nofile, raised(limit))?)
 }
 
 fn raised(limit: Rlimit) -> Rlimit {
