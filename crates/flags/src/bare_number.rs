@@ -18,7 +18,7 @@ pub fn bare_size_warning(name: &str, text: &str) -> Option<String> {
     Some(warning(name, bytes, "bytes", &(written + suffix)))
 }
 
-/// Zero is the same in every unit.
+/// Returns the number if `text` lacks a unit. Zero needs none: it is the same in every unit.
 fn bare(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number > 0)
 }
@@ -35,14 +35,16 @@ mod tests {
 
     #[test]
     fn a_bare_number_other_than_zero_gets_a_warning_with_a_valid_replacement() {
-        let said = "keep-time 3600 has no unit, and is read as 3600 milliseconds; add a unit, \
+        let message = "keep-time 3600 has no unit, and is read as 3600 milliseconds; add a unit, \
                     as in 3600ms";
-        assert_eq!(bare_duration_warning("keep-time", "3600").as_deref(), Some(said));
+        assert_eq!(bare_duration_warning("keep-time", "3600").as_deref(), Some(message));
+
         for (text, written) in [("256", "256B"), ("2048", "2KiB")] {
-            let said = bare_size_warning("size", text).expect("it has no unit");
-            assert!(said.ends_with(written), "{said}");
+            let message = bare_size_warning("size", text).expect("it has no unit");
+            assert!(message.ends_with(written), "{message}");
             assert_eq!(written.parse::<Size>(), text.parse());
         }
+
         for text in ["0", "5s", "1KiB", "unlimited"] {
             assert_eq!(bare_duration_warning("a", text).or(bare_size_warning("a", text)), None);
         }

@@ -13,6 +13,7 @@ pub fn directory() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
         let text = path.to_string_lossy();
         let has_variable = text.split('/').any(|part| part.starts_with('$')) || text.contains("${");
+
         let mistake = if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
             "the quotes would be part of the name: remove them"
         } else if text.starts_with('~') {
@@ -22,6 +23,7 @@ pub fn directory() -> impl TypedValueParser<Value = PathBuf> {
         } else {
             return Ok(path);
         };
+
         if path.is_dir() { Ok(path) } else { Err(mistake) }
     })
 }
@@ -49,6 +51,7 @@ mod tests {
         ] {
             assert!(parse(text).expect_err(text).contains(part), "{text}");
         }
+
         for text in ["kv-data", "/srv/anna's data", "./~", "/data/kv~"] {
             assert_eq!(parse(text), Ok(text.into()));
         }
@@ -60,6 +63,7 @@ mod tests {
         let path = parent.path().join("$HOME");
         let text = path.to_str().expect("it is text");
         assert!(parse(text).is_err());
+
         std::fs::create_dir(&path).expect("it is created");
         assert_eq!(parse(text), Ok(path.clone()));
     }

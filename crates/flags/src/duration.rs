@@ -15,9 +15,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(millis) = text.strip_suffix("ms").unwrap_or(text).parse() {
         return Ok(Duration::from_millis(millis));
     }
+
     // Only a `Span` has days, and only a `SignedDuration` has the range of the milliseconds above.
     let with_days = |_| text.parse::<Span>()?.to_duration(SpanRelativeTo::days_are_24_hours());
     let parsed = text.parse::<SignedDuration>().or_else(with_days).and_then(Duration::try_from);
+
     match parsed {
         // Settings are stored in milliseconds, and 0 often means "no limit".
         Ok(parsed) if !parsed.subsec_nanos().is_multiple_of(1_000_000) => {
@@ -43,7 +45,8 @@ pub fn duration_text(duration: Duration) -> String {
 
 /// Formats seconds since 1970 as in `2027-01-31T08:00:00Z`.
 pub fn time_text(unix_seconds: u64) -> String {
-    let time = unix_seconds.try_into().ok().and_then(|it| Timestamp::from_second(it).ok());
+    let time =
+        unix_seconds.try_into().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     format!("{:.0}", time.unwrap_or(Timestamp::MAX))
 }
 
@@ -82,8 +85,8 @@ mod tests {
         for none in
             ["", "s", "soon", "-1s", "1s ago", "1.5", "1mo", "1y", "٣s"].iter().chain(&too_long)
         {
-            let said = duration(none).expect_err(none);
-            assert!(said.contains("such as 50ms, 5s"), "{none}: {said}");
+            let message = duration(none).expect_err(none);
+            assert!(message.contains("such as 50ms, 5s"), "{none}: {message}");
         }
         assert!(duration("500us").expect_err("it would be 0").contains("milliseconds"));
         assert!(duration("5124095576031h").expect_err("too long").contains("5124095576030h"));

@@ -26,6 +26,7 @@ pub enum Generated {
 }
 
 impl Generated {
+    /// Writes this kind of file for `program`.
     pub fn write(self, program: &mut Command, out: &mut impl Write) -> io::Result<()> {
         let shell = match self {
             Self::Man => return manual(program, out),
@@ -34,16 +35,20 @@ impl Generated {
             Self::CompleteFish => Shell::Fish,
             Self::CompleteZsh => Shell::Zsh,
         };
+
         // The generator panics if it cannot write, so it writes to memory.
         let mut script = Vec::new();
         let name = program.get_name().to_owned();
         clap_complete::generate(shell, program, &name, &mut script);
+
         if shell == Shell::Bash {
             // The generator spells a hyphen in the program's name in two ways, so its cases for
             // subcommands would never match.
-            let (wrong, right) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
+            let wrong = name.replace('-', "__subcmd__");
+            let right = name.replace('-', "__");
             script = String::from_utf8_lossy(&script).replace(&wrong, &right).into_bytes();
         }
+
         out.write_all(&script)
     }
 }
@@ -51,18 +56,21 @@ impl Generated {
 /// Writes one page for the whole program. `Man` alone would refer to a page for each subcommand.
 fn manual(program: &mut Command, out: &mut impl Write) -> io::Result<()> {
     program.build();
+
     let page = Man::new(program.clone());
     page.render_title(out)?;
     page.render_name_section(out)?;
     page.render_synopsis_section(out)?;
     page.render_description_section(out)?;
     page.render_options_section(out)?;
+
     if program.has_subcommands() {
         let mut commands = Roff::new();
         commands.control("SH", ["COMMANDS"]);
         describe(program, program.get_name(), &mut commands);
         commands.to_writer(out)?;
     }
+
     page.render_extra_section(out)?;
     page.render_version_section(out)
 }
@@ -76,12 +84,16 @@ fn describe(parent: &Command, path: &str, page: &mut Roff) {
             describe(command, &path, page);
             continue;
         }
+
+        // Global options are listed once, in a section of their own.
+        let mut without_globals =
+            command.clone().mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
+        let help = without_globals.render_long_help().to_string();
+
+        // In roff, `SS` starts a subsection, and lines between `nf` and `fi` are not reflowed.
         page.control("SS", [path.as_str()]);
         page.control("nf", []);
-        // Options of every command are in a section of their own.
-        let own =
-            command.clone().mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
-        for line in own.clone().render_long_help().to_string().lines() {
+        for line in help.lines() {
             page.text([if line.ends_with(':') { bold(line) } else { roman(line) }]);
         }
         page.control("fi", []);
@@ -99,6 +111,7 @@ mod tests {
         let dig = Command::new("dig").about("Dig a hole").arg(depth);
         let verbose = Arg::new("loud").long("loud").global(true).help("Sing meanwhile");
         let mut program = Command::new("mole").version("1.0").arg(verbose).subcommand(dig);
+
         let mut out = Vec::new();
         kind.write(&mut program, &mut out).expect("memory takes everything");
         String::from_utf8(out).expect("it is text")

@@ -23,8 +23,8 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
         let is_builtin = ["help", "version"].contains(&arg.get_id().as_str());
         !arg.is_hide_set() && !is_builtin && (is_program || !arg.is_global_set())
     };
-    for (place, arg) in command.get_arguments().filter(is_listed).enumerate() {
-        if place == 0 {
+    for (index, arg) in command.get_arguments().filter(is_listed).enumerate() {
+        if index == 0 {
             writeln!(out, "\n| argument | meaning |\n| --- | --- |")?;
         }
         let row = [spelling(arg), meaning(arg)].map(|cell| cell.replace('|', "\\|"));
@@ -36,9 +36,13 @@ fn describe(command: &Command, path: &str, out: &mut impl Write) -> io::Result<(
         write_verbatim(text, out)?;
     }
 
-    let is_shown = |it: &&Command| !it.is_hide_set() && it.get_name() != "help";
-    let mut commands = command.get_subcommands().filter(is_shown);
-    commands.try_for_each(|it| describe(it, &format!("{path} {}", it.get_name()), out))
+    for subcommand in command.get_subcommands() {
+        let name = subcommand.get_name();
+        if !subcommand.is_hide_set() && name != "help" {
+            describe(subcommand, &format!("{path} {name}"), out)?;
+        }
+    }
+    Ok(())
 }
 
 fn write_verbatim(text: &StyledStr, out: &mut impl Write) -> io::Result<()> {
@@ -58,7 +62,8 @@ fn meaning(arg: &Arg) -> String {
 
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
-        let choices: Vec<_> = values.iter().filter(|it| !it.is_hide_set()).map(choice).collect();
+        let choices: Vec<_> =
+            values.iter().filter(|value| !value.is_hide_set()).map(choice).collect();
         if !choices.is_empty() && !arg.is_hide_possible_values_set() {
             parts.push(format!("[one of: {}]", choices.join(", ")));
         }
@@ -83,7 +88,7 @@ fn choice(value: &PossibleValue) -> String {
     }
 }
 
-/// Otherwise a placeholder would be taken for HTML, and a wildcard for emphasis.
+/// Escapes placeholders, which Markdown would take for HTML, and wildcards, which mean emphasis.
 fn escape(text: &StyledStr) -> String {
     text.to_string().replace('<', "\\<").replace('*', "\\*")
 }

@@ -8,6 +8,7 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
+/// The units in which sizes are printed, each with its power of two.
 const UNITS: [(&str, u32); 3] = [("KiB", 10), ("MiB", 20), ("GiB", 30)];
 
 impl FromStr for Size {
@@ -25,11 +26,12 @@ impl FromStr for Size {
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fits = |(_, bits): &&(&str, u32)| self.0 > 0 && self.0.is_multiple_of(1 << bits);
-        match UNITS.iter().rev().find(fits) {
-            Some((name, bits)) => write!(f, "{}{name}", self.0 >> bits),
-            None => write!(f, "{}", self.0),
+        for (name, bits) in UNITS.into_iter().rev() {
+            if self.0 > 0 && self.0.is_multiple_of(1 << bits) {
+                return write!(f, "{}{name}", self.0 >> bits);
+            }
         }
+        write!(f, "{}", self.0)
     }
 }
 
@@ -43,15 +45,17 @@ mod tests {
             assert_eq!(text.parse(), Ok(Size(bytes)));
             assert_eq!(Size(bytes).to_string(), text);
         }
+
         for (text, bytes) in
             [("1GB", 1_000_000_000), ("1Gi", 1 << 30), ("1.5 kib", 1536), ("2k", 2000)]
         {
             assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
         }
+
         for wrong in ["", "KiB", "1.5", "9XB", "-1", "-1KiB", "99999999999GiB"] {
-            let said = wrong.parse::<Size>().expect_err(wrong);
+            let message = wrong.parse::<Size>().expect_err(wrong);
             assert_eq!(
-                said, "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB",
+                message, "expected a number of bytes, or a size such as 64KiB, 32MiB or 1GiB",
                 "{wrong}"
             );
         }

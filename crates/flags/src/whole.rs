@@ -34,8 +34,8 @@ mod tests {
     fn whatever_else_there_is_gets_the_bounds() {
         let read = whole(1_u16..=9);
         for wrong in ["", "0", "10", "-1", "1.5", "1k", "9MiB", "65536", "99999999999999999999"] {
-            let said = read(wrong);
-            assert_eq!(said, Err("expected a whole number from 1 to 9".to_owned()), "{wrong}");
+            let message = read(wrong);
+            assert_eq!(message, Err("expected a whole number from 1 to 9".to_owned()), "{wrong}");
         }
     }
 }

@@ -12,6 +12,7 @@ use super::text::decode;
 /// The largest file that is read, in bytes.
 const MAX_BYTES: u64 = 1 << 20;
 
+/// One `NAME = VALUE` line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     /// The name as it is written in the file.
@@ -26,35 +27,46 @@ pub(super) struct Entry {
 ///
 /// # Errors
 ///
-/// A sentence with the file and the line.
+/// A message that names the file and the line.
 pub(super) fn read(path: &Path) -> Result<Vec<Entry>, String> {
-    let mut bytes = Vec::new();
-    let opened = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     let name = path.display();
-    opened.map_err(|error| format!("cannot read the configuration file {name}: {error}"))?;
+
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read the configuration file {name}: {error}"))?;
     if bytes.len() as u64 > MAX_BYTES {
         return Err(format!("{name} is larger than {MAX_BYTES} bytes: is this the right file?"));
     }
-    let text = decode(&bytes).map_err(|why| format!("{name}: {why}"))?;
-    parse(&text).map_err(|(line, why)| format!("{name}, line {line}: {why}"))
+
+    let text = decode(&bytes).map_err(|reason| format!("{name}: {reason}"))?;
+    parse(&text).map_err(|InvalidLine { line, reason }| format!("{name}, line {line}: {reason}"))
 }
 
-/// Parses the text of a file. An error has its line.
-fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
-    let line = |at: Range<usize>| 1 + text[..at.start].matches('\n').count();
-    let table = DeTable::parse(text).map_err(|error| {
-        let at = error.span().unwrap_or_default();
-        (
-            line(at),
-            format!("{}: use the form NAME = \"VALUE\"", error.message().replace('\n', ", ")),
-        )
+#[derive(Debug)]
+struct InvalidLine {
+    line: usize,
+    reason: String,
+}
+
+/// Returns the entries of a file in the order of their lines.
+fn parse(text: &str) -> Result<Vec<Entry>, InvalidLine> {
+    let line_of = |span: Range<usize>| 1 + text[..span.start].matches('\n').count();
+
+    let table = DeTable::parse(text).map_err(|error| InvalidLine {
+        line: line_of(error.span().unwrap_or_default()),
+        reason: format!("{}: use the form NAME = \"VALUE\"", error.message().replace('\n', ", ")),
     })?;
+
     let mut entries = Vec::new();
     for (key, value) in table.get_ref() {
-        let (key, line) = (key.get_ref().to_string(), line(key.span()));
-        let value = text_of(value.get_ref()).map_err(|why| (line, format!("{key}: {why}")))?;
+        let line = line_of(key.span());
+        let key = key.get_ref().to_string();
+        let value = text_of(value.get_ref())
+            .map_err(|reason| InvalidLine { line, reason: format!("{key}: {reason}") })?;
         entries.push(Entry { key, value, line });
     }
+
     entries.sort_by_key(|entry| entry.line);
     Ok(entries)
 }
@@ -87,8 +99,11 @@ mod tests {
         let text = "node-id = 2 # mine\r\nkeep-time = '5m'\r\n\r\nrejoin = true\r\n\
                     cluster = [\r\n  'a:1',\r\n  'b:1',\r\n]\r\n";
         let entries = parse(text).unwrap();
-        let entries: Vec<_> =
-            entries.iter().map(|it| (it.line, it.key.as_str(), it.value.as_str())).collect();
+
+        let entries: Vec<_> = entries
+            .iter()
+            .map(|entry| (entry.line, entry.key.as_str(), entry.value.as_str()))
+            .collect();
         let expected = [
             (1, "node-id", "2"),
             (2, "keep-time", "5m"),
@@ -108,7 +123,7 @@ mod tests {
             ("a = 1\nbind = 127.0.0.1:8080\n", 2),
             ("a = 1.5\n", 1),
         ] {
-            assert_eq!(parse(text).unwrap_err().0, line, "{text}");
+            assert_eq!(parse(text).unwrap_err().line, line, "{text}");
         }
     }
 }

@@ -5,10 +5,10 @@
 //! checked in one place, wherever it comes from.
 //!
 //! Rules:
-//! 1. A flag counts more than the variable `KV_...`, which counts more than the file of `--config`,
-//!    which counts more than the default.
-//! 2. A value that contradicts one from a place that counts more is passed over: `--endpoints`
-//!    replaces a `cluster` in the file.
+//! 1. A flag overrides the environment variable `KV_...`, which overrides the file of `--config`,
+//!    which overrides the default.
+//! 2. A value that conflicts with one of higher precedence is ignored: `--endpoints` replaces a
+//!    `cluster` in the file.
 //! 3. Only options of the whole program can be set like this. `delete --all` must be typed.
 //! 4. In names, case does not matter, nor does `_` for `-`.
 
@@ -17,7 +17,7 @@ mod text;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fmt::{self, Write};
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -53,9 +53,10 @@ pub struct ConfigurationFlags {
 }
 
 /// The names of [`ConfigurationFlags`] and of clap's own flags, which no file can set.
-const TYPED: [&str; 6] = ["config", "print-config", "check-config", "generate", "help", "version"];
+const COMMAND_LINE_ONLY: [&str; 6] =
+    ["config", "print-config", "check-config", "generate", "help", "version"];
 
-/// The beginning of all variables.
+/// The prefix of all environment variables that set options.
 const PREFIX: &str = "KV_";
 
 /// The place from which a value comes.
@@ -63,7 +64,9 @@ const PREFIX: &str = "KV_";
 pub enum Origin {
     /// The command line.
     Flag,
+    /// The environment variable with this name.
     Variable(String),
+    /// A configuration file.
     File {
         /// The path, as it was given.
         path: PathBuf,
@@ -87,7 +90,7 @@ impl fmt::Display for Origin {
 pub enum ConfigurationError {
     /// The flags are wrong, or ask for help. The error prints itself.
     Flags(clap::Error),
-    /// A variable or a file is wrong: a sentence with its name.
+    /// An environment variable or a file is invalid. The message names which one.
     Elsewhere(String),
 }
 
@@ -96,14 +99,14 @@ pub enum ConfigurationError {
 pub struct Configuration {
     program: Command,
     matches: ArgMatches,
-    /// By the names of the flags, without those that have their default.
+    /// The origin of each option that does not have its default, by the name of its flag.
     origins: BTreeMap<String, Origin>,
-    /// Variables that are probably misspelled, and values without a unit: a sentence for each.
+    /// Warnings about variables that are probably misspelled, and about values without a unit.
     pub warnings: Vec<String>,
 }
 
 /// A value that is not on the command line.
-struct Found {
+struct ExternalValue {
     name: String,
     value: OsString,
     origin: Origin,
@@ -113,80 +116,81 @@ impl Configuration {
     /// Finds the options of `program`, which must have [`ConfigurationFlags`]. `arguments` begins
     /// with the name of the program. `file_variable` is the variable that stands for `--config`.
     pub fn load(
-        program: Command,
+        mut program: Command,
         file_variable: &str,
         arguments: impl IntoIterator<Item = OsString>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigurationError> {
-        let mut program = program;
         program.build();
         let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-        // What was typed is parsed twice: here only to learn which flags are there. Help is printed
-        // at once, even if a file is wrong.
-        let typed = program.clone().ignore_errors(true).try_get_matches_from(&arguments);
-        let typed = typed.map_err(ConfigurationError::Flags)?;
-        let mut variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
-        variables.retain(|(name, _)| name.to_str().is_some_and(|name| name.starts_with(PREFIX)));
-        variables.sort();
 
-        let configured = variables.iter().find(|(name, _)| name == file_variable);
-        let configured = configured.map(|(_, path)| PathBuf::from(path));
-        let file = typed_file(&typed).or(configured.filter(|path| !path.as_os_str().is_empty()));
-
+        // The command line is parsed twice. This first pass only finds out which flags were typed.
+        // It also handles `--help`, which must work even if the file is invalid.
+        let typed = program
+            .clone()
+            .ignore_errors(true)
+            .try_get_matches_from(&arguments)
+            .map_err(ConfigurationError::Flags)?;
         let options = settable(&program, typed.subcommand_name());
         let mut origins: BTreeMap<String, Origin> = options
             .iter()
             .filter(|option| is_typed(&typed, option))
-            .map(|option| (name(option).to_owned(), Origin::Flag))
+            .map(|option| (flag_name(option).to_owned(), Origin::Flag))
             .collect();
-        let (from_variables, warnings) = in_variables(&program, variables, file_variable);
-        let from_file = file.map_or_else(|| Ok(Vec::new()), |path| in_file(&program, &path));
-        let from_file = from_file.map_err(ConfigurationError::Elsewhere)?;
 
+        // Read the environment and the file.
+        let mut variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
+        variables.retain(|(name, _)| name.to_str().is_some_and(|name| name.starts_with(PREFIX)));
+        variables.sort();
+        let file = typed_file(&typed).or_else(|| path_in_variable(&variables, file_variable));
+        let (from_variables, warnings) = read_variables(&program, variables, file_variable);
+        let from_file = match file {
+            Some(path) => read_file(&program, &path).map_err(ConfigurationError::Elsewhere)?,
+            None => Vec::new(),
+        };
+
+        // Turn their values into arguments, in the order of precedence.
         let mut added = Vec::new();
         for layer in [from_variables, from_file] {
-            let known = origins.clone();
-            for Found { name, value, origin } in layer {
-                let Some(option) = options.iter().find(|it| self::name(it) == name) else {
+            let overriding = origins.clone();
+            for ExternalValue { name, value, origin } in layer {
+                let Some(option) = options.iter().find(|option| flag_name(option) == name) else {
                     continue;
                 };
-                let value = checked(&program, option, value, &origin);
-                let value = value.map_err(ConfigurationError::Elsewhere)?;
-                if known.keys().any(|other| excludes(&program, option, other)) {
+
+                // An invalid value is an error even if it is overridden.
+                let argument = to_argument(&program, option, value, &origin)
+                    .map_err(ConfigurationError::Elsewhere)?;
+                if overriding.keys().any(|other| excludes(&program, option, other)) {
                     continue;
                 }
-                if let Some(argument) = value {
-                    added.push(argument);
-                }
+
+                added.extend(argument);
                 origins.insert(name, origin);
             }
         }
-        let at = place_for_more(&arguments, &options, typed.subcommand_name());
+
+        // The second pass parses all options together.
+        let at = insertion_index(&arguments, &options, typed.subcommand_name());
         arguments.splice(at..at, added);
-        match program.clone().try_get_matches_from(arguments) {
-            Ok(matches) => {
-                let mut found = Self { program, matches, origins, warnings };
-                found.warnings.extend(found.bare_numbers());
-                Ok(found)
-            }
-            Err(error) => {
-                // Flags that contradict each other may not have been typed.
-                let said = one_line(&error);
-                let explained = explain(&said, &origins);
-                Err(if explained == said {
-                    ConfigurationError::Flags(error)
-                } else {
-                    ConfigurationError::Elsewhere(explained)
-                })
-            }
+        let matches = program
+            .clone()
+            .try_get_matches_from(arguments)
+            .map_err(|error| attribute_error(error, &origins))?;
+
+        let mut configuration = Self { program, matches, origins, warnings };
+        for option in settable(&configuration.program, None) {
+            let warning = configuration.bare_number_warning(&option);
+            configuration.warnings.extend(warning);
         }
+        Ok(configuration)
     }
 
     /// Returns the options as the type from which `program` was derived.
     ///
     /// # Errors
     ///
-    /// If it was derived from another one.
+    /// If `program` was derived from a type other than `T`.
     pub fn options<T: FromArgMatches>(&self) -> Result<T, ConfigurationError> {
         T::from_arg_matches(&self.matches).map_err(ConfigurationError::Flags)
     }
@@ -212,23 +216,22 @@ impl Configuration {
     pub fn changes(&self, later: &Self) -> Vec<String> {
         let options = settable(&self.program, None);
         let differs = |option: &&Arg| self.values(option) != later.values(option);
-        options.iter().filter(differs).map(|option| name(option).to_owned()).collect()
+        options.iter().filter(differs).map(|option| flag_name(option).to_owned()).collect()
     }
 
-    /// Returns a warning for each duration or size that was given without a unit.
-    fn bare_numbers(&self) -> Vec<String> {
-        let warning = |option: &Arg| {
-            self.origin(name(option))?;
-            let (flag, text) =
-                (format!("--{}", name(option)), self.values(option).first()?.to_str()?);
-            let warning = match option.get_value_names()?.first()?.as_str() {
-                "TIME" | "DURATION" => bare_duration_warning(&flag, text),
-                "SIZE" => bare_size_warning(&flag, text),
-                _ => None,
-            };
-            Some(self.explain(&warning?))
+    /// Returns a warning if `option` is a duration or size that was given without a unit.
+    fn bare_number_warning(&self, option: &Arg) -> Option<String> {
+        // A default value has no origin, and gets no warning.
+        self.origin(flag_name(option))?;
+
+        let flag = format!("--{}", flag_name(option));
+        let text = self.values(option).first()?.to_str()?;
+        let warning = match option.get_value_names()?.first()?.as_str() {
+            "TIME" | "DURATION" => bare_duration_warning(&flag, text)?,
+            "SIZE" => bare_size_warning(&flag, text)?,
+            _ => return None,
         };
-        settable(&self.program, None).iter().filter_map(warning).collect()
+        Some(self.explain(&warning))
     }
 
     fn values(&self, option: &Arg) -> Vec<&OsStr> {
@@ -240,23 +243,24 @@ impl Configuration {
 impl fmt::Display for Configuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for option in settable(&self.program, None) {
-            let (name, values) = (name(&option), self.values(&option));
+            let name = flag_name(&option);
+            let values = self.values(&option);
             let origin = self.origin(name);
             if option.is_hide_set() && origin.is_none() {
                 continue;
             }
-            let mut line = if origin.is_none() { "# ".to_owned() } else { String::new() };
-            match &*values {
-                [] => write!(line, "{name} =")?,
+
+            let comment = if origin.is_none() { "# " } else { "" };
+            let line = if values.is_empty() {
+                format!("{comment}{name} =")
+            } else if is_secret(&option, &values) {
                 // This output ends up in bug reports.
-                values if is_secret(&option, values) => {
-                    line = format!("# {name} = <secret>");
-                }
-                values => {
-                    let values: Vec<_> = values.iter().map(|it| it.to_string_lossy()).collect();
-                    write!(line, "{name} = {}", toml_value(&option, &values.join(",")))?;
-                }
-            }
+                format!("# {name} = <secret>")
+            } else {
+                let texts: Vec<_> = values.iter().map(|value| value.to_string_lossy()).collect();
+                format!("{comment}{name} = {}", toml_value(&option, &texts.join(",")))
+            };
+
             let origin = match origin {
                 Some(Origin::Flag) => format!("--{name}"),
                 Some(origin) => origin.to_string(),
@@ -271,27 +275,43 @@ impl fmt::Display for Configuration {
 
 /// Returns where further arguments can be inserted. Options of the whole program stand before a
 /// subcommand, and those that only the subcommand shares stand after it.
-fn place_for_more(arguments: &[OsString], options: &[Arg], subcommand: Option<&str>) -> usize {
-    let is_of_all = options.iter().any(Arg::is_global_set);
-    let word = subcommand.filter(|_| !is_of_all);
+fn insertion_index(arguments: &[OsString], options: &[Arg], subcommand: Option<&str>) -> usize {
+    let has_global_options = options.iter().any(Arg::is_global_set);
+    let word = subcommand.filter(|_| !has_global_options);
     let at = word.and_then(|word| arguments.iter().position(|argument| argument == word));
     at.map_or(1, |at| at + 1).min(arguments.len())
 }
 
+/// Blames a variable or the file for a parser error that names a flag which the user did not type.
+fn attribute_error(error: clap::Error, origins: &BTreeMap<String, Origin>) -> ConfigurationError {
+    let message = one_line(&error);
+    let explained = explain(&message, origins);
+
+    if explained == message {
+        ConfigurationError::Flags(error)
+    } else {
+        ConfigurationError::Elsewhere(explained)
+    }
+}
+
 /// Adds the origins of flags that an error names, unless they were typed.
 fn explain(error: &str, origins: &BTreeMap<String, Origin>) -> String {
-    let is_named = |name: &str| {
-        let flag = format!("--{name}");
-        error.match_indices(&flag).any(|(at, _)| {
-            let next = error[at + flag.len()..].chars().next();
-            next.is_none_or(|next| next != '-' && !next.is_alphanumeric())
-        })
-    };
-    let elsewhere =
-        origins.iter().filter(|(name, origin)| **origin != Origin::Flag && is_named(name));
-    let places: Vec<String> =
-        elsewhere.map(|(name, origin)| format!("--{name} is from {origin}")).collect();
-    if places.is_empty() { error.to_owned() } else { format!("{error} ({})", places.join("; ")) }
+    let notes: Vec<String> = origins
+        .iter()
+        .filter(|(name, origin)| **origin != Origin::Flag && mentions_flag(error, name))
+        .map(|(name, origin)| format!("--{name} is from {origin}"))
+        .collect();
+
+    if notes.is_empty() { error.to_owned() } else { format!("{error} ({})", notes.join("; ")) }
+}
+
+/// Returns true if `text` contains `--name`, other than as the prefix of a longer flag.
+fn mentions_flag(text: &str, name: &str) -> bool {
+    let flag = format!("--{name}");
+    text.match_indices(&flag).any(|(at, _)| {
+        let next = text[at + flag.len()..].chars().next();
+        next.is_none_or(|next| next != '-' && !next.is_alphanumeric())
+    })
 }
 
 /// Returns the first paragraph of an error, without the usage.
@@ -299,8 +319,8 @@ fn one_line(error: &clap::Error) -> String {
     let text = error.to_string();
     let first = text.split("\n\n").next().unwrap_or_default();
     let words: Vec<&str> = first.split_whitespace().collect();
-    let sentence = words.join(" ");
-    sentence.strip_prefix("error: ").unwrap_or(&sentence).to_owned()
+    let line = words.join(" ");
+    line.strip_prefix("error: ").unwrap_or(&line).to_owned()
 }
 
 /// Writes a value as TOML has it: bare if it is a number or a boolean.
@@ -312,26 +332,28 @@ fn toml_value(option: &Arg, value: &str) -> String {
     toml::Value::String(value.to_owned()).to_string()
 }
 
-/// Returns the options that files and variables can set: those of the program; or those which the
-/// subcommand has as well.
+/// Returns the options that files and variables can set. With a subcommand, these are only the
+/// options that the subcommand shares with the program.
 fn settable(program: &Command, subcommand: Option<&str>) -> Vec<Arg> {
-    let is_settable = |option: &&Arg| option.get_long().is_some_and(|name| !TYPED.contains(&name));
+    let is_settable =
+        |option: &&Arg| option.get_long().is_some_and(|name| !COMMAND_LINE_ONLY.contains(&name));
     let options: Vec<Arg> = program.get_arguments().filter(is_settable).cloned().collect();
     let Some(subcommand) = subcommand.and_then(|name| program.find_subcommand(name)) else {
         return options;
     };
-    let has = |option: &&Arg| options.iter().any(|it| it.get_long() == option.get_long());
-    subcommand.get_arguments().filter(is_settable).filter(has).cloned().collect()
+
+    let is_shared = |option: &&Arg| options.iter().any(|own| own.get_long() == option.get_long());
+    subcommand.get_arguments().filter(is_settable).filter(is_shared).cloned().collect()
 }
 
 /// Returns true for a token, and for a user that is written as `NAME:PASSWORD`.
 fn is_secret(option: &Arg, values: &[&OsStr]) -> bool {
     let has_password = values.iter().any(|value| value.as_encoded_bytes().contains(&b':'));
-    option.get_value_names().is_some_and(|names| names == ["TOKEN"])
-        || name(option) == "user" && has_password
+    let is_token = option.get_value_names().is_some_and(|names| names == ["TOKEN"]);
+    is_token || (flag_name(option) == "user" && has_password)
 }
 
-fn name(option: &Arg) -> &str {
+fn flag_name(option: &Arg) -> &str {
     option.get_long().unwrap_or_default()
 }
 
@@ -345,6 +367,13 @@ fn typed_file(matches: &ArgMatches) -> Option<PathBuf> {
     inner.or_else(|| matches.try_get_one::<PathBuf>("config").ok().flatten().cloned())
 }
 
+/// Returns the path in the variable `name`. An empty variable counts as unset.
+fn path_in_variable(variables: &[(OsString, OsString)], name: &str) -> Option<PathBuf> {
+    let (_, path) = variables.iter().find(|(variable, _)| variable == name)?;
+    (!path.is_empty()).then(|| PathBuf::from(path))
+}
+
+/// Returns true if `option` is on the command line, before or after a subcommand.
 fn is_typed(matches: &ArgMatches, option: &Arg) -> bool {
     let id = option.get_id().as_str();
     let is_here = matches.try_contains_id(id).is_ok()
@@ -355,90 +384,109 @@ fn is_typed(matches: &ArgMatches, option: &Arg) -> bool {
 /// Returns true if `option` is `other`, or cannot be used together with it.
 fn excludes(program: &Command, option: &Arg, other: &str) -> bool {
     let conflicts = |option: &Arg, other: &str| {
-        program.get_arg_conflicts_with(option).iter().any(|it| name(it) == other)
+        program.get_arg_conflicts_with(option).iter().any(|arg| flag_name(arg) == other)
     };
-    let Some(known) = program.get_arguments().find(|it| name(it) == other) else { return false };
-    name(option) == other || conflicts(option, other) || conflicts(known, name(option))
+
+    let Some(known) = program.get_arguments().find(|arg| flag_name(arg) == other) else {
+        return false;
+    };
+    flag_name(option) == other || conflicts(option, other) || conflicts(known, flag_name(option))
 }
 
 /// Returns the name of an option as its flag has it.
-fn normal(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.trim_start_matches('-').to_ascii_lowercase().replace('_', "-")
 }
 
 /// Returns the options in variables, and warnings about misspelled names. Other programs may have
 /// variables with the same beginning, so an unknown name is no error.
-fn in_variables(
+fn read_variables(
     program: &Command,
     variables: Vec<(OsString, OsString)>,
     file_variable: &str,
-) -> (Vec<Found>, Vec<String>) {
-    let (mut found, mut warnings) = (Vec::new(), Vec::new());
+) -> (Vec<ExternalValue>, Vec<String>) {
+    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     let options = settable(program, None);
+
     for (variable, value) in variables {
         let Some(variable) = variable.to_str().filter(|name| *name != file_variable) else {
             continue;
         };
-        let name = normal(&variable[PREFIX.len()..]);
-        if options.iter().any(|option| self::name(option) == name) {
+
+        let name = normalize(&variable[PREFIX.len()..]);
+        if options.iter().any(|option| flag_name(option) == name) {
             // `${KV_CLUSTER:-}` sets an empty variable.
-            let value = value.to_str().map_or_else(|| value.clone(), |it| it.trim().into());
+            let value = value.to_str().map_or_else(|| value.clone(), |text| text.trim().into());
             if !value.is_empty() {
-                found.push(Found { name, value, origin: Origin::Variable(variable.to_owned()) });
+                found.push(ExternalValue {
+                    name,
+                    value,
+                    origin: Origin::Variable(variable.to_owned()),
+                });
             }
             continue;
         }
-        let typos = if name.len() < 6 { 1 } else { 2 };
-        let is_meant = |option: &&Arg| damerau_levenshtein(self::name(option), &name) <= typos;
+
+        let max_typos = if name.len() < 6 { 1 } else { 2 };
+        let is_meant = |option: &&Arg| damerau_levenshtein(flag_name(option), &name) <= max_typos;
         if let Some(meant) = options.iter().find(is_meant) {
-            let meant = self::name(meant).to_ascii_uppercase().replace('-', "_");
+            let meant = flag_name(meant).to_ascii_uppercase().replace('-', "_");
             warnings.push(format!(
                 "ignoring unknown environment variable {variable}: did you mean {PREFIX}{meant}?"
             ));
         }
     }
+
     (found, warnings)
 }
 
-fn in_file(program: &Command, path: &Path) -> Result<Vec<Found>, String> {
+fn read_file(program: &Command, path: &Path) -> Result<Vec<ExternalValue>, String> {
     let options = settable(program, None);
-    let mut found: Vec<Found> = Vec::new();
+    let mut found: Vec<ExternalValue> = Vec::new();
+
     for file::Entry { key, value, line } in file::read(path)? {
-        let (name, origin) = (normal(&key), Origin::File { path: path.to_owned(), line });
+        let name = normalize(&key);
+        let origin = Origin::File { path: path.to_owned(), line };
+
         if found.iter().any(|other| other.name == name) {
             return Err(format!("{origin}: {name} is set twice: remove one of the lines"));
         }
-        if !options.iter().any(|option| self::name(option) == name) {
+        if !options.iter().any(|option| flag_name(option) == name) {
             return Err(format!("{origin}: unknown option {key:?}: {}", advice(&options, &name)));
         }
-        found.push(Found { name, value: value.into(), origin });
+
+        found.push(ExternalValue { name, value: value.into(), origin });
     }
     Ok(found)
 }
 
 /// Says which option an unknown name may mean.
 fn advice(options: &[Arg], unknown: &str) -> String {
-    let likeness = |option: &Arg| {
-        let contains = name(option).contains(unknown) && unknown.len() > 2;
-        jaro_winkler(name(option), unknown) + f64::from(u8::from(contains))
+    let similarity = |option: &Arg| {
+        let contains = flag_name(option).contains(unknown) && unknown.len() > 2;
+        jaro_winkler(flag_name(option), unknown) + f64::from(u8::from(contains))
     };
-    let best = options.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
-    match best.filter(|option| likeness(option) > 0.8) {
-        Some(option) => format!("did you mean {}?", name(option)),
-        None if TYPED.contains(&unknown) => "it is only valid on the command line".to_owned(),
+
+    let best = options.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    match best.filter(|option| similarity(option) > 0.8) {
+        Some(option) => format!("did you mean {}?", flag_name(option)),
+        None if COMMAND_LINE_ONLY.contains(&unknown) => {
+            "it is only valid on the command line".to_owned()
+        }
         None => "see --help for a list".to_owned(),
     }
 }
 
 /// Returns the argument that has the same effect as a value from elsewhere; `None` for a switch
 /// that is off.
-fn checked(
+fn to_argument(
     program: &Command,
     option: &Arg,
     mut value: OsString,
     origin: &Origin,
 ) -> Result<Option<OsString>, String> {
-    let name = name(option);
+    let name = flag_name(option);
     if !takes_value(option) {
         return match value.to_string_lossy().to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(Some(format!("--{name}").into())),
@@ -446,11 +494,13 @@ fn checked(
             other => Err(format!("{origin}: {name} is {other:?}: expected true or false")),
         };
     }
+
     // People write the names of values in any case.
     let names = option.get_possible_values();
-    if let Some(known) = names.iter().find(|it| value.eq_ignore_ascii_case(it.get_name())) {
+    if let Some(known) = names.iter().find(|known| value.eq_ignore_ascii_case(known.get_name())) {
         value = known.get_name().into();
     }
+
     let mut argument = OsString::from(format!("--{name}="));
     argument.push(value);
     let parsed = program.clone().try_get_matches_from([OsString::new(), argument.clone()]);
@@ -517,15 +567,18 @@ mod tests {
         variables: &[(&str, &str)],
         file: impl AsRef<[u8]>,
     ) -> Result<Configuration, String> {
-        let (temporary, file) = (tempfile::NamedTempFile::new().unwrap(), file.as_ref());
+        let file = file.as_ref();
+        let temporary = tempfile::NamedTempFile::new().unwrap();
         let path = temporary.path();
         fs::write(path, file).unwrap();
+
         let words = std::iter::once("program").chain(flags.split_whitespace());
         let mut variables: Vec<(OsString, OsString)> =
             variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
         if !file.is_empty() {
             variables.push(("KV_CONFIG".into(), path.into()));
         }
+
         let words = words.map(OsString::from);
         Configuration::load(Options::command(), "KV_CONFIG", words, variables).map_err(|error| {
             match error {
@@ -543,11 +596,14 @@ mod tests {
     fn a_flag_counts_more_than_a_variable_a_file_and_the_default() {
         let variables = [("KV_NODE_ID", "3"), ("KV_BIND", "variable"), ("KV_MODE", "")];
         let file = "node_id = 4\nbind = 'file'\nCluster = ['a:1', 'b:1']\nverbose = true\n";
+
         let loaded = load("--node-id 2", &variables, file).unwrap();
+
         let found = options(&loaded);
         assert_eq!((found.node_id, found.bind.as_deref()), (2, Some("variable")));
         assert_eq!((found.cluster.as_deref(), &*found.mode), (Some("a:1,b:1"), "fast"));
         assert!(found.verbose);
+
         assert_eq!(loaded.origin("node-id"), Some(&Origin::Flag));
         assert_eq!(loaded.origin("bind"), Some(&Origin::Variable("KV_BIND".into())));
         assert!(matches!(loaded.origin("cluster"), Some(Origin::File { line: 3, .. })));
@@ -558,10 +614,13 @@ mod tests {
     fn what_contradicts_a_value_that_counts_more_is_passed_over() {
         let found = load("--endpoints a:1", &[("KV_CLUSTER", "b:1")], "").unwrap();
         assert_eq!(options(&found).cluster, None);
+
         let found = load("", &[("KV_CLUSTER", "b:1")], "endpoints = 'a:1'").unwrap();
         assert_eq!(options(&found).endpoints, None);
-        let said = load("", &[], "endpoints = 'a:1'\ncluster = 'b:1'").unwrap_err();
-        assert!(said.contains("--cluster") && said.contains("--endpoints"), "{said}");
+
+        let message = load("", &[], "endpoints = 'a:1'\ncluster = 'b:1'").unwrap_err();
+        assert!(message.contains("--cluster") && message.contains("--endpoints"), "{message}");
+
         // A flag may need another one that is elsewhere.
         assert!(load("--advertise a:1", &[], "bind = 'b:1'").is_ok());
         assert!(load("--advertise a:1", &[], "").is_err());
@@ -569,26 +628,39 @@ mod tests {
 
     #[test]
     fn a_wrong_value_is_named_with_its_place() {
-        let said = load("", &[], "\nnode-id = 10\n").unwrap_err();
-        assert!(said.contains("line 2: ") && said.contains("from 1 to 9"), "{said}");
-        let said = load("", &[("KV_NODE_ID", "moon")], "").unwrap_err();
-        assert!(said.starts_with("KV_NODE_ID: ") && said.contains("from 1 to 9"), "{said}");
-        let said = load("", &[], "verbose = 'perhaps'").unwrap_err();
-        assert!(said.contains("line 1: ") && said.contains("true or false"), "{said}");
+        let message = load("", &[], "\nnode-id = 10\n").unwrap_err();
+        assert!(message.contains("line 2: ") && message.contains("from 1 to 9"), "{message}");
+
+        let message = load("", &[("KV_NODE_ID", "moon")], "").unwrap_err();
+        assert!(
+            message.starts_with("KV_NODE_ID: ") && message.contains("from 1 to 9"),
+            "{message}"
+        );
+
+        let message = load("", &[], "verbose = 'perhaps'").unwrap_err();
+        assert!(message.contains("line 1: ") && message.contains("true or false"), "{message}");
+
         assert_eq!(options(&load("", &[], "mode = 'SLOW'").unwrap()).mode, "slow");
-        let said = load("", &[], "node-id = 1\nnode_id = 2").unwrap_err();
-        assert!(said.contains("line 2: node-id is set twice"), "{said}");
+
+        let message = load("", &[], "node-id = 1\nnode_id = 2").unwrap_err();
+        assert!(message.contains("line 2: node-id is set twice"), "{message}");
+
         let loaded = load("", &[("KV_BIND", "x")], "node-id = 2").unwrap();
-        let said = loaded.explain("--bind is x, and --node-id-2 is unknown");
-        assert!(said.ends_with("(--bind is from KV_BIND)"), "{said}");
+        let message = loaded.explain("--bind is x, and --node-id-2 is unknown");
+        assert!(message.ends_with("(--bind is from KV_BIND)"), "{message}");
     }
 
     #[test]
     fn an_unknown_name_is_refused_in_a_file_with_the_nearest_one() {
-        let said = load("", &[], "nodeid = 2").unwrap_err();
-        assert!(said.contains("line 1: ") && said.contains("did you mean node-id?"), "{said}");
-        let said = load("", &[], "print-config = true").unwrap_err();
-        assert!(said.contains("unknown option"), "{said}");
+        let message = load("", &[], "nodeid = 2").unwrap_err();
+        assert!(
+            message.contains("line 1: ") && message.contains("did you mean node-id?"),
+            "{message}"
+        );
+
+        let message = load("", &[], "print-config = true").unwrap_err();
+        assert!(message.contains("unknown option"), "{message}");
+
         // Kubernetes sets such variables for a service called kv.
         let loaded = load("", &[("KV_PORT", "tcp://10.0.0.1:80"), ("KV_NODEID", "2")], "").unwrap();
         let warnings =
@@ -611,6 +683,7 @@ mod tests {
         let variables = [("KV_CLUSTER", "1=a:1,2=b:1"), ("KV_BIND", r#"C:\"x""#)];
         let printed = load("--node-id 2 -v", &variables, "").unwrap().to_string();
         assert!(printed.contains("# mode = \"fast\""), "{printed}");
+
         let again = load("", &[], &printed).unwrap();
         let found = options(&again);
         assert_eq!((found.node_id, found.verbose, found.endpoints), (2, true, None));
