@@ -43,8 +43,10 @@ impl Authority {
     ///
     /// If the system has no random numbers.
     pub fn create(name: &str, validity: Range<u64>) -> Result<Self, Error> {
-        let (mut params, key) = (authority_params(name), KeyPair::generate().map_err(failed)?);
+        let key = KeyPair::generate().map_err(failed)?;
+        let mut params = authority_params(name);
         set_validity(&mut params, &validity);
+
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
@@ -56,10 +58,12 @@ impl Authority {
     /// If the certificate or the key is damaged.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, Error> {
         let damaged = || Error("the certificate or the key of an authority is damaged".into());
+
         let bytes =
             CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged())?;
-        let name = Certificate::parse(&bytes).and_then(|it| it.subject.common_name());
+        let name = Certificate::parse(&bytes).and_then(|ca| ca.subject.common_name());
         let key = KeyPair::from_pem(key).map_err(|_| damaged())?;
+
         let issuer = Issuer::new(authority_params(&name.ok_or_else(damaged)?), key);
         Ok(Self { certificate: certificate.into(), issuer })
     }
@@ -85,24 +89,27 @@ impl Authority {
         if let Some(unit) = subject.unit {
             params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         }
-        let server = (!subject.hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth);
-        let client = subject.is_client.then_some(ExtendedKeyUsagePurpose::ClientAuth);
-        params.extended_key_usages = server.into_iter().chain(client).collect();
+
+        if !subject.hosts.is_empty() {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        if subject.is_client {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+
         // Python's strict verification insists on both extensions.
-        (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+
         set_validity(&mut params, &validity);
-        let mut random = [0; 8];
-        aws_lc_rs::default_provider()
-            .secure_random
-            .fill(&mut random)
-            .map_err(|_| failed(NO_RANDOM))?;
-        // Positive and without leading zeros, so that every tool prints the same 16 digits.
-        let serial = u64::from_be_bytes(random) >> 2 | 1 << 62;
+        let serial = random_serial()?;
         params.serial_number = Some(serial.into());
+
         let key = KeyPair::generate().map_err(failed)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?.pem();
-        Ok((serial, [&*certificate, &self.certificate, &key.serialize_pem()].concat()))
+        let bundle = [&*certificate, &self.certificate, &key.serialize_pem()].concat();
+        Ok((serial, bundle))
     }
 
     /// Returns a revocation list with these serial numbers, in PEM.
@@ -119,6 +126,7 @@ impl Authority {
             reason_code: None,
             invalidity_date: None,
         };
+
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2000, 1, 1),
             next_update: date_time_ymd(4000, 1, 1),
@@ -127,7 +135,8 @@ impl Authority {
             revoked_certs: serials.into_iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        list.signed_by(&self.issuer).and_then(|it| it.pem()).map_err(failed)
+
+        list.signed_by(&self.issuer).and_then(|signed| signed.pem()).map_err(failed)
     }
 }
 
@@ -137,7 +146,16 @@ impl fmt::Debug for Authority {
     }
 }
 
-const NO_RANDOM: &str = "the system has no random numbers";
+fn random_serial() -> Result<u64, Error> {
+    let mut random = [0; 8];
+    aws_lc_rs::default_provider()
+        .secure_random
+        .fill(&mut random)
+        .map_err(|_| failed("the system has no random numbers"))?;
+
+    // The number is positive and has no leading zeros, so every tool prints the same 16 digits.
+    Ok((u64::from_be_bytes(random) >> 2) | (1 << 62))
+}
 
 fn authority_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
@@ -156,7 +174,8 @@ fn named(common_name: &str) -> DistinguishedName {
 fn set_validity(params: &mut CertificateParams, validity: &Range<u64>) {
     // X.509 ends with the year 9999.
     let at = |seconds: u64| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.min(1 << 37));
-    (params.not_before, params.not_after) = (at(validity.start), at(validity.end));
+    params.not_before = at(validity.start);
+    params.not_after = at(validity.end);
 }
 
 fn failed(why: impl fmt::Display) -> Error {

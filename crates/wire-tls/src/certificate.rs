@@ -14,6 +14,13 @@ use crate::der::{
     BIT_STRING, BMP_STRING, BOOLEAN, Der, INTEGER, OCTET_STRING, OID, SEQUENCE, Signed, UTC_TIME,
 };
 
+// The tags of a certificate's optional fields, and of two kinds of subject alternative name.
+const VERSION_TAG: u8 = 0xa0;
+const EXTENSIONS_TAG: u8 = 0xa3;
+const DNS_NAME_TAG: u8 = 0x82;
+const IP_ADDRESS_TAG: u8 = 0x87;
+
+// Object identifiers, as DER encodes them.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const ORGANIZATION: &[u8] = &[0x55, 4, 10];
 const ORGANIZATIONAL_UNIT: &[u8] = &[0x55, 4, 11];
@@ -22,6 +29,8 @@ const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
 const ANY_USAGE: &[u8] = &[0x55, 29, 37, 0];
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 const SHA1_WITH_ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
@@ -40,16 +49,24 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    fn oid(self) -> [u8; 8] {
-        [0x2b, 6, 1, 5, 5, 7, 3, if self == Self::Server { 1 } else { 2 }]
+    /// Returns the extended key usage that allows this purpose.
+    fn oid(self) -> &'static [u8] {
+        match self {
+            Self::Server => SERVER_AUTH,
+            Self::Client => CLIENT_AUTH,
+        }
     }
 
-    /// Returns the name that OpenSSL has for it.
+    /// Returns OpenSSL's name for that extended key usage.
     pub(crate) fn usage(self) -> &'static str {
-        if self == Self::Server { "serverAuth" } else { "clientAuth" }
+        match self {
+            Self::Server => "serverAuth",
+            Self::Client => "clientAuth",
+        }
     }
 }
 
+/// A certificate that is parsed, but not verified.
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate<'a> {
     pub(crate) is_version_1: bool,
@@ -67,23 +84,35 @@ pub(crate) struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let signed = Signed::parse(bytes)?;
+        let signature_algorithm = Der(signed.algorithm).read(OID)?;
+
+        // The fields of `TBSCertificate`, in their order. Version 1 omits the version field.
         let mut fields = Der(signed.message).sequence()?;
-        let is_version_1 = fields.read(0xa0).is_none();
+        let is_version_1 = fields.read(VERSION_TAG).is_none();
         let serial = fields.read(INTEGER)?;
-        fields.sequence()?;
+        let _inner_algorithm = fields.sequence()?;
         let issuer = Name(fields.read(SEQUENCE)?);
         let mut validity = fields.sequence()?;
-        let extensions = |mut rest: Der<'a>| Der(rest.find(|(tag, _)| *tag == 0xa3)?.1).sequence();
+        let subject = Name(fields.read(SEQUENCE)?);
+        let public_key = fields.encoded_sequence()?;
+        let extensions = fields
+            .find(|(tag, _)| *tag == EXTENSIONS_TAG)
+            .and_then(|(_, contents)| Der(contents).sequence())
+            .unwrap_or(Der(&[]));
+
+        let not_before = Time::parse(validity.next()?)?;
+        let not_after = Time::parse(validity.next()?)?;
+
         Some(Self {
             is_version_1,
             serial,
             issuer,
-            not_before: Time::parse(validity.next()?)?,
-            not_after: Time::parse(validity.next()?)?,
-            subject: Name(fields.read(SEQUENCE)?),
-            public_key: fields.encoded_sequence()?,
-            signature_algorithm: Der(signed.algorithm).read(OID)?,
-            extensions: extensions(fields).unwrap_or(Der(&[])),
+            subject,
+            not_before,
+            not_after,
+            public_key,
+            signature_algorithm,
+            extensions,
         })
     }
 
@@ -97,18 +126,20 @@ impl<'a> Certificate<'a> {
         extensions.find_map(|(_, extension)| {
             let mut parts = Der(extension);
             parts.read(OID).filter(|found| *found == oid)?;
-            parts.read(BOOLEAN);
+            let _is_critical = parts.read(BOOLEAN);
             parts.read(OCTET_STRING).map(Der)
         })
     }
 
+    /// Returns true if the basic constraints say `CA:TRUE`.
     pub(crate) fn is_authority(&self) -> bool {
-        self.extension(BASIC_CONSTRAINTS).and_then(|mut it| it.read(BOOLEAN)) == Some(&[0xff])
+        self.extension(BASIC_CONSTRAINTS).and_then(|mut fields| fields.read(BOOLEAN))
+            == Some(&[0xff])
     }
 
-    /// Version 1 cannot mark an authority, so there only a root counts as one.
+    /// Version 1 cannot mark a CA, so a certificate of that version is a CA only if it is a root.
     pub(crate) fn may_issue(&self) -> bool {
-        self.is_authority() || self.is_version_1 && self.is_self_issued()
+        self.is_authority() || (self.is_version_1 && self.is_self_issued())
     }
 
     /// A certificate without a key usage may use its key for everything.
@@ -119,10 +150,11 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Returns the maximum number of authorities below this one, if a chain could reach it.
+    /// Returns the maximum number of CAs below this one. A limit that takes more than one byte is
+    /// treated as none, because no chain is that long.
     pub(crate) fn max_intermediates(&self) -> Option<usize> {
         let mut constraints = self.extension(BASIC_CONSTRAINTS)?;
-        constraints.read(BOOLEAN);
+        let _is_ca = constraints.read(BOOLEAN);
         let [count] = constraints.read(INTEGER)? else { return None };
         Some(usize::from(*count))
     }
@@ -149,11 +181,10 @@ impl<'a> Certificate<'a> {
 
     /// Returns true if this certificate's key has signed another one, or a revocation list.
     pub(crate) fn has_signed(&self, bytes: &[u8], provider: &CryptoProvider) -> bool {
+        let Some(signed) = Signed::parse(bytes) else { return false };
         let key = SubjectPublicKeyInfoDer::from(self.public_key);
-        let (Some(signed), Ok(key)) = (Signed::parse(bytes), RawPublicKeyEntity::try_from(&key))
-        else {
-            return false;
-        };
+        let Ok(key) = RawPublicKeyEntity::try_from(&key) else { return false };
+
         provider.signature_verification_algorithms.all.iter().any(|algorithm| {
             algorithm.signature_alg_id().as_ref() == signed.algorithm
                 && key.verify_signature(*algorithm, signed.message, signed.signature).is_ok()
@@ -163,9 +194,11 @@ impl<'a> Certificate<'a> {
     /// Returns the host names and IP addresses among the subject alternative names.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let host = |(tag, name): (u8, &[u8])| match (tag, name.len()) {
-            (0x82, _) => Some(name.escape_ascii().to_string()),
-            (0x87, 4) => Some(IpAddr::from(<[u8; 4]>::try_from(name).ok()?).to_string()),
-            (0x87, 16) => Some(IpAddr::from(<[u8; 16]>::try_from(name).ok()?).to_string()),
+            (DNS_NAME_TAG, _) => Some(name.escape_ascii().to_string()),
+            (IP_ADDRESS_TAG, 4) => Some(IpAddr::from(<[u8; 4]>::try_from(name).ok()?).to_string()),
+            (IP_ADDRESS_TAG, 16) => {
+                Some(IpAddr::from(<[u8; 16]>::try_from(name).ok()?).to_string())
+            }
             _ => None,
         };
         self.extension(SUBJECT_ALT_NAME).into_iter().flatten().filter_map(host).collect()
@@ -178,8 +211,16 @@ impl<'a> Certificate<'a> {
     /// Returns the size of the key if it is an RSA key, rounded up to whole bytes.
     pub(crate) fn rsa_bits(&self) -> Option<usize> {
         let mut key = Der(self.public_key).sequence()?;
-        key.sequence()?.read(OID).filter(|oid| *oid == RSA)?;
-        let modulus = Der(key.read(BIT_STRING)?.get(1..)?).sequence()?.read(INTEGER)?;
+        let algorithm = key.sequence()?.read(OID)?;
+        if algorithm != RSA {
+            return None;
+        }
+
+        // The first byte of a bit string counts the unused bits.
+        let rsa_key = key.read(BIT_STRING)?.get(1..)?;
+        let modulus = Der(rsa_key).sequence()?.read(INTEGER)?;
+
+        // A leading zero only keeps the integer positive.
         Some(8 * modulus.strip_prefix(&[0]).unwrap_or(modulus).len())
     }
 }
@@ -198,12 +239,14 @@ impl Name<'_> {
         self.last(ORGANIZATIONAL_UNIT)
     }
 
+    /// Returns the text of the last attribute of this type, unless it is empty or invalid.
     fn last(self, oid: &[u8]) -> Option<String> {
         let attributes = Der(self.0).flat_map(|(_, set)| Der(set));
         let values = attributes.filter_map(|(_, attribute)| {
             let mut parts = Der(attribute);
             parts.read(OID).filter(|found| *found == oid).and_then(|_| parts.next())
         });
+
         // Nothing is replaced in invalid text, because two names must never become one user.
         let text = match values.last()? {
             (BMP_STRING, bytes) => {
@@ -215,7 +258,7 @@ impl Name<'_> {
     }
 }
 
-/// Strangers choose their names, so it is short and has no control characters.
+/// Truncates and escapes the name, because an unauthenticated peer may have chosen it.
 impl fmt::Display for Name<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = self.common_name().map(|name| ("CN", name));
@@ -231,11 +274,13 @@ impl fmt::Display for Name<'_> {
 pub(crate) struct Time([u64; 6]);
 
 impl Time {
+    /// Parses a `UTCTime` (`YYMMDDHHMMSSZ`) or a `GeneralizedTime` (`YYYYMMDDHHMMSSZ`).
     fn parse((tag, text): (u8, &[u8])) -> Option<Self> {
-        let digits = text.strip_suffix(b"Z").filter(|it| it.iter().all(u8::is_ascii_digit))?;
+        let digits = text.strip_suffix(b"Z").filter(|rest| rest.iter().all(u8::is_ascii_digit))?;
         let (pairs, []) = digits.as_chunks() else { return None };
         let mut numbers = pairs.iter().map(|[a, b]| u64::from(10 * (a - b'0') + (b - b'0')));
         let mut next = || numbers.next();
+
         let year = match (tag, next()?) {
             (UTC_TIME, year @ 50..) => 1900 + year,
             (UTC_TIME, year) => 2000 + year,
@@ -247,10 +292,14 @@ impl Time {
     /// Returns the seconds since 1970, or 0 for an earlier time.
     pub(crate) fn unix_seconds(self) -> u64 {
         let [year, month, day, hour, minute, second] = self.0;
+
         // In a year that begins with March, the leap day is the last one.
         let (year, month) =
             if month < 3 { (year.saturating_sub(1), month + 9) } else { (year, month - 3) };
-        let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day;
+        let leap_days = year / 4 - year / 100 + year / 400;
+        let days_before_month = (153 * month + 2) / 5;
+        let days = 365 * year + leap_days + days_before_month + day;
+
         let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
         seconds.saturating_sub(DAYS_AT_1970 * 86_400)
     }
@@ -285,6 +334,7 @@ mod tests {
         let attribute =
             |text: &[u8; 3]| [b"\x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x0c\x03", &text[..]].concat();
         let both = [attribute(b"bob"), attribute(b"a\nb")].concat();
+
         assert_eq!(Name(&both).common_name().as_deref(), Some("a\nb"));
         assert_eq!(Name(&both).to_string(), r#""CN=a\nb""#);
         assert_eq!(Name(&attribute(b"a\xffb")).common_name(), None);
@@ -295,6 +345,7 @@ mod tests {
         let made = rcgen::generate_simple_self_signed(["a.test".into(), "::1".into()]).unwrap();
         let intact = made.cert.der().to_vec();
         assert_eq!(Certificate::parse(&intact).unwrap().hosts(), ["a.test", "::1"]);
+
         for (at, byte) in (0..intact.len()).flat_map(|at| [0, 1, 0x7f, 0x84].map(|it| (at, it))) {
             let mut damaged = intact.clone();
             damaged[at] = byte;

@@ -19,6 +19,8 @@ impl<'a> Iterator for Der<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let [tag, first, rest @ ..] = self.0 else { return None };
+
+        // A length below 128 is one byte. Otherwise the first byte says how many follow.
         let (length, rest) = match *first {
             short @ ..=0x7f => (usize::from(short), rest),
             long @ 0x81..=0x84 => {
@@ -27,6 +29,7 @@ impl<'a> Iterator for Der<'a> {
             }
             _ => return None,
         };
+
         let (contents, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
         Some((*tag, contents))
@@ -36,7 +39,10 @@ impl<'a> Iterator for Der<'a> {
 impl<'a> Der<'a> {
     /// Takes the next element if it has this tag, and returns its contents.
     pub(crate) fn read(&mut self, tag: u8) -> Option<&'a [u8]> {
-        (self.0.first() == Some(&tag)).then(|| self.next())?.map(|(_, contents)| contents)
+        if self.0.first() != Some(&tag) {
+            return None;
+        }
+        self.next().map(|(_, contents)| contents)
     }
 
     /// Takes a sequence, and returns its elements.
@@ -64,9 +70,11 @@ pub(crate) struct Signed<'a> {
 impl<'a> Signed<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = Der(bytes).sequence()?;
-        let (message, algorithm) = (parts.encoded_sequence()?, parts.read(SEQUENCE)?);
+        let message = parts.encoded_sequence()?;
+        let algorithm = parts.read(SEQUENCE)?;
         // The first byte counts the unused bits.
         let signature = parts.read(BIT_STRING)?.strip_prefix(&[0])?;
+
         Some(Self { message, algorithm, signature })
     }
 }

@@ -11,7 +11,8 @@ use std::time::Duration;
 use rustls::pki_types::UnixTime;
 
 use crate::certificate::{Certificate, Purpose};
-use crate::context::{Context, Role};
+use crate::context::Context;
+use crate::reload::Role;
 use crate::{Error, Handshake, Options, Stream, explain, trust};
 
 /// Opens connections to servers. Two values are equal if one is a clone of the other.
@@ -33,6 +34,7 @@ impl ClientTls {
         } else if options.trusted_ca_file.is_none() {
             options.trusted_ca_file = Some(trust::system_file()?);
         }
+
         Context::load(options, Role::Client).map(Self::new)
     }
 
@@ -44,15 +46,24 @@ impl ClientTls {
     /// and has at most 30 days left. It does so at most once a day, for all clones together.
     pub fn expiry_warning(&self) -> Option<String> {
         const DAY: u64 = 86_400;
+
         let identity = self.0.current().client_identity?;
         let own = Certificate::parse(identity.cert.first()?)?;
-        let (now, end) = (UnixTime::now().as_secs(), own.not_after.unix_seconds());
-        let notice = (end.saturating_sub(own.not_before.unix_seconds()) / 12).min(30 * DAY);
-        let is_due = (end.saturating_sub(notice)..end).contains(&now)
-            && self.0.warned_on_day.swap(now / DAY, Ordering::Relaxed) != now / DAY;
-        is_due.then(|| {
-            format!("the certificate {} expires at {}: renew it", own.subject, own.not_after)
-        })
+
+        let now = UnixTime::now().as_secs();
+        let expiry = own.not_after.unix_seconds();
+        let lifetime = expiry.saturating_sub(own.not_before.unix_seconds());
+        let notice = (lifetime / 12).min(30 * DAY);
+        if !(expiry.saturating_sub(notice)..expiry).contains(&now) {
+            return None;
+        }
+
+        let today = now / DAY;
+        if self.0.warned_on_day.swap(today, Ordering::Relaxed) == today {
+            return None;
+        }
+
+        Some(format!("the certificate {} expires at {}: renew it", own.subject, own.not_after))
     }
 
     /// Performs the handshake on a blocking socket. The server's certificate must be valid for the
@@ -111,6 +122,7 @@ impl ServerTls {
         if options.identity.is_none() {
             return Err(Error("a server needs a certificate and its key: specify both".into()));
         }
+
         let has_names =
             !options.allowed_common_names.is_empty() || !options.allowed_hostnames.is_empty();
         if has_names && options.trusted_ca_file.is_none() {
@@ -119,6 +131,7 @@ impl ServerTls {
         if has_names && options.certificate_is_optional {
             return Err(Error("allowed names need a certificate from every client".into()));
         }
+
         Context::load(options, role).map(Self)
     }
 
@@ -155,8 +168,11 @@ impl ServerTls {
     pub fn expires_at_unix_seconds(&self) -> Option<u64> {
         let current = self.0.current();
         let chains = current.identity.iter().chain(&current.client_identity);
-        let certificates = chains.flat_map(|it| &it.cert).filter_map(|it| Certificate::parse(it));
-        certificates.map(|it| it.not_after.unix_seconds()).min()
+        chains
+            .flat_map(|chain| &chain.cert)
+            .filter_map(|bytes| Certificate::parse(bytes))
+            .map(|certificate| certificate.not_after.unix_seconds())
+            .min()
     }
 
     /// Returns true if a file has changed, and its new contents are invalid.
@@ -170,7 +186,9 @@ impl ServerTls {
         let host = self.0.options.server_name.as_deref().unwrap_or(host);
         let identity = self.0.current().identity?;
         let leaf = identity.cert.first()?;
-        let is_covered = trust::server_name(host).is_ok_and(|it| trust::is_valid_for(leaf, &it));
+
+        let is_covered =
+            trust::server_name(host).is_ok_and(|name| trust::is_valid_for(leaf, &name));
         explain::unfit(leaf, Purpose::Server, UnixTime::now())
             .or_else(|| (!is_covered).then(|| explain::wrong_host(leaf, host)))
     }
@@ -178,12 +196,13 @@ impl ServerTls {
     /// Returns true if `other` trusts one of this server's authorities, or an issuer of one, and so
     /// accepts this server's clients.
     pub fn shares_authority_with(&self, other: &Self) -> bool {
-        let (own, other) = (self.0.current(), other.0.current());
-        let (Some(own_trust), Some(other_trust)) = (&own.trust, &other.trust) else {
-            return false;
-        };
+        let own = self.0.current();
+        let other = other.0.current();
+        let Some(own_trust) = &own.trust else { return false };
+        let Some(other_trust) = &other.trust else { return false };
+
         let chains = [&own.identity, &other.identity, &other.client_identity];
-        let links: Vec<_> = chains.into_iter().flatten().flat_map(|it| &it.cert).collect();
+        let links: Vec<_> = chains.into_iter().flatten().flat_map(|chain| &chain.cert).collect();
         other_trust.covers_any(&own_trust.authorities, &links)
     }
 }
@@ -211,6 +230,7 @@ impl PeerTls {
             let why = "peers always verify each other: specify a trusted CA file";
             return Err(Error(why.into()));
         }
+
         ServerTls::load_as(options, Role::Peer).map(|server| Self::new(server.0))
     }
 
@@ -225,7 +245,7 @@ impl PeerTls {
         let options = Options { trusted_ca_file: None, ..options };
         let provider = options.provider()?;
         let identity = Some(Arc::new(crate::identity::ephemeral(&provider)?));
-        let current = crate::context::Current { identity, ..Default::default() };
+        let current = crate::reload::Current { identity, ..Default::default() };
         Context::new(options, provider, current).map(Self::new)
     }
 

@@ -1,4 +1,4 @@
-//! The sentences for rejected certificates and failed handshakes: subject, cause and remedy.
+//! The messages for rejected certificates and failed handshakes: subject, cause and remedy.
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, PeerIncompatible};
@@ -10,8 +10,9 @@ use crate::version_1::{Leaf, Version1};
 /// The maximum number of hosts that a message lists.
 const MAX_LISTED_HOSTS: usize = 8;
 
+/// Returns the subject of a certificate, quoted for a message.
 pub(crate) fn subject(leaf: &[u8]) -> String {
-    Certificate::parse(leaf).map_or_else(|| "(malformed)".into(), |it| it.subject.to_string())
+    Certificate::parse(leaf).map_or_else(|| "(malformed)".into(), |leaf| leaf.subject.to_string())
 }
 
 fn about(leaf: &[u8], what: &str) -> String {
@@ -23,6 +24,7 @@ pub(crate) fn unusable(leaf: &[u8], version_1: Version1) -> Option<String> {
     let Some(certificate) = Certificate::parse(leaf) else {
         return Some("the certificate is malformed: issue it again".into());
     };
+
     let what = if certificate.is_version_1 && version_1 == Version1::Rejected {
         "has X.509 version 1, which only clients may use: issue it again with an extension such as \
          subjectAltName ('openssl x509 -req -extfile FILE')"
@@ -49,6 +51,7 @@ pub(crate) fn unusable(leaf: &[u8], version_1: Version1) -> Option<String> {
             other => format!("is malformed ({other}): issue it again"),
         }
     };
+
     Some(about(leaf, &what))
 }
 
@@ -56,6 +59,7 @@ pub(crate) fn unusable(leaf: &[u8], version_1: Version1) -> Option<String> {
 pub(crate) fn unfit(leaf: &[u8], purpose: Purpose, now: UnixTime) -> Option<String> {
     let certificate = Certificate::parse(leaf)?;
     let Certificate { not_before, not_after, .. } = certificate;
+
     let what = if now.as_secs() > not_after.unix_seconds() {
         format!("expired at {not_after}: renew it")
     } else if now.as_secs() < not_before.unix_seconds() {
@@ -68,6 +72,7 @@ pub(crate) fn unfit(leaf: &[u8], purpose: Purpose, now: UnixTime) -> Option<Stri
     } else {
         return None;
     };
+
     Some(about(leaf, &what))
 }
 
@@ -83,6 +88,7 @@ pub(crate) fn unfit_issuer(
         return Some("has a malformed issuer: issue that again".into());
     };
     let Certificate { subject, not_before, not_after, .. } = issuer;
+
     let what = if !issuer.may_issue() {
         "is not an authority (CA:TRUE): have an authority sign it".into()
     } else if !issuer.has_key_cert_sign() {
@@ -97,6 +103,7 @@ pub(crate) fn unfit_issuer(
     } else {
         return None;
     };
+
     Some(format!("depends on the issuer {subject}, which {what}"))
 }
 
@@ -104,10 +111,12 @@ pub(crate) fn unfit_issuer(
 pub(crate) fn untrusted(
     leaf: &[u8],
     rejection: &Rejection,
-    (purpose, now): (Purpose, UnixTime),
+    purpose: Purpose,
+    now: UnixTime,
     trust: &Trust,
 ) -> String {
     use webpki::Error as E;
+
     if let Some(why) = unusable(leaf, trust.version_1).or_else(|| unfit(leaf, purpose, now)) {
         return why;
     }
@@ -115,11 +124,12 @@ pub(crate) fn untrusted(
         Rejection::Chain(error) => error,
         Rejection::Issuer(what) => return about(leaf, what),
     };
-    let issuer = Certificate::parse(leaf).map(|it| it.issuer.to_string()).unwrap_or_default();
+
+    let issuer = Certificate::parse(leaf).map(|leaf| leaf.issuer.to_string()).unwrap_or_default();
     let file = trust.authorities.path.display();
     let is_version_1 = trust.version_1.applies_to(leaf);
 
-    // The leaf itself is in order, so the other causes concern its issuers.
+    // The leaf itself is valid, so the remaining causes concern its issuers.
     let what = match error {
         E::CertRevoked => "is revoked: issue a new one".into(),
         E::UnknownIssuer if is_version_1 => format!(
@@ -153,12 +163,14 @@ pub(crate) fn untrusted(
         }
         other => format!("has a chain that cannot be verified ({other}): issue it again"),
     };
+
     about(leaf, &what)
 }
 
 pub(crate) fn wrong_host(leaf: &[u8], wanted: &str) -> String {
-    let mut hosts = Certificate::parse(leaf).map(|it| it.hosts()).unwrap_or_default();
+    let mut hosts = Certificate::parse(leaf).map(|leaf| leaf.hosts()).unwrap_or_default();
     hosts.truncate(MAX_LISTED_HOSTS);
+
     let what = if hosts.is_empty() {
         format!(
             "has no subject alternative names, and its Common Name does not count as a host: \
@@ -234,5 +246,6 @@ fn rejected(alert: AlertDescription, own: Option<&[u8]>) -> String {
         }
         _ => return format!("the other side ended TLS with the alert {alert:?}: see its log"),
     };
+
     format!("the other side rejected the certificate {} {what}", subject(own.unwrap_or_default()))
 }

@@ -1,4 +1,4 @@
-//! Reads PEM files as people save them, and notices when they change.
+//! [`Contents`]: reads certificates and keys from PEM files, as people save them.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -24,7 +24,8 @@ pub(crate) struct Contents {
 impl Contents {
     pub(crate) fn read(path: &Path) -> Self {
         let mut bytes = Vec::new();
-        let read = File::open(path).and_then(|it| it.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+        let read =
+            File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
         let bytes = match read {
             Ok(size) if size as u64 > MAX_BYTES => Err("it is larger than 64 MiB".into()),
             Ok(_) => Ok(bytes.into()),
@@ -35,10 +36,11 @@ impl Contents {
 
     /// Reads the file again. A pipe, such as a shell's `<(command)`, can be read only once.
     pub(crate) fn read_again(&self) -> Self {
-        let is_pipe = fs::metadata(&self.path).is_ok_and(|it| !it.is_file());
+        let is_pipe = fs::metadata(&self.path).is_ok_and(|metadata| !metadata.is_file());
         if is_pipe { self.clone() } else { Self::read(&self.path) }
     }
 
+    /// Returns an error whose message is the path, followed by `what`.
     pub(crate) fn error(&self, what: &str) -> Error {
         Error(format!("{} {what}", self.path.display()))
     }
@@ -54,12 +56,13 @@ impl Contents {
     pub(crate) fn text(&self) -> Result<String, Error> {
         let text = match self.bytes()? {
             [0xff, 0xfe, rest @ ..] => {
-                let chars =
-                    wire::decode_utf16(rest.as_chunks::<2>().0.as_flattened(), u16::from_le_bytes);
-                chars.map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+                let (units, _odd_byte) = rest.as_chunks::<2>();
+                let chars = wire::decode_utf16(units.as_flattened(), u16::from_le_bytes);
+                chars.map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
             }
             bytes => String::from_utf8_lossy(bytes).into_owned(),
         };
+
         let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
         Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n"))
     }
@@ -73,16 +76,20 @@ impl Contents {
 
     /// Returns the certificates: at least one, and all of them can be parsed.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        let (mut found, bytes) = (self.sections::<CertificateDer<'_>>()?, self.bytes()?);
+        let mut found = self.sections::<CertificateDer<'_>>()?;
+
+        // A file without PEM sections may be a single certificate in DER.
+        let bytes = self.bytes()?;
         if found.is_empty() && Certificate::parse(bytes).is_some() {
             found.push(bytes.to_vec().into());
         }
+
         if found.is_empty() {
             return Err(self.error(
                 "contains no certificate: use a file with a line -----BEGIN CERTIFICATE-----",
             ));
         }
-        if found.iter().any(|it| Certificate::parse(it).is_none()) {
+        if found.iter().any(|der| Certificate::parse(der).is_none()) {
             return Err(self.error("contains a damaged certificate: copy it again"));
         }
         Ok(found)
@@ -95,69 +102,11 @@ impl Contents {
                 "contains an encrypted key: decrypt it with 'openssl pkey -in OLD -out NEW'",
             ));
         }
+
         self.sections()?.into_iter().next().ok_or_else(|| {
             self.error(
                 "contains no private key: use a file with a line -----BEGIN PRIVATE KEY-----",
             )
         })
-    }
-}
-
-/// A value that is made from files, and made again when they change.
-pub(crate) struct Loaded<T> {
-    pub(crate) value: Arc<T>,
-    /// The files as they were last seen, valid or not.
-    files: Vec<Contents>,
-    /// Why they are not in use, and whether that was logged.
-    problem: Option<(Error, bool)>,
-}
-
-impl<T> Loaded<T> {
-    pub(crate) fn new(
-        paths: &[&Path],
-        parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
-    ) -> Result<Self, Error> {
-        let mut files: Vec<Contents> = Vec::new();
-        for path in paths {
-            // A certificate and its key may come from one pipe.
-            let known = files.iter().find(|it| it.path == *path).cloned();
-            files.push(known.unwrap_or_else(|| Contents::read(path)));
-        }
-        Ok(Self { value: Arc::new(parse(&files)?), files, problem: None })
-    }
-
-    /// Replaces the value if the files have changed and are valid; returns true if it did. With
-    /// `retry`, the same files are parsed again, because what they depend on has changed.
-    pub(crate) fn reload(
-        &mut self,
-        level: log::Level,
-        retry: bool,
-        parse: impl FnOnce(&[Contents]) -> Result<T, Error>,
-    ) -> bool {
-        let files: Vec<_> = self.files.iter().map(Contents::read_again).collect();
-        if files == self.files && !retry {
-            // Only now, because a certificate and its key are not replaced in the same instant.
-            if let Some((why, is_logged @ false)) = &mut self.problem {
-                log::warn!("keeping the TLS files that were loaded before: {why}");
-                *is_logged = true;
-            }
-            return false;
-        }
-        // A mere check must not log a reload.
-        let is_new =
-            std::mem::replace(&mut self.files, files) != self.files || self.problem.is_some();
-        let level = if is_new { level } else { log::Level::Trace };
-        match parse(&self.files) {
-            Ok(value) => {
-                self.files.iter().for_each(|it| log::log!(level, "reloaded {}", it.path.display()));
-                (self.value, self.problem) = (Arc::new(value), None);
-            }
-            Err(why) => self.problem = Some((why, false)),
-        }
-        self.problem.is_none()
-    }
-
-    pub(crate) fn is_stale(&self) -> bool {
-        matches!(self.problem, Some((_, true)))
     }
 }

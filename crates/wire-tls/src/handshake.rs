@@ -25,7 +25,9 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns true if the first two bytes of a connection are those of a TLS handshake record.
 pub fn begins_handshake(first: &[u8]) -> bool {
-    first.starts_with(&[22, 3])
+    const HANDSHAKE_RECORD: u8 = 22;
+    const MAJOR_VERSION: u8 = 3;
+    first.starts_with(&[HANDSHAKE_RECORD, MAJOR_VERSION])
 }
 
 /// A handshake in progress.
@@ -46,21 +48,30 @@ impl Handshake {
         host: ServerName<'static>,
     ) -> io::Result<Self> {
         let current = context.current();
-        let (verifier, identity) = (verifier(context, current.trust), current.client_identity);
+        let verifier = verifier(context, current.trust);
+        let identity = current.client_identity;
+
         let builder = ClientConfig::builder_with_provider(Arc::clone(&context.provider))
             .with_protocol_versions(&context.versions)
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
         let mut config = match identity.clone() {
-            Some(it) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(it))),
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
         config.alpn_protocols.clone_from(&context.options.alpn_protocols);
+
         let session = ClientConnection::new(Arc::new(config), host).map_err(io::Error::other)?;
-        let (context, session) = (Arc::clone(context), session.into());
-        Ok(Self { context, socket, session, verifier, identity, received_bytes: 0 })
+        Ok(Self {
+            context: Arc::clone(context),
+            socket,
+            session: session.into(),
+            verifier,
+            identity,
+            received_bytes: 0,
+        })
     }
 
     pub(crate) fn of_server(
@@ -69,7 +80,9 @@ impl Handshake {
         alpn_protocols: &[Vec<u8>],
     ) -> io::Result<Self> {
         let current = context.current();
-        let (verifier, identity) = (verifier(context, current.trust), current.identity);
+        let verifier = verifier(context, current.trust);
+        let identity = current.identity;
+
         let own = SingleCertAndKey::from(identity.clone().ok_or(ErrorKind::NotFound)?);
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&context.provider))
             .with_protocol_versions(&context.versions)
@@ -77,11 +90,20 @@ impl Handshake {
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(own));
         config.alpn_protocols = alpn_protocols.to_vec();
-        (config.session_storage, config.send_tls13_tickets) =
-            (Arc::new(NoServerSessionStorage {}), 0);
+
+        // A resumed session would skip the verification of the client's certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+
         let session = ServerConnection::new(Arc::new(config)).map_err(io::Error::other)?;
-        let (context, session) = (Arc::clone(context), session.into());
-        Ok(Self { context, socket, session, verifier, identity, received_bytes: 0 })
+        Ok(Self {
+            context: Arc::clone(context),
+            socket,
+            session: session.into(),
+            verifier,
+            identity,
+            received_bytes: 0,
+        })
     }
 
     /// Continues on a non-blocking socket. After `Ok`, call [`into_stream`](Self::into_stream).
@@ -112,15 +134,18 @@ impl Handshake {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// See [`complete`](Self::complete).
     pub fn finish(&mut self, timeout: Duration) -> io::Result<()> {
         let began = Instant::now();
         while !self.is_complete() {
             // One timeout for all steps, so that single bytes cannot extend it.
-            let left = timeout.checked_sub(began.elapsed()).filter(|left| !left.is_zero());
-            let left = Some(left.ok_or(ErrorKind::TimedOut)?);
-            self.socket.set_read_timeout(left)?;
-            self.socket.set_write_timeout(left)?;
+            let remaining = timeout.saturating_sub(began.elapsed());
+            if remaining.is_zero() {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            self.socket.set_read_timeout(Some(remaining))?;
+            self.socket.set_write_timeout(Some(remaining))?;
+
             match self.step() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) if error.kind() == ErrorKind::InvalidData => {
@@ -139,7 +164,7 @@ impl Handshake {
         let Connection::Server(session) = &self.session else { return false };
         session
             .server_name()
-            .is_some_and(|it| self.context.options.server_name.as_deref() == Some(it))
+            .is_some_and(|name| self.context.options.server_name.as_deref() == Some(name))
     }
 
     /// Returns the connection, after [`advance`](Self::advance) has succeeded.
@@ -151,6 +176,7 @@ impl Handshake {
         if !self.is_complete() {
             return Err(ErrorKind::WouldBlock.into());
         }
+
         let verified_at = self.verifier.verified_at.get().copied();
         let stream = Arc::new(Stream::new(self.socket, self.session, self.identity, verified_at));
         if let Some(trust) = &self.verifier.trust {
@@ -166,19 +192,20 @@ impl Handshake {
     /// Writes or reads once.
     fn step(&mut self) -> io::Result<()> {
         let is_writing = self.session.wants_write();
-        let moved = if is_writing {
+        let transferred = if is_writing {
             self.session.write_tls(&mut &*self.socket)
         } else {
             self.session.read_tls(&mut &*self.socket)
         };
-        let is_unanswered =
+
+        let awaits_server_hello =
             self.received_bytes == 0 && matches!(self.session, Connection::Client(_));
-        match moved {
+        match transferred {
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
-            Ok(0) if is_unanswered => Err(Error(UNANSWERED.into()).into()),
-            // The same, if the hello had arrived by then.
-            Err(error) if is_unanswered && error.kind() == ErrorKind::ConnectionReset => {
-                Err(Error(UNANSWERED.into()).into())
+            Ok(0) if awaits_server_hello => Err(Error(CLOSED_EARLY.into()).into()),
+            // A server that closes with the client's hello unread causes a reset instead.
+            Err(error) if awaits_server_hello && error.kind() == ErrorKind::ConnectionReset => {
+                Err(Error(CLOSED_EARLY.into()).into())
             }
             Ok(0) => Err(io::Error::new(ErrorKind::UnexpectedEof, "closed during the handshake")),
             Ok(count) if !is_writing => self.process(count),
@@ -186,6 +213,7 @@ impl Handshake {
         }
     }
 
+    /// Processes the `count` bytes that were just read, and explains a failure.
     fn process(&mut self, count: usize) -> io::Result<()> {
         let is_first = self.received_bytes == 0;
         self.received_bytes += count;
@@ -193,10 +221,13 @@ impl Handshake {
             let why = "the handshake exceeds 32 KiB: shorten the certificate chain";
             return Err(Error(why.into()).into());
         }
+
         let Err(error) = self.session.process_new_packets() else { return Ok(()) };
-        // The alert tells the other side why. It may have left already.
+
+        // Send the alert with the reason. The write fails if the other side has already closed.
         let _ = self.session.write_tls(&mut &*self.socket);
-        let own = self.identity.as_ref().and_then(|it| it.cert.first()).map(AsRef::as_ref);
+
+        let own = self.identity.as_ref().and_then(|chain| chain.cert.first()).map(AsRef::as_ref);
         let why = match (self.verifier.rejection.get(), error) {
             (Some(why), _) => why.clone(),
             (None, rustls::Error::InvalidMessage(_)) if is_first => explain::NOT_TLS.into(),
@@ -205,14 +236,19 @@ impl Handshake {
         Err(Error(why).into())
     }
 
+    /// Discards a rejected client's input until the client closes, or for [`LINGER_TIMEOUT`].
+    ///
     /// Closing a socket with unread input resets the connection, which can destroy the alert. A
     /// client of TLS 1.3 has such input on its way, because it takes the handshake for complete.
     fn linger(&self) {
         if matches!(self.session, Connection::Client(_)) {
             return;
         }
+
         let _ = self.socket.shutdown(Shutdown::Write);
-        let (began, mut ignored) = (Instant::now(), [0; 4 << 10]);
+
+        let began = Instant::now();
+        let mut ignored = [0; 4 << 10];
         while let Some(left) = LINGER_TIMEOUT.checked_sub(began.elapsed())
             && self.socket.set_read_timeout(Some(left)).is_ok()
             && (&*self.socket).read(&mut ignored).is_ok_and(|count| count > 0)
@@ -220,7 +256,7 @@ impl Handshake {
     }
 }
 
-const UNANSWERED: &str = "it closed the connection before the TLS handshake: it may be at its \
+const CLOSED_EARLY: &str = "it closed the connection before the TLS handshake: it may be at its \
                           connection limit, or have no TLS; see its log";
 
 fn verifier(context: &Context, trust: Option<Arc<Trust>>) -> Arc<Verifier> {

@@ -19,7 +19,9 @@ pub(crate) fn parse(
         explain::unusable(leaf, version_1)
             .map(|why| Error(format!("{}: {why}", certificate.path.display())))
     };
+
     let Ok(signer) = provider.key_provider.load_private_key(key.private_key()?) else {
+        // An unsupported key often shows in its certificate, which allows a more specific message.
         return Err(unusable(&chain[0]).unwrap_or_else(|| {
             key.error(
                 "contains an unsupported key: use RSA with at least 2048 bits, P-256, P-384, \
@@ -27,11 +29,13 @@ pub(crate) fn parse(
             )
         }));
     };
+
     let is_of_key = |bytes: &[u8]| {
-        let public_key = crate::certificate::Certificate::parse(bytes).map(|it| it.public_key);
+        let public_key =
+            crate::certificate::Certificate::parse(bytes).map(|parsed| parsed.public_key);
         public_key == signer.public_key().as_deref()
     };
-    let Some(leaf) = chain.iter().position(|it| is_of_key(it)) else {
+    let Some(leaf) = chain.iter().position(|der| is_of_key(der)) else {
         return Err(key.error(&format!(
             "is not the key of the certificate {} in {}: use the two files that were issued \
              together",
@@ -39,9 +43,14 @@ pub(crate) fn parse(
             certificate.path.display()
         )));
     };
+
     // Some tools write the authority first, but TLS requires the leaf there.
     chain[..=leaf].rotate_right(1);
-    unusable(&chain[0]).map_or_else(|| Ok(CertifiedKey::new(chain, signer)), Err)
+    if let Some(error) = unusable(&chain[0]) {
+        return Err(error);
+    }
+
+    Ok(CertifiedKey::new(chain, signer))
 }
 
 /// Creates a self-signed certificate for these hosts, which does not expire. Returns it and its

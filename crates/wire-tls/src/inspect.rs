@@ -45,43 +45,50 @@ pub fn inspect(
     trusted_ca_file: Option<&Path>,
     host: Option<&str>,
 ) -> Result<Inspection, Error> {
-    let (file, provider) = (Contents::read(cert_file), Options::default().provider()?);
+    let file = Contents::read(cert_file);
+    let provider = Options::default().provider()?;
+
+    // The key says which certificate in the file is the leaf. Without a key, the first one is.
     let pair = key_file
         .map(|key| identity::parse(&file, &Contents::read(key), Version1::Accepted, &provider));
-    let (chain, unpaired) = match pair.transpose() {
-        Ok(Some(pair)) => (pair.cert, None),
-        other => (file.certificates()?, other.err().map(|why| why.0)),
+    let (chain, key_problem) = match pair {
+        Some(Ok(pair)) => (pair.cert, None),
+        Some(Err(error)) => (file.certificates()?, Some(error.0)),
+        None => (file.certificates()?, None),
     };
+    let leaf = &chain[0];
+
     let authorities = trusted_ca_file.map(|path| Authorities::parse(&Contents::read(path)));
     let authorities = authorities.transpose()?.map(Arc::new);
-    let (leaf, now) = (&chain[0], UnixTime::now());
+
+    let now = UnixTime::now();
     let problem = |purpose, version_1| {
-        let trust = authorities.clone().map(|authorities| Trust {
-            authorities,
+        let own_problem = explain::unusable(leaf, version_1)
+            .or_else(|| key_problem.clone())
+            .or_else(|| explain::unfit(leaf, purpose, now));
+        if own_problem.is_some() {
+            return own_problem;
+        }
+
+        let trust = Trust {
+            authorities: authorities.clone()?,
             revocations: Arc::default(),
             provider: Arc::clone(&provider),
             ignores_authority_dates: false,
             version_1,
-        });
-        let untrusted = |trust: &Trust| {
-            let error = trust.verify(leaf, &chain[1..], purpose, now).err()?;
-            Some(explain::untrusted(leaf, &error, (purpose, now), trust))
         };
-        (explain::unusable(leaf, version_1).or_else(|| unpaired.clone()))
-            .or_else(|| explain::unfit(leaf, purpose, now))
-            .or_else(|| trust.as_ref().and_then(untrusted))
+        let rejection = trust.verify(leaf, &chain[1..], purpose, now).err()?;
+        Some(explain::untrusted(leaf, &rejection, purpose, now, &trust))
     };
+
     let certificate = Certificate::parse(leaf).ok_or_else(|| file.error("is damaged"))?;
     let hosts = certificate.hosts();
+    let serial: Vec<_> = certificate.serial.iter().map(|byte| format!("{byte:02x}")).collect();
+
     Ok(Inspection {
         common_name: certificate.subject.common_name(),
         issuer: certificate.issuer.common_name(),
-        serial: certificate
-            .serial
-            .iter()
-            .map(|it| format!("{it:02x}"))
-            .collect::<Vec<_>>()
-            .concat(),
+        serial: serial.concat(),
         not_after: certificate.not_after.to_string(),
         is_authority: certificate.is_authority(),
         server_problem: problem(Purpose::Server, Version1::Rejected)
@@ -91,6 +98,7 @@ pub fn inspect(
     })
 }
 
+/// Returns why `leaf` is invalid for the `wanted` host or, if none is given, for every host.
 fn host_problem(
     leaf: &CertificateDer<'_>,
     hosts: &[String],

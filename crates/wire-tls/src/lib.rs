@@ -26,8 +26,9 @@
 //!
 //! - `options` and `endpoints` are the interface, and `context` is the state behind it.
 //! - `files` reads PEM, `certificate` and `der` read X.509, and `identity` is a key pair.
+//! - `reload` keeps the last valid contents of the files.
 //! - `trust` decides whether a chain is accepted, with `revocation`; `verifier` connects it to
-//!   rustls, and `explain` has the sentences. `inspect` checks a file without a connection.
+//!   rustls, and `explain` has the messages. `inspect` checks a file without a connection.
 //! - `version_1` reads the client certificates of X.509 version 1, which webpki rejects.
 //! - `handshake` opens a connection, and `stream` carries its bytes.
 //! - `authority` issues certificates, with the feature of that name.
@@ -51,6 +52,7 @@ mod handshake;
 mod identity;
 mod inspect;
 mod options;
+mod reload;
 mod revocation;
 mod stream;
 mod summary;

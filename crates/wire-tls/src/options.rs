@@ -118,14 +118,17 @@ impl FromStr for Step {
 
 impl Options {
     pub(crate) fn versions(&self) -> Result<Vec<&'static SupportedProtocolVersion>, Error> {
-        let allowed =
-            self.min_version.unwrap_or(Version::Tls12)..=self.max_version.unwrap_or(Version::Tls13);
+        let min = self.min_version.unwrap_or(Version::Tls12);
+        let max = self.max_version.unwrap_or(Version::Tls13);
+        let allowed = min..=max;
         if allowed.is_empty() {
             let why = "the minimum TLS version is above the maximum: change one of them";
             return Err(Error(why.into()));
         }
+
         let all = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)];
-        Ok(all.iter().filter(|(version, _)| allowed.contains(version)).map(|it| it.1).collect())
+        let enabled = all.into_iter().filter(|(version, _)| allowed.contains(version));
+        Ok(enabled.map(|(_, protocol)| protocol).collect())
     }
 
     /// Returns the algorithms, with the cipher suites that are allowed.
@@ -134,24 +137,30 @@ impl Options {
         if self.cipher_suites.is_empty() {
             return Ok(Arc::new(provider));
         }
+
         let all = provider.cipher_suites.clone();
         for name in &self.cipher_suites {
             if !all.iter().any(|suite| has_name(*suite, name)) {
                 log::warn!("ignoring the cipher suite {name}: it is unknown or obsolete");
             }
         }
-        let is_new = |suite: &SupportedCipherSuite| suite.tls13().is_some();
+
+        // The list restricts only the suites of TLS 1.2.
+        let is_tls13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
         let is_listed = |suite| self.cipher_suites.iter().any(|name| has_name(suite, name));
-        provider.cipher_suites.retain(|suite| is_new(suite) || is_listed(*suite));
-        let needs_old = self.min_version != Some(Version::Tls13);
-        if needs_old && provider.cipher_suites.iter().all(is_new) {
-            let known: Vec<_> = all.into_iter().filter(|it| !is_new(it)).map(name).collect();
+        provider.cipher_suites.retain(|suite| is_tls13(suite) || is_listed(*suite));
+
+        let allows_tls12 = self.min_version != Some(Version::Tls13);
+        if allows_tls12 && provider.cipher_suites.iter().all(is_tls13) {
+            let known: Vec<_> =
+                all.into_iter().filter(|suite| !is_tls13(suite)).map(name).collect();
             return Err(Error(format!(
                 "none of the cipher suites is available for TLS 1.2: require TLS 1.3, or list one \
                  of {}",
                 known.join(", ")
             )));
         }
+
         Ok(Arc::new(provider))
     }
 }
@@ -163,5 +172,5 @@ fn name(suite: SupportedCipherSuite) -> String {
 /// Go also knows the ChaCha20 suites without the name of their hash.
 fn has_name(suite: SupportedCipherSuite, wanted: &str) -> bool {
     let name = name(suite);
-    name == wanted || wanted.ends_with("POLY1305") && name == format!("{wanted}_SHA256")
+    name == wanted || (wanted.ends_with("POLY1305") && name == format!("{wanted}_SHA256"))
 }

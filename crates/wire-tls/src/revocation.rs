@@ -14,9 +14,16 @@ use crate::Error;
 use crate::certificate::{Certificate, Name};
 use crate::files::Contents;
 
-/// The lists, each with the public key of its authority.
+/// The revocation lists that are in use.
 #[derive(Debug, Default)]
-pub(crate) struct Revocations(Vec<(Vec<u8>, Arc<CertRevocationList<'static>>)>);
+pub(crate) struct Revocations(Vec<SignedList>);
+
+#[derive(Clone, Debug)]
+struct SignedList {
+    /// The public key of the CA that has signed the list.
+    issuer_key: Vec<u8>,
+    list: Arc<CertRevocationList<'static>>,
+}
 
 impl Revocations {
     /// Reads lists in PEM or DER, each of which must be signed by one of the `authorities`. An
@@ -30,11 +37,14 @@ impl Revocations {
         if file.text()?.trim().is_empty() {
             return Ok(before.kept_despite(file, authorities));
         }
+
         let mut lists = file.sections::<CertificateRevocationListDer<'_>>()?;
         if lists.is_empty() {
             lists.push(file.bytes()?.to_vec().into());
         }
-        let read = |bytes: &CertificateRevocationListDer<'_>| {
+
+        let mut verified = Vec::new();
+        for bytes in &lists {
             let list = OwnedCertRevocationList::from_der(bytes).map_err(|why| {
                 file.error(&format!(
                     "is not a complete revocation list of version 2 ({why}): create it again; \
@@ -42,24 +52,30 @@ impl Revocations {
                 ))
             })?;
             let list = CertRevocationList::from(list);
+
             let issuer = Name(list.issuer());
-            let mut named = authorities.iter().filter(|it| it.subject == issuer);
-            let Some(signer) = named.find(|it| it.has_signed(bytes, provider)) else {
+            let mut candidates = authorities.iter().filter(|ca| ca.subject == issuer);
+            let Some(signer) = candidates.find(|ca| ca.has_signed(bytes, provider)) else {
                 return Err(file.error(&format!(
                     "has a revocation list from {issuer} that no trusted authority has signed: \
                      replace the list, or add its issuer to the trusted CA file"
                 )));
             };
-            Ok((signer.public_key.to_vec(), Arc::new(list)))
-        };
-        lists.iter().map(read).collect::<Result<_, _>>().map(Self)
+
+            verified
+                .push(SignedList { issuer_key: signer.public_key.to_vec(), list: Arc::new(list) });
+        }
+        Ok(Self(verified))
     }
 
+    /// Returns the lists that stay in use although the file is empty: those of trusted CAs.
+    ///
     /// A file is also empty while it is rewritten, or after the command that writes it has failed.
     /// That must not admit revoked certificates.
     fn kept_despite(&self, empty: &Contents, authorities: &[Certificate<'_>]) -> Self {
         let mut kept = self.0.clone();
-        kept.retain(|(key, _)| authorities.iter().any(|it| it.public_key == key));
+        kept.retain(|signed| authorities.iter().any(|ca| ca.public_key == signed.issuer_key));
+
         if !kept.is_empty() {
             let what = "is empty, so its last lists stay in use until a restart: write a new list";
             log::warn!("{}", empty.error(what));
@@ -69,7 +85,10 @@ impl Revocations {
 
     /// Returns true if the authority with this public key has revoked this serial number.
     pub(crate) fn contain(&self, issuer_key: &[u8], serial: &[u8]) -> bool {
-        let mut lists = self.0.iter().filter(|(key, _)| key == issuer_key);
-        lists.any(|(_, list)| !matches!(list.find_serial(serial), Ok(None)))
+        // A list that cannot be searched counts as a revocation.
+        self.0
+            .iter()
+            .filter(|signed| signed.issuer_key == issuer_key)
+            .any(|signed| !matches!(signed.list.find_serial(serial), Ok(None)))
     }
 }

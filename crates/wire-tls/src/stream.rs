@@ -77,9 +77,16 @@ impl Stream {
         identity: Option<Arc<CertifiedKey>>,
         verified_at: Option<UnixTime>,
     ) -> Self {
-        let (input, output, distrust) = Default::default();
-        let session = Mutex::new(session);
-        let stream = Self { socket, session, input, output, identity, verified_at, distrust };
+        let stream = Self {
+            socket,
+            session: Mutex::new(session),
+            input: Mutex::default(),
+            output: Mutex::default(),
+            identity,
+            verified_at,
+            distrust: OnceLock::new(),
+        };
+
         // The first request may have arrived together with the end of the handshake.
         stream.decrypt(&[], &mut lock(&stream.input));
         stream
@@ -104,7 +111,8 @@ impl Stream {
     fn of_peer(&self, field: fn(&Name<'_>) -> Option<String>) -> Option<String> {
         self.verified_at?;
         let session = lock(&self.session);
-        field(&Certificate::parse(session.peer_certificates()?.first()?)?.subject)
+        let leaf = session.peer_certificates()?.first()?;
+        field(&Certificate::parse(leaf)?.subject)
     }
 
     /// Closes the connection if `trust` would have rejected its handshake.
@@ -113,16 +121,19 @@ impl Stream {
         let is_client = matches!(*session, Connection::Client(_));
         let chain = session.peer_certificates().unwrap_or_default().to_vec();
         drop(session);
+
         let purpose = if is_client { Purpose::Server } else { Purpose::Client };
-        let (Some((leaf, rest)), Some(then)) = (chain.split_first(), self.verified_at) else {
-            return;
-        };
-        let Err(error) = trust.verify(leaf, rest, purpose, then) else { return };
-        let why = explain::untrusted(leaf, &error, (purpose, then), trust);
+        let Some((leaf, intermediates)) = chain.split_first() else { return };
+        // Verifying at the time of the handshake keeps a connection open past the expiry.
+        let Some(verified_at) = self.verified_at else { return };
+        let Err(error) = trust.verify(leaf, intermediates, purpose, verified_at) else { return };
+
+        let why = explain::untrusted(leaf, &error, purpose, verified_at, trust);
         if let Ok(peer) = self.socket.peer_addr() {
             log::warn!("closing the connection with {peer}: {why}");
         }
         self.distrust.get_or_init(|| Error(why));
+
         // This wakes any thread blocked on the socket. It fails only if the connection has ended.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
@@ -159,6 +170,7 @@ impl Stream {
         Ok(())
     }
 
+    /// Appends the plaintext of all complete records to `input`. The session keeps a partial one.
     fn decrypt(&self, mut ciphertext: &[u8], input: &mut Input) {
         let mut session = lock(&self.session);
         loop {
@@ -169,6 +181,7 @@ impl Stream {
                 let count = chunk.len();
                 reader.consume(count);
             }
+
             input.end = match state {
                 Ok(state) if state.peer_has_closed() => Some(Ok(())),
                 Ok(_) if ciphertext.is_empty() => return,
@@ -177,7 +190,7 @@ impl Stream {
                     Err(error) => Some(Err(Error(format!("TLS failed: {error}")))),
                 },
                 Err(error) => {
-                    let own = self.identity.as_ref().and_then(|it| it.cert.first());
+                    let own = self.identity.as_ref().and_then(|chain| chain.cert.first());
                     Some(Err(Error(explain::failure(&error, own.map(AsRef::as_ref)))))
                 }
             };
@@ -185,7 +198,7 @@ impl Stream {
         }
     }
 
-    /// Writes to the socket once, with `write`. See the module for the result.
+    /// Writes to the socket once, with `write`. See property 2 of the module for the result.
     fn send_with(
         &self,
         output: &mut Output,
@@ -195,19 +208,14 @@ impl Stream {
         if bytes.is_empty() {
             return Ok(0);
         }
-        let mut taken = 1;
-        if output.ciphertext.is_empty() {
-            let mut session = lock(&self.session);
-            let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-            taken = 0;
-            if chunk.len() > LARGE_WRITE_BYTES {
-                taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;
-            }
-            taken += session.writer().write(&chunk[taken..])?;
-            while session.wants_write() {
-                session.write_tls(&mut output.ciphertext)?;
-            }
-        }
+
+        let taken = if output.ciphertext.is_empty() {
+            self.encrypt(bytes, &mut output.ciphertext)?
+        } else {
+            // `bytes` starts with the byte that an earlier call has encrypted, but not reported.
+            1
+        };
+
         let written = write(&self.socket, &output.ciphertext[output.sent..]);
         output.sent += written.as_ref().copied().unwrap_or(0);
         if output.sent == output.ciphertext.len() {
@@ -216,8 +224,30 @@ impl Stream {
             output.ciphertext.shrink_to(KEPT_BYTES);
             return Ok(taken);
         }
-        // An error of the socket comes again with the next call.
-        if taken > 1 { Ok(taken - 1) } else { written.and(Err(ErrorKind::Interrupted.into())) }
+
+        // Ciphertext remains, so hold back the last byte. A socket error recurs in the next call.
+        if taken > 1 {
+            return Ok(taken - 1);
+        }
+        written?;
+        Err(ErrorKind::Interrupted.into())
+    }
+
+    /// Encrypts at most [`CHUNK_BYTES`] from the front of `bytes`, and returns their number.
+    fn encrypt(&self, bytes: &[u8], ciphertext: &mut Vec<u8>) -> io::Result<usize> {
+        let mut session = lock(&self.session);
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+
+        let mut taken = 0;
+        if chunk.len() > LARGE_WRITE_BYTES {
+            taken = session.writer().write(&chunk[..FIRST_RECORD_BYTES])?;
+        }
+        taken += session.writer().write(&chunk[taken..])?;
+
+        while session.wants_write() {
+            session.write_tls(ciphertext)?;
+        }
+        Ok(taken)
     }
 }
 
@@ -265,12 +295,14 @@ impl Transport for Stream {
         if let Ok(output) = self.output.try_lock()
             && output.ciphertext.is_empty()
         {
-            let (mut session, mut alert) = (lock(&self.session), Vec::new());
+            let mut session = lock(&self.session);
+            let mut alert = Vec::new();
             session.send_close_notify();
             session.write_tls(&mut alert)?;
-            // A client that has stopped reading does not miss it.
+            // The socket is full only if the other side does not read, and so needs no alert.
             let _ = self.socket.send_now(&alert);
         }
+
         self.socket.shutdown(Shutdown::Write)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
-use webpki::{Cert, EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use crate::certificate::{Certificate, MIN_RSA_BITS, Purpose};
 use crate::files::Contents;
@@ -29,7 +29,8 @@ const SYSTEM_FILES: [&str; 4] = [
 
 /// Returns the file with the authorities of the system.
 pub(crate) fn system_file() -> Result<PathBuf, Error> {
-    let usual = || SYSTEM_FILES.iter().map(Path::new).find(|it| it.exists()).map(Path::to_owned);
+    let usual =
+        || SYSTEM_FILES.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
     env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(usual).ok_or_else(|| {
         Error("this system has no certificate authorities: specify a trusted CA file".into())
     })
@@ -52,6 +53,7 @@ impl Authorities {
             Some((certificate, anchor))
         });
         let (certificates, anchors): (Vec<_>, Vec<_>) = usable.unzip();
+
         if anchors.is_empty() {
             return Err(file.error("contains no usable authority: issue the CA certificate again"));
         }
@@ -59,12 +61,12 @@ impl Authorities {
     }
 
     pub(crate) fn certificates(&self) -> Vec<Certificate<'_>> {
-        self.certificates.iter().filter_map(|it| Certificate::parse(it)).collect()
+        self.certificates.iter().filter_map(|der| Certificate::parse(der)).collect()
     }
 
     fn certificate_of(&self, anchor: &TrustAnchor<'_>) -> Option<&[u8]> {
         // By address, because a renewed root has the same anchor as the expired one.
-        let at = self.anchors.iter().position(|it| ptr::addr_eq(it, anchor))?;
+        let at = self.anchors.iter().position(|own| ptr::addr_eq(own, anchor))?;
         Some(&self.certificates[at])
     }
 }
@@ -72,6 +74,7 @@ impl Authorities {
 /// Why a chain is not accepted.
 #[derive(Debug)]
 pub(crate) enum Rejection {
+    /// The leaf is invalid or revoked, or no path leads from it to a trusted CA.
     Chain(webpki::Error),
     /// The signatures are valid, but an issuer may not be relied on. The text names it.
     Issuer(String),
@@ -106,8 +109,10 @@ impl Trust {
         };
         let algorithms = self.provider.signature_verification_algorithms.all;
         let end_entity = EndEntityCert::try_from(leaf).map_err(Rejection::Chain)?;
+
+        // After `check` fails, webpki looks for another path. Its error type cannot carry a
+        // message, so the first reason is kept here.
         let unfit_issuer = OnceCell::new();
-        // After an error, webpki looks for another path.
         let check = |path: &VerifiedPath<'_>| {
             self.check_issuers(path, purpose, now).map_err(|why| {
                 unfit_issuer.get_or_init(|| why);
@@ -124,15 +129,18 @@ impl Trust {
             None,
             Some(&check),
         );
+
         let is_revoked = match (path, self.pinned(leaf, purpose, now)) {
             (Ok(path), _) => self.is_revoked(&path),
             (Err(_), Some(pinned)) => self.is_revoked_by_trusted_issuer(&pinned),
             (Err(error), None) => {
-                return Err(unfit_issuer
-                    .into_inner()
-                    .map_or(Rejection::Chain(error), Rejection::Issuer));
+                return Err(match unfit_issuer.into_inner() {
+                    Some(why) => Rejection::Issuer(why),
+                    None => Rejection::Chain(error),
+                });
             }
         };
+
         if is_revoked { Err(Rejection::Chain(webpki::Error::CertRevoked)) } else { Ok(()) }
     }
 
@@ -151,16 +159,16 @@ impl Trust {
 
         // A trusted root may have version 1 too, and would pass as a leaf that it has signed.
         let trusted = self.authorities.certificates();
-        if trusted.iter().any(|it| it.may_issue() && it.public_key == leaf.public_key.as_ref()) {
+        if trusted.iter().any(|ca| ca.may_issue() && ca.public_key == leaf.public_key.as_ref()) {
             return Err(Rejection::Chain(E::CaUsedAsEndEntity));
         }
 
         // Several trusted CAs have the same name after a renewal or a key rotation.
         let name = certificate.issuer;
-        let ca_time = Some(now).filter(|_| !self.ignores_authority_dates);
+        let ca_time = self.time_for_trusted_ca(now);
         let mut rejection = None;
         for (ca, anchor) in self.authorities.certificates.iter().zip(&self.authorities.anchors) {
-            let Some(issuer) = Certificate::parse(ca).filter(|it| it.subject == name) else {
+            let Some(issuer) = Certificate::parse(ca).filter(|ca| ca.subject == name) else {
                 continue;
             };
 
@@ -182,22 +190,35 @@ impl Trust {
         Err(rejection.unwrap_or(Rejection::Chain(E::UnknownIssuer)))
     }
 
+    /// Returns the time at which a trusted CA must be valid, or `None` if its dates are ignored.
+    fn time_for_trusted_ca(&self, now: UnixTime) -> Option<UnixTime> {
+        (!self.ignores_authority_dates).then_some(now)
+    }
+
+    /// Checks what webpki ignores about the issuers in `path`. The error describes the first
+    /// unfit one, counting from the leaf.
     fn check_issuers(
         &self,
         path: &VerifiedPath<'_>,
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), String> {
-        let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
+        let mut below = 0;
+        for issuer in path.intermediate_certificates() {
+            if let Some(why) = explain::unfit_issuer(&issuer.der(), below, purpose, Some(now)) {
+                return Err(why);
+            }
+            below += 1;
+        }
+
         let root = self.authorities.certificate_of(path.anchor()).unwrap_or_default();
-        let issuers = intermediates.iter().map(|it| (it.as_ref(), Some(now)));
-        let issuers = issuers.chain([(root, Some(now).filter(|_| !self.ignores_authority_dates))]);
-        let mut problems = issuers
-            .enumerate()
-            .filter_map(|(below, (it, now))| explain::unfit_issuer(it, below, purpose, now));
-        problems.next().map_or(Ok(()), Err)
+        match explain::unfit_issuer(root, below, purpose, self.time_for_trusted_ca(now)) {
+            Some(why) => Err(why),
+            None => Ok(()),
+        }
     }
 
+    /// Returns true if any certificate in `path` is revoked by its issuer.
     fn is_revoked(&self, path: &VerifiedPath<'_>) -> bool {
         let mut serial = path.end_entity().serial();
         for issuer in path.intermediate_certificates() {
@@ -206,21 +227,27 @@ impl Trust {
             }
             serial = issuer.serial();
         }
+
         self.revocations.contain(&webpki::spki_for_anchor(path.anchor()), serial)
             || self.has_revoked_anchor(path.anchor())
     }
 
     /// An intermediate authority in the trusted file ends a path, but its issuer can revoke it.
     fn has_revoked_anchor(&self, anchor: &TrustAnchor<'_>) -> bool {
-        let (all, key) = (self.authorities.certificates(), webpki::spki_for_anchor(anchor));
-        let mut certificates = all.iter().filter(|it| it.public_key == key.as_ref());
-        // A root often has the serial number 1, like the first certificate that it issues.
-        certificates.all(|it| !it.is_self_issued() && self.is_revoked_by_trusted_issuer(it))
+        let trusted = self.authorities.certificates();
+        let key = webpki::spki_for_anchor(anchor);
+
+        // Roots are exempt: a root often has the serial number 1, like the first certificate that
+        // it issues, and would be revoked together with that certificate.
+        trusted
+            .iter()
+            .filter(|ca| ca.public_key == key.as_ref())
+            .all(|ca| !ca.is_self_issued() && self.is_revoked_by_trusted_issuer(ca))
     }
 
     fn is_revoked_by_trusted_issuer(&self, certificate: &Certificate<'_>) -> bool {
         let all = self.authorities.certificates();
-        let mut issuers = all.iter().filter(|it| it.subject == certificate.issuer);
+        let mut issuers = all.iter().filter(|ca| ca.subject == certificate.issuer);
         issuers.any(|issuer| self.revocations.contain(issuer.public_key, certificate.serial))
     }
 
@@ -231,30 +258,38 @@ impl Trust {
         purpose: Purpose,
         now: UnixTime,
     ) -> Option<Certificate<'a>> {
-        let trusted = self.authorities.certificates.contains(leaf).then_some(leaf)?;
+        if !self.authorities.certificates.contains(leaf) {
+            return None;
+        }
+        let leaf = Certificate::parse(leaf)?;
+
         // `openssl req -x509` marks its certificates as authorities, and many people use one of
         // them for everything.
-        Certificate::parse(trusted).filter(|it| {
-            (it.is_self_issued() || !it.is_authority()) && it.allows(purpose) && it.is_valid_at(now)
-        })
+        let may_be_leaf = leaf.is_self_issued() || !leaf.is_authority();
+        (may_be_leaf && leaf.allows(purpose) && leaf.is_valid_at(now)).then_some(leaf)
     }
 
     /// Returns true if one of the `others` is trusted here too, or descends from an authority that
     /// is. `links` are certificates that may lie between the two.
     pub(crate) fn covers_any(&self, others: &Authorities, links: &[&CertificateDer<'_>]) -> bool {
         let all = others.certificates.iter().chain(links.iter().copied());
-        let mut rest: Vec<_> = all.filter_map(|it| Some((it, Certificate::parse(it)?))).collect();
-        let (others, mut covered) = (others.certificates(), self.authorities.certificates());
+        let mut unvisited: Vec<_> =
+            all.filter_map(|bytes| Some((bytes, Certificate::parse(bytes)?))).collect();
+        let others = others.certificates();
+
+        // Walk down from the CAs that are trusted here, through the certificates they have signed.
+        let mut covered = self.authorities.certificates();
         while let Some(issuer) = covered.pop() {
-            if others.iter().any(|it| it.public_key == issuer.public_key) {
+            if others.iter().any(|other| other.public_key == issuer.public_key) {
                 return true;
             }
-            let issued = rest.extract_if(.., |(bytes, it)| {
-                it.issuer == issuer.subject
+
+            let issued = unvisited.extract_if(.., |(bytes, certificate)| {
+                certificate.issuer == issuer.subject
                     && issuer.may_issue()
                     && issuer.has_signed(bytes, &self.provider)
             });
-            covered.extend(issued.map(|(_, it)| it));
+            covered.extend(issued.map(|(_, certificate)| certificate));
         }
         false
     }
@@ -270,5 +305,6 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
 
 /// Returns true if the subject alternative names of a certificate cover this host.
 pub(crate) fn is_valid_for(leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
-    EndEntityCert::try_from(leaf).is_ok_and(|it| it.verify_is_valid_for_subject_name(host).is_ok())
+    EndEntityCert::try_from(leaf)
+        .is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(host).is_ok())
 }

@@ -15,15 +15,17 @@ use crate::{Options, explain};
 
 type Result<T> = std::result::Result<T, rustls::Error>;
 
-/// The error for rustls selects the alert, and has no place for a sentence. So each handshake has a
-/// verifier of its own, which keeps it.
+/// The error for rustls selects the alert, and cannot carry a message. So each handshake has its
+/// own verifier, which keeps the message.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     /// `None` accepts any certificate.
     pub(crate) trust: Option<Arc<Trust>>,
     pub(crate) options: Arc<Options>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    /// Set when the chain of the other side is accepted.
     pub(crate) verified_at: OnceLock<UnixTime>,
+    /// Why the other side was rejected.
     pub(crate) rejection: OnceLock<String>,
 }
 
@@ -41,11 +43,13 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<()> {
         use webpki::Error as E;
+
         let Some(trust) = &self.trust else { return Ok(()) };
         let Err(error) = trust.verify(leaf, intermediates, purpose, now) else {
             self.verified_at.get_or_init(|| now);
             return Ok(());
         };
+
         let alert = match &error {
             Rejection::Issuer(_) => CertificateError::UnknownIssuer,
             Rejection::Chain(error) => match error {
@@ -58,14 +62,15 @@ impl Verifier {
                 _ => CertificateError::BadEncoding,
             },
         };
-        self.reject(alert, explain::untrusted(leaf, &error, (purpose, now), trust))
+        self.reject(alert, explain::untrusted(leaf, &error, purpose, now, trust))
     }
 
     fn version_1(&self) -> Version1 {
         self.trust.as_ref().map_or(Version1::Rejected, |trust| trust.version_1)
     }
 
-    fn signed<T>(&self, leaf: &[u8], verified: Result<T>) -> Result<T> {
+    /// Passes on the result of checking a handshake signature, and keeps the reason for a failure.
+    fn record_signature<T>(&self, leaf: &[u8], verified: Result<T>) -> Result<T> {
         verified
             .or_else(|error| self.reject(error, explain::wrong_signature(leaf, self.version_1())))
     }
@@ -81,6 +86,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified> {
         self.verify_chain(leaf, intermediates, Purpose::Server, now)?;
+
         if self.trust.is_some() && !trust::is_valid_for(leaf, host) {
             let why = explain::wrong_host(leaf, &host.to_str());
             return self.reject(CertificateError::NotValidForName, why);
@@ -94,7 +100,10 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid> {
-        self.signed(leaf, verify_tls12_signature(message, leaf, signature, &self.algorithms))
+        self.record_signature(
+            leaf,
+            verify_tls12_signature(message, leaf, signature, &self.algorithms),
+        )
     }
 
     fn verify_tls13_signature(
@@ -103,7 +112,10 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid> {
-        self.signed(leaf, verify_tls13_signature(message, leaf, signature, &self.algorithms))
+        self.record_signature(
+            leaf,
+            verify_tls13_signature(message, leaf, signature, &self.algorithms),
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -133,17 +145,21 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified> {
         self.verify_chain(leaf, intermediates, Purpose::Client, now)?;
+
         let Options { allowed_common_names: names, allowed_hostnames: hosts, .. } = &*self.options;
         let denied = CertificateError::ApplicationVerificationFailure;
-        let name = Certificate::parse(leaf).and_then(|it| it.subject.common_name());
+        let name = Certificate::parse(leaf).and_then(|leaf| leaf.subject.common_name());
         if !names.is_empty() && !name.is_some_and(|name| names.contains(&name)) {
             return self.reject(denied, explain::wrong_common_name(leaf, names));
         }
-        let is_covered =
-            |host: &String| trust::server_name(host).is_ok_and(|it| trust::is_valid_for(leaf, &it));
+
+        let is_covered = |host: &String| {
+            trust::server_name(host).is_ok_and(|name| trust::is_valid_for(leaf, &name))
+        };
         if !hosts.is_empty() && !hosts.iter().any(is_covered) {
             return self.reject(denied, explain::wrong_host(leaf, &hosts.join(" or ")));
         }
+
         Ok(ClientCertVerified::assertion())
     }
 
@@ -156,7 +172,7 @@ impl ClientCertVerifier for Verifier {
         if self.version_1().applies_to(leaf) {
             let verified =
                 version_1::verify_tls12_signature(message, leaf, signature, &self.algorithms);
-            return self.signed(leaf, verified);
+            return self.record_signature(leaf, verified);
         }
         ServerCertVerifier::verify_tls12_signature(self, message, leaf, signature)
     }
@@ -170,7 +186,7 @@ impl ClientCertVerifier for Verifier {
         if self.version_1().applies_to(leaf) {
             let verified =
                 version_1::verify_tls13_signature(message, leaf, signature, &self.algorithms);
-            return self.signed(leaf, verified);
+            return self.record_signature(leaf, verified);
         }
         ServerCertVerifier::verify_tls13_signature(self, message, leaf, signature)
     }

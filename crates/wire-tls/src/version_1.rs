@@ -24,7 +24,7 @@ impl Version1 {
     /// Returns true if `leaf` is checked as a [`Leaf`]. webpki checks all other certificates, and
     /// accepts only version 3.
     pub(crate) fn applies_to(self, leaf: &[u8]) -> bool {
-        self == Self::Accepted && Certificate::parse(leaf).is_some_and(|it| it.is_version_1)
+        self == Self::Accepted && Certificate::parse(leaf).is_some_and(|leaf| leaf.is_version_1)
     }
 }
 
@@ -89,7 +89,9 @@ pub(crate) fn verify_tls12_signature(
     // In TLS 1.2, an ECDSA scheme does not fix the curve, so a scheme has several algorithms.
     let offered = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == proof.scheme);
     let mut candidates = offered.flat_map(|(_, candidates)| *candidates);
-    if candidates.any(|it| key.verify_signature(*it, message, proof.signature()).is_ok()) {
+    if candidates
+        .any(|algorithm| key.verify_signature(*algorithm, message, proof.signature()).is_ok())
+    {
         Ok(HandshakeSignatureValid::assertion())
     } else {
         Err(CertificateError::BadSignature.into())
@@ -106,5 +108,5 @@ pub(crate) fn verify_tls13_signature(
 }
 
 fn public_key(leaf: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
-    Leaf::parse(leaf).map(|it| it.public_key).map_err(|_| CertificateError::BadEncoding)
+    Leaf::parse(leaf).map(|leaf| leaf.public_key).map_err(|_| CertificateError::BadEncoding)
 }

@@ -12,9 +12,12 @@ fn pem_is_read_as_people_save_it() {
     let ca = pki.authority("ca", None);
     pki.issue("alice", &ca);
     pki.issue("server", &pki.authority("middle", Some(&ca)));
+
     let [leaf, middle, key] = ["server.crt", "middle.crt", "server.key"].map(|it| pki.read(it));
-    let (all, alice) = (format!("{leaf}{middle}{key}"), client(&pki, "alice"));
+    let all = format!("{leaf}{middle}{key}");
+    let alice = client(&pki, "alice");
     let utf_16 = format!("\u{feff}{all}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+
     for (what, contents) in [
         ("CRLF", all.replace('\n', "\r\n").into_bytes()),
         ("byte order marks", format!("\u{feff}{leaf}\u{feff}{middle}{key}").into()),
@@ -39,7 +42,8 @@ fn a_wrong_file_is_named_with_the_remedy_and_without_its_contents() {
     pki.issue("server", &ca);
     let [leaf, key, other_key] = ["server.crt", "server.key", "ca.key"].map(|it| pki.read(it));
     let secret = key.lines().nth(1).unwrap();
-    for (certificate, key, said) in [
+
+    for (certificate, key, expected) in [
         (&key, &key, "wrong.crt contains no certificate"),
         (&leaf, &leaf, "wrong.key contains no private key"),
         (&leaf, &other_key, "wrong.key is not the key of the certificate \"CN=server\""),
@@ -50,8 +54,9 @@ fn a_wrong_file_is_named_with_the_remedy_and_without_its_contents() {
         pki.write("wrong.crt", certificate);
         pki.write("wrong.key", key);
         let why = ServerTls::load(options(&pki, Some("wrong"))).unwrap_err().to_string();
-        assert!(why.contains(said) && !why.contains(secret), "{why}");
+        assert!(why.contains(expected) && !why.contains(secret), "{why}");
     }
+
     let why = ServerTls::load(options(&pki, Some("missing"))).unwrap_err().to_string();
     assert_says(&why, &["missing.crt cannot be read"]);
 }
@@ -63,11 +68,14 @@ fn the_last_valid_pair_serves_until_both_files_are_replaced() {
     for name in ["server", "next", "alice"] {
         pki.issue(name, &ca);
     }
-    let (alice, server) = (client(&pki, "alice"), server(&pki, "server"));
+    let alice = client(&pki, "alice");
+    let server = server(&pki, "server");
     let presented = || connect(&alice, &server).unwrap()[0].peer_common_name().unwrap();
+
     pki.write("server.crt", pki.read("next.crt"));
     wait_for("the mismatch", || server.has_invalid_files());
     assert_eq!(presented(), "server");
+
     pki.write("server.key", pki.read("next.key"));
     wait_for("the new pair", || presented() == "next");
     assert!(!server.has_invalid_files());
@@ -81,12 +89,17 @@ fn a_revocation_closes_open_connections_and_no_invalid_list_lifts_it() {
         pki.issue(name, &ca);
     }
     pki.revoke("crl", &ca, &[]);
+
     let mut files = options(&pki, Some("server"));
     files.crl_file = Some(pki.path("crl"));
     let server = ServerTls::load(files).unwrap();
-    let (alice, bob) = (client(&pki, "alice"), client(&pki, "bob"));
-    let (of_alice, of_bob) = (connect(&alice, &server).unwrap(), connect(&bob, &server).unwrap());
+
+    let alice = client(&pki, "alice");
+    let bob = client(&pki, "bob");
+    let of_alice = connect(&alice, &server).unwrap();
+    let of_bob = connect(&bob, &server).unwrap();
     of_bob[0].send(b"unread").unwrap();
+
     pki.revoke("crl", &ca, &["bob"]);
     assert!(matches!(of_bob[0].receive(&mut [0]), Ok(0)), "the connection is closed");
     assert_says(&of_bob[1].receive(&mut [0]).unwrap_err().to_string(), &["revoked"]);
@@ -106,12 +119,16 @@ fn an_empty_file_has_no_revocation_lists_but_lifts_none() {
     for name in ["server", "next", "bob"] {
         pki.issue(name, &ca);
     }
+
     let mut files = options(&pki, Some("server"));
     files.crl_file = Some(pki.path("crl"));
     pki.revoke("crl", &ca, &["bob"]);
-    let (running, bob) = (ServerTls::load(files.clone()).unwrap(), client(&pki, "bob"));
+    let running = ServerTls::load(files.clone()).unwrap();
+    let bob = client(&pki, "bob");
+
     pki.write("crl", "\n");
     assert!(connect(&bob, &ServerTls::load(files).unwrap()).is_ok());
+
     // The reload that finds the new pair has also read the list.
     let of_next = client(&pki, "next");
     pki.write("server.crt", pki.read("next.crt"));
@@ -123,7 +140,8 @@ fn an_empty_file_has_no_revocation_lists_but_lifts_none() {
 
 #[test]
 fn an_authority_can_be_replaced_by_one_with_the_same_name() {
-    let (pki, next) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let next = Pki::new();
     let ca = pki.authority("ca", None);
     pki.issue("server", &ca);
     pki.issue("alice", &ca);
@@ -131,13 +149,17 @@ fn an_authority_can_be_replaced_by_one_with_the_same_name() {
     pki.issue("bob", &next.authority("ca", None));
     pki.revoke("crl", &ca, &["bob"]);
     pki.write("trusted.crt", pki.read("ca.crt"));
+
     let mut files = options(&pki, Some("server"));
-    (files.trusted_ca_file, files.crl_file) =
-        (Some(pki.path("trusted.crt")), Some(pki.path("crl")));
-    let (server, bob) = (ServerTls::load(files).unwrap(), client(&pki, "bob"));
+    files.trusted_ca_file = Some(pki.path("trusted.crt"));
+    files.crl_file = Some(pki.path("crl"));
+    let server = ServerTls::load(files).unwrap();
+    let bob = client(&pki, "bob");
     let [of_alice, _accepted] = connect(&client(&pki, "alice"), &server).unwrap();
+
     pki.write("trusted.crt", pki.read("ca.crt") + &next.read("ca.crt"));
     wait_for("the new authority", || connect(&bob, &server).is_ok());
+
     pki.write("trusted.crt", next.read("ca.crt"));
     assert!(matches!(of_alice.receive(&mut [0]), Ok(0)), "the connection is closed");
 }
@@ -148,11 +170,14 @@ fn an_inspection_predicts_the_handshake() {
     let ca = pki.authority("ca", None);
     pki.authority("other", None);
     pki.issue("node", &ca);
+
     let problems = |key, trusted, host| {
-        let (key, trusted) = (pki.path(key), pki.path(trusted));
+        let key = pki.path(key);
+        let trusted = pki.path(trusted);
         let found = inspect(&pki.path("node.crt"), Some(&key), Some(&trusted), Some(host)).unwrap();
         [found.server_problem.is_some(), found.client_problem.is_some()]
     };
+
     assert_eq!(problems("node.key", "ca.crt", "127.0.0.1"), [false, false]);
     assert_eq!(problems("node.key", "ca.crt", "kv.test"), [true, false]);
     assert_eq!(problems("node.key", "other.crt", "127.0.0.1"), [true, true]);
@@ -162,14 +187,17 @@ fn an_inspection_predicts_the_handshake() {
 #[test]
 fn a_list_that_has_lost_its_authority_is_reported_before_a_start_rejects_it() {
     let pki = Pki::new();
-    let (ca, old) = (pki.authority("ca", None), pki.authority("old", None));
+    let ca = pki.authority("ca", None);
+    let old = pki.authority("old", None);
     pki.issue("server", &ca);
     let new_alone = pki.read("ca.crt");
     pki.write("ca.crt", [new_alone.clone(), pki.read("old.crt")].concat());
     pki.revoke("crl", &old, &[]);
+
     let mut files = options(&pki, Some("server"));
     files.crl_file = Some(pki.path("crl"));
     let running = ServerTls::load(files.clone()).unwrap();
+
     pki.write("ca.crt", new_alone);
     assert!(ServerTls::load(files).is_err());
     wait_for("the warning", || running.has_invalid_files());

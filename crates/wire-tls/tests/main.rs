@@ -23,8 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn options(pki: &Pki, name: Option<&str>) -> Options {
     let files =
         |name| KeyFiles::new(pki.path(&format!("{name}.crt")), pki.path(&format!("{name}.key")));
+
     let mut options = Options::default();
-    (options.identity, options.trusted_ca_file) = (name.map(files), Some(pki.path("ca.crt")));
+    options.identity = name.map(files);
+    options.trusted_ca_file = Some(pki.path("ca.crt"));
     options
 }
 
@@ -41,6 +43,7 @@ fn connect(client: &ClientTls, server: &ServerTls) -> Result<[Arc<Stream>; 2], [
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let socket = Arc::new(TcpStream::connect(&address).unwrap());
+
     let accept = || -> io::Result<_> {
         let stream = server.accept(Arc::new(listener.accept()?.0))?.complete(TIMEOUT)?;
         stream.send(b"!").map(|_| stream)
@@ -50,6 +53,7 @@ fn connect(client: &ClientTls, server: &ServerTls) -> Result<[Arc<Stream>; 2], [
         let stream = client.connect(socket, &address, TIMEOUT)?;
         stream.receive(&mut [0]).map(|_| stream)
     };
+
     let ends = thread::scope(|scope| {
         let accepted = scope.spawn(accept);
         [open(), accepted.join().unwrap()]
@@ -69,9 +73,6 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[track_caller]
-fn assert_says(sentence: &str, parts: &[&str]) {
-    assert!(
-        parts.iter().all(|part| sentence.contains(part)),
-        "{sentence:?} lacks one of {parts:?}"
-    );
+fn assert_says(message: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| message.contains(part)), "{message:?} lacks one of {parts:?}");
 }

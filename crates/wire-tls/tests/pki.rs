@@ -63,12 +63,15 @@ impl Pki {
         issuer: Option<&Authority>,
         change: impl FnOnce(&mut CertificateParams),
     ) -> Authority {
-        let (mut params, key) = (params(name), KeyPair::generate().unwrap());
+        let key = KeyPair::generate().unwrap();
+        let mut params = params(name);
         change(&mut params);
+
         let certificate = match issuer {
             Some(issuer) => params.signed_by(&key, issuer),
             None => params.self_signed(&key),
         };
+
         self.write(&format!("{name}.crt"), certificate.unwrap().pem());
         self.write(&format!("{name}.key"), key.serialize_pem());
         Issuer::new(params, key)
@@ -90,6 +93,7 @@ impl Pki {
             revoked_certs: names.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
+
         self.write(file, list.signed_by(issuer).unwrap().pem().unwrap());
     }
 }

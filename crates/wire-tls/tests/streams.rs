@@ -25,10 +25,15 @@ fn much() -> Vec<u8> {
 
 #[test]
 fn what_is_reported_as_sent_arrives_once_and_without_a_flush() {
-    let ([sender, receiver], bytes) = (ends(), much());
-    let (mut sent, mut arrived, mut stalls) = (0, Vec::new(), 0);
+    let [sender, receiver] = ends();
+    let bytes = much();
+
+    let mut sent = 0;
+    let mut arrived = Vec::new();
+    let mut stalls = 0;
     for message in bytes.chunks(20_000) {
-        let (start, end) = (sent, sent + message.len());
+        let start = sent;
+        let end = sent + message.len();
         while sent < end {
             match sender.send_now(&message[sent - start..]) {
                 Ok(count) => sent += count,
@@ -43,6 +48,7 @@ fn what_is_reported_as_sent_arrives_once_and_without_a_flush() {
             }
         }
     }
+
     sender.socket().shutdown(std::net::Shutdown::Write).unwrap();
     (&*receiver as &dyn Transport).read_to_end(&mut arrived).unwrap();
     assert!(stalls > 0 && arrived == bytes, "{stalls} stalls, {} bytes", arrived.len());
@@ -50,9 +56,13 @@ fn what_is_reported_as_sent_arrives_once_and_without_a_flush() {
 
 #[test]
 fn a_blocked_writer_and_a_blocked_reader_do_not_hold_each_other_up() {
-    let ([client, server], bytes) = (ends(), much());
-    let (mut writer, mut reader): (&dyn Transport, &dyn Transport) = (&*client, &*client);
-    let (mut input, mut output): (&dyn Transport, &dyn Transport) = (&*server, &*server);
+    let [client, server] = ends();
+    let bytes = much();
+    let mut writer: &dyn Transport = &*client;
+    let mut reader: &dyn Transport = &*client;
+    let mut input: &dyn Transport = &*server;
+    let mut output: &dyn Transport = &*server;
+
     let mut echo = Vec::new();
     thread::scope(|scope| {
         scope.spawn(|| writer.write_all(&bytes).and_then(|()| writer.end_sending()).unwrap());
@@ -61,6 +71,7 @@ fn a_blocked_writer_and_a_blocked_reader_do_not_hold_each_other_up() {
         });
         reader.read_to_end(&mut echo).unwrap();
     });
+
     assert!(echo == bytes);
 }
 
@@ -70,11 +81,13 @@ fn a_server_that_closes_before_the_handshake_may_be_at_its_connection_limit() {
     pki.issue("alice", &pki.authority("ca", None));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
     // With unread input, closing a socket resets the connection.
     for awaits_hello in [false, true] {
         let socket = TcpStream::connect(&address).unwrap().into();
         let (accepted, _) = listener.accept().unwrap();
         let closed = thread::spawn(move || awaits_hello.then(|| accepted.peek(&mut [0])).is_some());
+
         let why = client(&pki, "alice").connect(socket, &address, crate::TIMEOUT).unwrap_err();
         crate::assert_says(&why.to_string(), &["connection limit"]);
         closed.join().unwrap();
