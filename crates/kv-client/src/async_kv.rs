@@ -12,15 +12,15 @@ use kv_proto::{
 
 use crate::answer::Answer;
 use crate::config::{Config, Options};
+use crate::counter_locks::CounterLocks;
 use crate::error::Error;
 use crate::keeper::Keeper;
 use crate::namespace::Namespace;
 use crate::pages::Pager;
 use crate::resolve::{Resolution, Unanswered};
 use crate::session::Session;
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 use crate::stream::ResultStream;
-use crate::turns::Turns;
 use crate::watches::Watches;
 
 /// The asynchronous form of [`Kv`](crate::Kv), for any executor. Clones are cheap, and share their
@@ -58,10 +58,10 @@ pub struct AsyncKv {
 /// What all clones share.
 #[derive(Debug)]
 pub(crate) struct Parts {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedCluster>,
     pub(crate) keeper: Arc<Keeper>,
     pub(crate) watches: Arc<Watches>,
-    pub(crate) turns: Turns,
+    pub(crate) counter_locks: CounterLocks,
 }
 
 thread_local! {
@@ -92,13 +92,14 @@ impl AsyncKv {
         config: Config,
     ) -> Result<Self, Error> {
         let options = Options { timeout: config.timeout };
-        let shared = Shared::new(endpoints, config)?;
+        let shared = SharedCluster::new(endpoints, config)?;
         let parts = Arc::new(Parts {
             keeper: Keeper::new(Arc::clone(&shared)),
             watches: Watches::new(Arc::clone(&shared)),
-            turns: Turns::default(),
+            counter_locks: CounterLocks::default(),
             shared,
         });
+
         let namespace = Namespace::default();
         Ok(Self { parts, options, namespace, tracker: None, is_blocking: false })
     }
@@ -139,7 +140,7 @@ impl AsyncKv {
     /// Reads the key-value pair at `key` with linearizable consistency.
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<KeyValue>, Error> {
         let key = key.into();
-        self.session().get(&key).await.map(|answer| answer.reply)
+        self.session().get(&key).await.map(|response| response.reply)
     }
 
     /// Stores `value` at `key`. Returns the revision of the change.
@@ -148,8 +149,9 @@ impl AsyncKv {
         key: impl Into<Vec<u8>>,
         value: impl Into<Vec<u8>>,
     ) -> Result<Revision, Error> {
-        let (key, value) = (key.into(), value.into());
-        self.put_with(Put::new(&key, &value)).await.map(|answer| answer.header.revision)
+        let key = key.into();
+        let value = value.into();
+        self.put_with(Put::new(&key, &value)).await.map(|response| response.header.revision)
     }
 
     /// Like [`put`](Self::put), with all options.
@@ -160,7 +162,7 @@ impl AsyncKv {
     /// Deletes `key`. Returns whether it existed.
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<bool, Error> {
         let key = key.into();
-        self.delete_with(Delete::key(&key)).await.map(|answer| answer.reply.deleted > 0)
+        self.delete_with(Delete::key(&key)).await.map(|response| response.reply.deleted > 0)
     }
 
     /// Like [`delete`](Self::delete), with all options.
@@ -184,13 +186,14 @@ impl AsyncKv {
     /// Like [`list`](Self::list), for any range. See [`Kv::pairs`](crate::Kv::pairs).
     pub fn pairs(&self, range: Range) -> ResultStream<KeyValue> {
         let start = (self.clone(), Pager::At(range), vec::IntoIter::default());
-        ResultStream::new(stream::try_unfold(start, |(kv, mut next, mut page)| async move {
+        ResultStream::new(stream::try_unfold(start, |(kv, mut pager, mut page)| async move {
             loop {
                 if let Some(pair) = page.next() {
-                    return Ok(Some((pair, (kv, next, page))));
+                    return Ok(Some((pair, (kv, pager, page))));
                 }
-                let Some(answer) = next.next(&mut kv.session()).await? else { return Ok(None) };
-                page = answer.reply.kvs.into_iter();
+
+                let Some(response) = pager.next(&mut kv.session()).await? else { return Ok(None) };
+                page = response.reply.kvs.into_iter();
             }
         }))
     }
@@ -204,27 +207,32 @@ impl AsyncKv {
     pub async fn count(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let mut range = Range::prefix(prefix.as_ref());
         range.options.count_only = true;
-        self.range(&range).await.map(|answer| answer.reply.count)
+        self.range(&range).await.map(|response| response.reply.count)
     }
 
     /// Returns the current revision of the store, or a later one.
     pub async fn revision(&self) -> Result<Revision, Error> {
+        // The key is arbitrary: only the header of the response matters.
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
+
         match self.range(&range).await {
-            // Every user may run an empty transaction, but not every server knows one.
-            Err(error) if error.rpc_error() == Some(RpcError::NotPermitted) => {
-                self.transaction(&Transaction::default()).await.map(|it| it.header.revision)
-            }
-            result => result.map(|answer| answer.header.revision),
+            // Every user may run an empty transaction, but release 0.1.0 has no transactions.
+            Err(error) if error.rpc_error() == Some(RpcError::NotPermitted) => self
+                .transaction(&Transaction::default())
+                .await
+                .map(|response| response.header.revision),
+            result => result.map(|response| response.header.revision),
         }
     }
 
     /// Returns the oldest revision that can still be read.
     pub async fn oldest_revision(&self) -> Result<Revision, Error> {
+        // A read at the first revision either succeeds, or fails with the compacted revision.
         let mut range = Range::key(*b"\0");
         range.options.count_only = true;
         range.options.revision = Some(Revision::FRESH);
+
         match self.range(&range).await {
             Ok(_) => Ok(Revision::FRESH),
             Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
@@ -247,9 +255,11 @@ impl AsyncKv {
         self.session().query_leases(query).await
     }
 
+    /// Creates the session for one call.
     pub(crate) fn session(&self) -> Session {
         let mut session = Session::new(Arc::clone(&self.parts.shared), self.options);
-        (session.namespace, session.tracker) = (self.namespace.clone(), self.tracker.clone());
+        session.namespace = self.namespace.clone();
+        session.tracker.clone_from(&self.tracker);
         session
     }
 

@@ -27,7 +27,7 @@ impl FailedAttempt {
 /// Reason why an attempt failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The time was over before the request was sent.
+    /// The deadline passed before the request was sent.
     TimedOut,
     /// The server certainly did not receive the request.
     NotSent(String),
@@ -35,9 +35,9 @@ pub(crate) enum Failure {
     Mismatch(Mismatch),
     /// The server has named a leader that this client could not reach.
     DeadEnd(String),
-    /// The server answered with an error.
+    /// The server responded with an error.
     Rejected(RpcError),
-    /// The request was sent, but no valid answer came.
+    /// The request was sent, but no valid response arrived.
     NoResponse(String),
 }
 
@@ -80,7 +80,7 @@ impl Failure {
             Self::TimedOut => 0,
             Self::NotSent(reason) if waiting_reason(reason).is_none() => 1,
             Self::NotSent(_) | Self::Mismatch(_) => 2,
-            // A redirect only says that a leader exists, not why that leader did not answer.
+            // A redirect only says that a leader exists, not why that leader did not respond.
             Self::Rejected(RpcError::NotLeader { .. }) => 3,
             Self::DeadEnd(_) => 4,
             Self::NoResponse(_) => 5,
@@ -106,6 +106,7 @@ impl Failure {
         }
     }
 
+    /// Returns the message for the user.
     pub(crate) fn reason(self) -> String {
         match self {
             Self::TimedOut => with_hint(&ConnectionError::TimedOut.to_string()),

@@ -36,11 +36,11 @@ impl Client {
     /// Returns a token that can replace this client's password, also in etcd's API. Any user may.
     pub fn token(&mut self) -> Result<Secret, Error> {
         let login = self.config().login().ok_or(RpcError::Auth(AuthError::NoCredentials))?;
-        let answer = self.call(&login, |reply| match auth(reply)? {
+        let response = self.call(&login, |reply| match auth(reply)? {
             AuthReply::LoggedIn { token, .. } => Some(token),
             _ => None,
         });
-        answer.map(|answer| answer.reply)
+        response.map(|response| response.reply)
     }
 
     /// Adds a user. Without a password, it can log in only with a client certificate.
@@ -83,6 +83,7 @@ impl Client {
         })
     }
 
+    /// Has the server hash a password, so that the command in the log contains only the hash.
     fn hash(&mut self, password: Secret) -> Result<Secret, Error> {
         self.ask(AuthCall::Hash(password), |reply| match auth(reply)? {
             AuthReply::Hash(hash) => Some(hash),
@@ -91,7 +92,7 @@ impl Client {
     }
 
     fn ask<T>(&mut self, call: AuthCall, unpack: fn(RpcReply) -> Option<T>) -> Result<T, Error> {
-        self.call(&Rpc::Auth(Box::new(call)), unpack).map(|answer| answer.reply)
+        self.call(&Rpc::Auth(Box::new(call)), unpack).map(|response| response.reply)
     }
 }
 

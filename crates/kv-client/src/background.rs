@@ -4,7 +4,9 @@
 //! the futures that [`sleep`], and polls the work that no caller waits for: renewals, revocations
 //! and the supervision of watches. That work never blocks.
 //!
-//! It does not run the application's futures, and it has no sockets: see `link` for those.
+//! [`block_on`] is the executor of the blocking calls. It keeps their timers on the calling thread.
+//!
+//! This module does not run the application's futures, and has no sockets: see `link` for those.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,11 +35,15 @@ static SCHEDULE: Mutex<Schedule> = Mutex::new(Schedule {
 });
 static CHANGED: Condvar = Condvar::new();
 
+/// The work of the background thread.
 struct Schedule {
+    /// By expiry and timer ID. The ID tells apart timers that expire at the same instant.
     timers: BTreeMap<(Instant, u64), Waker>,
     last_timer: u64,
+    /// The tasks that were woken, and have to be polled.
     ready: Vec<Arc<Task>>,
     is_running: bool,
+    /// When the thread wakes by itself. `None` while it is awake, or has been notified.
     sleeps_until: Option<Instant>,
 }
 
@@ -55,19 +61,24 @@ fn wake_by(mut schedule: MutexGuard<'_, Schedule>, at: Instant) -> bool {
         }
         return true;
     }
+
     let started = thread::Builder::new().name("kv-client".into()).spawn(run);
     schedule.is_running = started.is_ok();
     drop(schedule);
     started.inspect_err(|error| warn!("cannot start the background thread: {error}")).is_ok()
 }
 
+/// The main loop of the background thread.
 fn run() {
-    let (mut schedule, mut is_idle) = (locked(&SCHEDULE), false);
+    let mut schedule = locked(&SCHEDULE);
+    let mut is_idle = false;
+
     loop {
         let now = Instant::now();
         let later = schedule.timers.split_off(&(now, u64::MAX));
-        let (due, ready) =
-            (mem::replace(&mut schedule.timers, later), mem::take(&mut schedule.ready));
+        let due = mem::replace(&mut schedule.timers, later);
+        let ready = mem::take(&mut schedule.ready);
+
         if !due.is_empty() || !ready.is_empty() {
             drop(schedule);
             // A panic in a waker or a logger must not stop the timers of all clients.
@@ -77,19 +88,24 @@ fn run() {
             for task in ready {
                 let _ = catch_unwind(AssertUnwindSafe(|| task.poll()));
             }
-            (schedule, is_idle) = (locked(&SCHEDULE), false);
+
+            schedule = locked(&SCHEDULE);
+            is_idle = false;
             continue;
         }
+
         let next = schedule.timers.first_key_value().map(|((at, _), _)| *at);
         if is_idle && next.is_none() {
             schedule.is_running = false;
             return;
         }
+
         let until = next.unwrap_or(now + IDLE_TIMEOUT);
         schedule.sleeps_until = Some(until);
         let waited = CHANGED.wait_timeout(schedule, until.saturating_duration_since(now));
         let (guard, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-        (schedule, is_idle) = (guard, next.is_none() && waited.timed_out());
+        schedule = guard;
+        is_idle = next.is_none() && waited.timed_out();
         schedule.sleeps_until = None;
     }
 }
@@ -108,6 +124,7 @@ impl Task {
     fn poll(self: Arc<Self>) {
         // Cleared first, so that a wake-up during the poll causes another one.
         self.is_scheduled.store(false, Ordering::SeqCst);
+
         let waker = Waker::from(Arc::clone(&self));
         let mut slot = locked(&self.future);
         if let Some(mut future) = slot.take()
@@ -142,6 +159,7 @@ pub(crate) fn start(work: impl Future<Output = ()> + Send + 'static) {
 #[derive(Debug)]
 pub(crate) struct Sleep {
     until: Instant,
+    /// The ID in [`Schedule::timers`], once the timer is registered there.
     timer: Option<u64>,
 }
 
@@ -158,6 +176,7 @@ impl Future for Sleep {
         if Instant::now() >= until {
             return Poll::Ready(());
         }
+
         if !wake_blocked_thread_at(until, context.waker()) {
             let waker = context.waker().clone();
             let mut schedule = locked(&SCHEDULE);
@@ -176,13 +195,17 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        let _waker = self.timer.map(|it| locked(&SCHEDULE).timers.remove(&(self.until, it)));
+        let Some(timer) = self.timer else { return };
+        // The waker is dropped after the lock is released, because it may own other timers.
+        let _waker = locked(&SCHEDULE).timers.remove(&(self.until, timer));
     }
 }
 
 /// Returns the output of `work`, or `None` after `limit`. A result that is ready always wins.
 pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let (mut work, mut timer) = (pin!(work), sleep(limit));
+    let mut work = pin!(work);
+    let mut timer = sleep(limit);
+
     future::poll_fn(|context| match work.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
         Poll::Pending => Pin::new(&mut timer).poll(context).map(|()| None),
@@ -231,20 +254,26 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let unparker = Arc::new(Unparker { thread: thread::current(), is_woken: false.into() });
     let waker = Waker::from(Arc::clone(&unparker));
+
     // A guard may be dropped while its thread exits, when the variable is already gone.
-    let replace = |poll| BLOCKING_POLL.try_with(|it| it.replace(poll)).ok().flatten();
+    let replace = |poll| BLOCKING_POLL.try_with(|current| current.replace(poll)).ok().flatten();
     loop {
+        // Calls can be nested, so the state of an outer poll is restored afterwards.
         let outer = replace(Some(BlockingPoll { waker: waker.clone(), until: None }));
         let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
         let until = replace(outer).and_then(|poll| poll.until);
         if let Poll::Ready(output) = polled {
             return output;
         }
+
         while !unparker.is_woken.swap(false, Ordering::SeqCst) {
-            match until.map(|until| until.checked_duration_since(Instant::now())) {
-                None => thread::park(),
-                Some(Some(left)) => thread::park_timeout(left),
-                Some(None) => break,
+            let Some(until) = until else {
+                thread::park();
+                continue;
+            };
+            match until.checked_duration_since(Instant::now()) {
+                Some(left) => thread::park_timeout(left),
+                None => break,
             }
         }
     }
@@ -267,6 +296,7 @@ mod tests {
             };
             let _ = sender.send(within(Duration::MAX, short).await);
         });
+
         assert_eq!(done.recv_timeout(Duration::from_mins(1)), Ok(Some(())));
     }
 
@@ -290,6 +320,7 @@ mod tests {
         let mut timer = sleep(Duration::MAX);
         let _ = Pin::new(&mut timer).poll(&mut Context::from_waker(Waker::noop()));
         let key = (timer.until, timer.timer.expect("it is registered"));
+
         drop(timer);
         assert!(!locked(&SCHEDULE).timers.contains_key(&key));
     }

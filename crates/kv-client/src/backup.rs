@@ -41,7 +41,7 @@ pub struct Backup {
     first: Option<BackupPiece>,
     /// The number of the next piece to request.
     next: u64,
-    /// Unanswered requests, oldest first.
+    /// The IDs of the requests that have no response yet, oldest first.
     in_flight: VecDeque<u64>,
     is_over: bool,
 }
@@ -53,18 +53,17 @@ impl Client {
     ///
     /// [`Error::Unavailable`] with the last node's error, or [`Error::Server`] if not retryable.
     pub fn backup(&self, options: BackupOptions) -> Result<Backup, Error> {
-        let deadline = Deadline::after(self.options().timeout);
+        let timeout = self.options().timeout;
+        let deadline = Deadline::after(timeout);
         let mut last_failure = (String::new(), "timed out before the first attempt".to_owned());
+
         let addresses = self.endpoints().all();
-        for (address, left) in addresses.iter().zip((1..=addresses.len()).rev()) {
-            let attempt_deadline = deadline.part(u32::try_from(left).unwrap_or(u32::MAX));
-            match Backup::begin(
-                address,
-                self.connector(),
-                self.options().timeout,
-                options,
-                &attempt_deadline,
-            ) {
+        for (tried, address) in addresses.iter().enumerate() {
+            // A node that hangs must leave time for the remaining ones.
+            let untried = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
+            let attempt_deadline = deadline.part(untried);
+
+            match Backup::begin(address, self.connector(), timeout, options, &attempt_deadline) {
                 Ok(backup) => return Ok(backup),
                 Err(ConnectionError::Refused(error)) if !error.is_temporary() => {
                     return Err(Error::Server(error));
@@ -75,12 +74,14 @@ impl Client {
                 Err(error) => last_failure = (address.clone(), error.to_string()),
             }
         }
+
         let (address, reason) = last_failure;
         Err(Error::Unavailable { waited: deadline.allowed(), address, reason })
     }
 }
 
 impl Backup {
+    /// Connects to one node, and fetches the first piece to see whether the node provides a backup.
     fn begin(
         address: &str,
         connector: &Connector,
@@ -91,6 +92,7 @@ impl Backup {
         let mut connection = connector.open(address, deadline)?;
         let admitted = connector.pin.admit(connection.welcome().cluster_id, connection.timeline());
         admitted.map_err(|mismatch| ConnectionError::Lost(mismatch.to_string()))?;
+
         let version = connection.welcome().version;
         if version < SINCE_VERSION {
             return Err(ConnectionError::Refused(kv_proto::Error::UnsupportedVersion {
@@ -98,10 +100,12 @@ impl Backup {
                 server_max: version,
             }));
         }
+
         let consistency = options.consistency;
         let id = connection.queue(request(0, consistency), deadline)?;
         connection.flush(deadline)?;
         let (header, first) = piece(connection.next_response(deadline)?, id)?;
+
         let is_over = first.is_last;
         Ok(Self {
             connection,
@@ -125,6 +129,7 @@ impl Backup {
         self.connection.address()
     }
 
+    /// Refills the pipeline of requests, and waits for the oldest one.
     fn fetch(&mut self) -> Result<BackupPiece, ConnectionError> {
         let deadline = Deadline::after(self.timeout);
         while self.in_flight.len() < MAX_IN_FLIGHT {
@@ -133,6 +138,7 @@ impl Backup {
             self.next += 1;
         }
         self.connection.flush(&deadline)?;
+
         let response = self.connection.next_response(&deadline)?;
         let id = self.in_flight.pop_front().unwrap_or_default();
         let (_, piece) = piece(response, id)?;
@@ -150,6 +156,7 @@ impl Iterator for Backup {
         if self.is_over {
             return None;
         }
+
         let fetched = self.fetch();
         self.is_over = fetched.as_ref().map_or(true, |piece| piece.is_last);
         Some(fetched.map_err(|error| error.at(self.connection.address(), self.timeout)))
@@ -160,7 +167,7 @@ fn request(piece: u64, consistency: Consistency) -> Rpc<'static> {
     Rpc::Backup(BackupRequest { piece, consistency })
 }
 
-/// Extracts the piece from the answer to request `id`.
+/// Extracts the piece from the response to request `id`.
 fn piece(response: RpcResponse, id: u64) -> Result<(Header, BackupPiece), ConnectionError> {
     match (response.id(), response.into_result()?) {
         (done, (header, RpcReply::Backup(piece))) if done == Some(id) => Ok((header, piece)),

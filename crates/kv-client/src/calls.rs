@@ -180,8 +180,10 @@ impl Client {
     ///
     /// Same as [`put`](Self::put).
     pub fn trace_put(&mut self, key: &[u8], value: &[u8]) -> Result<Answer<Trace>, Error> {
-        let (key, mut bytes) = (self.session.namespace.key(key), Vec::new());
+        let key = self.session.namespace.key(key);
+        let mut bytes = Vec::new();
         Command::Put(Put::new(&key, value)).encode(&mut bytes).map_err(Error::Server)?;
+
         self.call(&Rpc::Trace(&bytes), |reply| match admin(reply)? {
             AdminReply::Traced(trace) => Some(trace),
             _ => None,

@@ -11,7 +11,7 @@ use crate::endpoints::Endpoints;
 use crate::error::Error;
 use crate::resolve::{Resolution, Unanswered};
 use crate::session::Session;
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 
 /// A single-threaded client. It connects lazily, stays on the node that last responded, and fails
 /// over to another when that node fails.
@@ -44,7 +44,7 @@ impl Client {
         config: Config,
     ) -> Result<Self, Error> {
         let options = Options { timeout: config.timeout };
-        Ok(Self { session: Session::exclusive(Shared::new(endpoints, config)?, options) })
+        Ok(Self { session: Session::exclusive(SharedCluster::new(endpoints, config)?, options) })
     }
 
     /// Returns the known addresses of the nodes.

@@ -1,4 +1,4 @@
-//! Status of all nodes, including unreachable ones.
+//! Queries to a particular node, and the status of all nodes, including unreachable ones.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::error::{Error, waiting_reason, with_hint};
-use crate::pin::{Mismatch, Pin};
+use crate::pin::{ClusterPin, Mismatch};
 use crate::version::{HEALTH_SINCE_VERSION, USERS_SINCE_VERSION};
 
 /// A node that is silent for this long counts as unreachable.
@@ -52,7 +52,9 @@ impl NodeRow {
     /// Returns true if a node of another cluster or timeline responds at this member's address.
     pub fn is_of_other_cluster(&self) -> bool {
         let mismatches = [Mismatch::OtherCluster, Mismatch::OtherTimeline];
-        self.status.as_ref().is_err_and(|why| mismatches.iter().any(|it| it.to_string() == *why))
+        self.status
+            .as_ref()
+            .is_err_and(|why| mismatches.iter().any(|kind| kind.to_string() == *why))
     }
 
     /// Returns what the node waits for, if it is running but has not started to serve.
@@ -93,6 +95,7 @@ impl Client {
                 let header = Header { cluster_id, node_id, ..Header::default() };
                 return Ok(Answer { header, reply: None });
             }
+
             match admin(node, AdminCall::Health, deadline)? {
                 (header, AdminReply::Health(health)) => Ok(Answer { header, reply: Some(health) }),
                 _ => Err(wrong_reply()),
@@ -117,6 +120,7 @@ impl Client {
             if node.welcome().version < HEALTH_SINCE_VERSION {
                 return Ok(None);
             }
+
             match admin(node, AdminCall::RevisionAgo { millis }, deadline)? {
                 (_, AdminReply::RevisionAgo(revision)) => Ok(revision),
                 _ => Err(wrong_reply()),
@@ -138,22 +142,31 @@ impl Client {
     ) -> Result<AuditPage, Error> {
         self.at_node(address, Duration::MAX, |node, _| {
             let mut all = AuditPage::default();
-            let mut is_done = node.welcome().version < USERS_SINCE_VERSION;
+            if node.welcome().version < USERS_SINCE_VERSION {
+                return Ok(all);
+            }
+
             let mut query = AuditQuery::new(filter.clone(), limit);
-            while !is_done {
+            loop {
                 let call = Rpc::Auth(Box::new(AuthCall::Audit(query.clone())));
-                let answer = node.call(call, &Deadline::after(self.options().timeout))?;
-                let Some(AuthReply::Audit(page)) = auth(answer.reply) else {
+                let response = node.call(call, &Deadline::after(self.options().timeout))?;
+                let Some(AuthReply::Audit(page)) = auth(response.reply) else {
                     return Err(wrong_reply());
                 };
+
                 let count = page.lines.len().try_into().unwrap_or(u32::MAX);
-                (query.limit, query.after) = (query.limit.saturating_sub(count), page.next);
-                is_done = query.limit == 0 || page.next.is_none();
+                query.limit = query.limit.saturating_sub(count);
+                query.after = page.next;
+
                 all.lines.extend(page.lines);
                 all.oldest_index = page.oldest_index.or(all.oldest_index);
-                (all.recorded_index, all.next) = (page.recorded_index, page.next);
+                all.recorded_index = page.recorded_index;
+                all.next = page.next;
+
+                if query.limit == 0 || page.next.is_none() {
+                    return Ok(all);
+                }
             }
-            Ok(all)
         })
     }
 
@@ -180,9 +193,10 @@ impl Client {
         call: impl FnOnce(&mut Connection, &Deadline) -> Result<T, ConnectionError>,
     ) -> Result<T, Error> {
         let deadline = Deadline::after(self.options().timeout.min(max_timeout));
-        let result =
-            self.connector().open(address, &deadline).and_then(|mut it| call(&mut it, &deadline));
-        result.map_err(|error| error.at(address, deadline.allowed()))
+        self.connector()
+            .open(address, &deadline)
+            .and_then(|mut connection| call(&mut connection, &deadline))
+            .map_err(|error| error.at(address, deadline.allowed()))
     }
 
     /// Returns the status of every configured node. Queries all known addresses in parallel, then
@@ -197,24 +211,28 @@ impl Client {
         let deadline = Deadline::after(self.options().timeout);
         let mut survey = Survey::default();
         let mut asked = 0;
-        // The second round asks the nodes that were first named in the answers of the first round.
+
+        // The second round queries the nodes that the first round has discovered.
         for _ in 0..2 {
             let new = self.endpoints().all()[asked..].to_vec();
             asked += new.len();
-            let answers = ask_all(self.connector(), &new, &deadline);
-            survey.choose_timeline(&self.connector().pin, &answers);
-            for (address, answer) in new.iter().zip(answers) {
-                survey.record(address, answer);
+            let reports = ask_all(self.connector(), &new, &deadline);
+            survey.choose_timeline(&self.connector().pin, &reports);
+
+            for (address, report) in new.iter().zip(reports) {
+                survey.record(address, report);
             }
+
             for address in survey.members.values().filter_map(|m| m.client_address.as_ref()) {
                 self.session.endpoints.learn(address);
             }
         }
+
         survey.finish(&deadline)
     }
 }
 
-/// Answers collected so far.
+/// Merges the reports of single nodes into a [`ClusterStatus`].
 #[derive(Default)]
 struct Survey {
     cluster_id: Option<u64>,
@@ -222,26 +240,34 @@ struct Survey {
     members: BTreeMap<u64, Member>,
     /// The highest applied index of any node, and the members that this node lists.
     latest: Option<(u64, Vec<u64>)>,
+    /// The status of each node that has responded, by node ID.
     alive: BTreeMap<u64, (NodeStatus, Option<Difference>)>,
+    /// Why an address has yielded no status.
     silent: BTreeMap<String, String>,
     /// Why a node has rejected this client's credentials.
     denial: Option<kv_proto::Error>,
 }
 
 impl Survey {
-    /// Decides which founding the result describes, unless earlier answers have done so.
-    fn choose_timeline(&mut self, pin: &Pin, answers: &[Result<NodeAnswer, ConnectionError>]) {
-        let mut ids = answers.iter().flatten().map(|answer| answer.status.header.cluster_id);
+    /// Decides which timeline the result describes, unless an earlier round has done so.
+    fn choose_timeline(
+        &mut self,
+        pin: &ClusterPin,
+        reports: &[Result<NodeReport, ConnectionError>],
+    ) {
+        let mut ids = reports.iter().flatten().map(|report| report.status.header.cluster_id);
         let Some(cluster_id) = self.cluster_id.or_else(|| ids.next()) else { return };
-        let timelines: Vec<u64> = answers
+
+        let timelines: Vec<u64> = reports
             .iter()
             .flatten()
-            .filter(|answer| answer.status.header.cluster_id == cluster_id)
-            .filter_map(|answer| answer.timeline)
+            .filter(|report| report.status.header.cluster_id == cluster_id)
+            .filter_map(|report| report.timeline)
             .collect();
         let count = |id: &u64| timelines.iter().filter(|other| *other == id).count();
-        // Of equal ones, the first wins.
+        // In a tie the first timeline wins: `max_by_key` returns the last maximum.
         let most_common = timelines.iter().copied().rev().max_by_key(count);
+
         let pinned = pin.timeline().filter(|_| pin.cluster_id() == Some(cluster_id));
         self.timeline = self.timeline.or(pinned).or(most_common);
         if self.timeline.is_some() {
@@ -250,9 +276,9 @@ impl Survey {
         }
     }
 
-    fn record(&mut self, address: &str, answer: Result<NodeAnswer, ConnectionError>) {
-        let NodeAnswer { status: Answer { header, reply }, difference, timeline } = match answer {
-            Ok(answer) => answer,
+    fn record(&mut self, address: &str, report: Result<NodeReport, ConnectionError>) {
+        let NodeReport { status: Answer { header, reply }, difference, timeline } = match report {
+            Ok(report) => report,
             Err(error) => {
                 self.silent.insert(address.into(), error.to_string());
                 if let ConnectionError::Refused(error) = error
@@ -263,6 +289,7 @@ impl Survey {
                 return;
             }
         };
+
         let cluster_id = *self.cluster_id.get_or_insert(header.cluster_id);
         if cluster_id != header.cluster_id {
             warn!(
@@ -277,14 +304,16 @@ impl Survey {
             self.silent.insert(address.into(), Mismatch::OtherTimeline.to_string());
             return;
         }
+
         let applied = reply.node.applied_index;
         if self.latest.as_ref().is_none_or(|(latest, _)| applied > *latest) {
             let listed = reply.members.iter().chain([&reply.node.member]);
             self.latest = Some((applied, listed.map(|member| member.id).collect()));
         }
+
         for member in reply.members {
             let known = self.members.entry(member.id).or_insert_with(|| member.clone());
-            // A node learns the client addresses of the others from their messages, so one answer
+            // A node learns the client addresses of the others from their messages, so one report
             // can lack an address that another one has.
             known.client_address = known.client_address.take().or(member.client_address);
         }
@@ -304,24 +333,26 @@ impl Survey {
             let waited = deadline.allowed().min(NODE_TIMEOUT);
             return Err(Error::Unavailable { waited, address, reason });
         };
+
         // A node that is behind lists members that have left, and a removed one lists itself.
         let (_, current) = self.latest.unwrap_or_default();
         self.members.retain(|id, _| current.contains(id));
-        let nodes = self.members.into_values().map(|member| {
-            let answer = self.alive.remove(&member.id).ok_or_else(|| {
-                let address = member.client_address.as_ref();
-                match address.and_then(|address| self.silent.get(address)) {
-                    Some(reason) => reason.clone(),
-                    None => "its client address is unknown".into(),
-                }
-            });
-            let (status, difference) = match answer {
-                Ok((status, difference)) => (Ok(status), difference),
-                Err(reason) => (Err(reason), None),
+
+        let mut nodes = Vec::new();
+        for member in self.members.into_values() {
+            if let Some((status, difference)) = self.alive.remove(&member.id) {
+                nodes.push(NodeRow { member, status: Ok(status), difference });
+                continue;
+            }
+
+            let address = member.client_address.as_ref();
+            let reason = match address.and_then(|address| self.silent.get(address)) {
+                Some(reason) => reason.clone(),
+                None => "its client address is unknown".into(),
             };
-            NodeRow { member, status, difference }
-        });
-        Ok(ClusterStatus { cluster_id, nodes: nodes.collect() })
+            nodes.push(NodeRow { member, status: Err(reason), difference: None });
+        }
+        Ok(ClusterStatus { cluster_id, nodes })
     }
 }
 
@@ -332,24 +363,21 @@ fn ask_all(
     connector: &Connector,
     addresses: &[String],
     deadline: &Deadline,
-) -> Vec<Result<NodeAnswer, ConnectionError>> {
+) -> Vec<Result<NodeReport, ConnectionError>> {
     let node_deadline = deadline.with_max_silence(NODE_TIMEOUT);
     thread::scope(|scope| {
-        let askers: Vec<_> = addresses
+        let threads: Vec<_> = addresses
             .iter()
             .map(|address| scope.spawn(move || ask(connector, address, &node_deadline)))
             .collect();
-        let answers = askers.into_iter().map(|asker| {
-            asker
-                .join()
-                .unwrap_or_else(|_| Err(ConnectionError::Lost("the thread panicked".into())))
-        });
-        answers.collect()
+
+        let panicked = |_| Err(ConnectionError::Lost("the thread panicked".into()));
+        threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked)).collect()
     })
 }
 
 /// What a node says about itself.
-struct NodeAnswer {
+struct NodeReport {
     status: Answer<StatusReply>,
     /// The difference to the state of other nodes.
     difference: Option<Difference>,
@@ -360,22 +388,27 @@ fn ask(
     connector: &Connector,
     address: &str,
     deadline: &Deadline,
-) -> Result<NodeAnswer, ConnectionError> {
+) -> Result<NodeReport, ConnectionError> {
     let mut connection = connector.open(address, deadline)?;
     let status = status(&mut connection, deadline)?;
+
     // A node with an older protocol version does not compare states.
-    let compares = connection.welcome().version >= DIGESTS_SINCE_VERSION;
-    let digests = match compares.then(|| digests(&mut connection, deadline)) {
-        // Only root sees them.
-        Some(Err(ConnectionError::Refused(error)))
-            if ExitCode::of(&error) == ExitCode::NotPermitted =>
-        {
-            None
+    let difference = if connection.welcome().version < DIGESTS_SINCE_VERSION {
+        None
+    } else {
+        match digests(&mut connection, deadline) {
+            Ok(response) => response.reply.difference,
+            // Only root may read the digests, but other users still get the status.
+            Err(ConnectionError::Refused(error))
+                if ExitCode::of(&error) == ExitCode::NotPermitted =>
+            {
+                None
+            }
+            Err(error) => return Err(error),
         }
-        result => result.transpose()?,
     };
-    let difference = digests.and_then(|answer| answer.reply.difference);
-    Ok(NodeAnswer { status, difference, timeline: connection.timeline() })
+
+    Ok(NodeReport { status, difference, timeline: connection.timeline() })
 }
 
 fn digests(
@@ -399,8 +432,11 @@ fn admin(
     }
 }
 
-fn status(node: &mut Connection, by: &Deadline) -> Result<Answer<StatusReply>, ConnectionError> {
-    match node.call(Rpc::Status, by)? {
+fn status(
+    node: &mut Connection,
+    deadline: &Deadline,
+) -> Result<Answer<StatusReply>, ConnectionError> {
+    match node.call(Rpc::Status, deadline)? {
         Answer { header, reply: RpcReply::Status(reply) } => Ok(Answer { header, reply }),
         _ => Err(wrong_reply()),
     }

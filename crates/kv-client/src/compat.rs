@@ -15,42 +15,46 @@ impl Connection {
     }
 
     #[deprecated(note = "use `queue`")]
-    pub fn send_any(&mut self, call: AnyCall<'_>, by: &Deadline) -> Result<u64, ConnectionError> {
-        self.queue(call.into(), by)
+    pub fn send_any(
+        &mut self,
+        call: AnyCall<'_>,
+        deadline: &Deadline,
+    ) -> Result<u64, ConnectionError> {
+        self.queue(call.into(), deadline)
     }
 
     #[deprecated(note = "use `next_response`")]
     pub fn receive(&mut self, deadline: &Deadline) -> Result<Response, ConnectionError> {
-        first_release(self.next_response(deadline)?)
+        as_in_0_1_0(self.next_response(deadline)?)
     }
 
     #[deprecated(note = "use `next_response`")]
     pub fn receive_any(&mut self, deadline: &Deadline) -> Result<AnyResponse, ConnectionError> {
-        second_release(self.next_response(deadline)?)
+        as_in_0_1_1(self.next_response(deadline)?)
     }
 
     #[deprecated(note = "use `buffered_response`")]
     pub fn receive_buffered(&mut self) -> Result<Option<Response>, ConnectionError> {
-        self.buffered_response()?.map(first_release).transpose()
+        self.buffered_response()?.map(as_in_0_1_0).transpose()
     }
 
     #[deprecated(note = "use `try_next_response`")]
     pub fn try_receive(&mut self) -> Result<Option<Response>, ConnectionError> {
-        self.try_next_response()?.map(first_release).transpose()
+        self.try_next_response()?.map(as_in_0_1_0).transpose()
     }
 
     #[deprecated(note = "use `try_next_response`")]
     pub fn try_receive_any(&mut self) -> Result<Option<AnyResponse>, ConnectionError> {
-        self.try_next_response()?.map(second_release).transpose()
+        self.try_next_response()?.map(as_in_0_1_1).transpose()
     }
 }
 
-fn second_release(response: RpcResponse) -> Result<AnyResponse, ConnectionError> {
+fn as_in_0_1_1(response: RpcResponse) -> Result<AnyResponse, ConnectionError> {
     AnyResponse::try_from(response).map_err(ConnectionError::Refused)
 }
 
-fn first_release(response: RpcResponse) -> Result<Response, ConnectionError> {
-    match second_release(response)? {
+fn as_in_0_1_0(response: RpcResponse) -> Result<Response, ConnectionError> {
+    match as_in_0_1_1(response)? {
         AnyResponse::Response(response) => Ok(response),
         _ => Err(ConnectionError::Foreign("a response of a newer protocol version".into())),
     }
@@ -67,11 +71,11 @@ pub enum Settled {
 }
 
 impl From<Answer<AnyReply>> for Settled {
-    fn from(answer: Answer<AnyReply>) -> Self {
-        match answer.reply {
+    fn from(response: Answer<AnyReply>) -> Self {
+        match response.reply {
             AnyReply::Outcome(kv_proto::WriteOutcome::NotApplied) => Self::NotApplied,
             AnyReply::Outcome(kv_proto::WriteOutcome::Forgotten) => Self::Forgotten,
-            _ => Self::Applied(answer),
+            _ => Self::Applied(response),
         }
     }
 }

@@ -42,21 +42,28 @@ pub struct Config {
     /// ```
     #[cfg(feature = "tls")]
     pub tls: Option<wire_tls::ClientTls>,
-    pub(crate) renewed: Renewed,
+    pub(crate) renewed: TokenCache,
 }
 
-/// A token, and its latest successor. The clones of a configuration share them.
+/// The latest renewal of the token. The clones of a configuration share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Renewed(Arc<Mutex<Option<(Secret, Secret)>>>);
+pub(crate) struct TokenCache(Arc<Mutex<Option<Renewal>>>);
 
-/// It is a cache, and not part of the configuration.
-impl PartialEq for Renewed {
+#[derive(Debug)]
+struct Renewal {
+    /// The token in [`Config::credentials`]. A clone may have been given other credentials.
+    original: Secret,
+    latest: Secret,
+}
+
+/// A renewal is cached state, so comparisons of configurations ignore it.
+impl PartialEq for TokenCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Renewed {}
+impl Eq for TokenCache {}
 
 impl Config {
     /// Returns the same configuration with another [`timeout`](Self::timeout).
@@ -71,32 +78,39 @@ impl Config {
         if let (Some(_), Some(rest)) = (&self.tls, endpoint.trim().strip_prefix("https://")) {
             return rest.trim_end_matches('/').to_owned();
         }
+
+        // Without the feature `tls`, `self` would be unused.
         let _ = self;
         endpoint
     }
 
     /// Returns the request that logs a connection in.
     pub(crate) fn login(&self) -> Option<Rpc<'static>> {
-        let credentials = self.renewed_token().map(Credentials::Token);
-        Some(Rpc::Auth(Box::new(AuthCall::Login(
-            credentials.or_else(|| self.credentials.clone())?,
-        ))))
+        let credentials = match self.renewed_token() {
+            Some(token) => Credentials::Token(token),
+            None => self.credentials.clone()?,
+        };
+        Some(Rpc::Auth(Box::new(AuthCall::Login(credentials))))
     }
 
-    /// Returns the request that renews a token. It would expire on all nodes but the one in use.
+    /// Returns the request that renews a token. Without renewals, the token would expire on all
+    /// nodes but the one in use.
     pub(crate) fn renewal(&self) -> Option<Rpc<'static>> {
-        matches!(self.credentials, Some(Credentials::Token(_))).then(|| self.login())?
+        match self.credentials {
+            Some(Credentials::Token(_)) => self.login(),
+            _ => None,
+        }
     }
 
     /// Keeps the successor of the token, if this reply has one.
     pub(crate) fn note_renewal(&self, reply: &RpcReply) {
-        if let (Some(Credentials::Token(first)), RpcReply::Admin(reply)) =
-            (&self.credentials, reply)
+        if let Some(Credentials::Token(original)) = &self.credentials
+            && let RpcReply::Admin(reply) = reply
             && let AdminReply::Auth(AuthReply::LoggedIn { token, .. }) = &**reply
-            && token != first
+            && token != original
         {
             let mut renewed = self.renewed.0.lock().unwrap_or_else(PoisonError::into_inner);
-            *renewed = Some((first.clone(), token.clone()));
+            *renewed = Some(Renewal { original: original.clone(), latest: token.clone() });
         }
     }
 
@@ -105,7 +119,8 @@ impl Config {
     pub fn renewed_token(&self) -> Option<Secret> {
         let Some(Credentials::Token(token)) = &self.credentials else { return None };
         let renewed = self.renewed.0.lock().unwrap_or_else(PoisonError::into_inner);
-        renewed.as_ref().filter(|(first, _)| first == token).map(|(_, latest)| latest.clone())
+        let renewal = renewed.as_ref()?;
+        (renewal.original == *token).then(|| renewal.latest.clone())
     }
 }
 
@@ -137,7 +152,7 @@ impl From<Options> for Config {
             credentials: None,
             #[cfg(feature = "tls")]
             tls: None,
-            renewed: Renewed::default(),
+            renewed: TokenCache::default(),
         }
     }
 }

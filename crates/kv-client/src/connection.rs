@@ -28,44 +28,51 @@ use crate::config::Config;
 use crate::deadline::Deadline;
 pub use crate::error::ConnectionError;
 use crate::error::{plain, waiting, waiting_reason};
-use crate::pin::{AwaitedTimeline, OpenError, Pin, TIMELINE_REQUEST};
+use crate::pin::{AwaitedTimeline, ClusterPin, OpenError, TIMELINE_REQUEST};
 use crate::version::expect_version;
 
 /// Opens every connection of one client, with its configuration. Clones share the pin.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     pub(crate) config: Config,
-    pub(crate) pin: Pin,
+    pub(crate) pin: ClusterPin,
 }
 
 impl Connector {
     pub(crate) fn new(config: Config) -> Self {
-        Self { config, pin: Pin::default() }
+        Self { config, pin: ClusterPin::default() }
     }
 
     /// Connects to a node of any cluster.
-    pub(crate) fn open(&self, address: &str, by: &Deadline) -> Result<Connection, ConnectionError> {
-        Connection::open_with(address, &self.config, by)
+    pub(crate) fn open(
+        &self,
+        address: &str,
+        deadline: &Deadline,
+    ) -> Result<Connection, ConnectionError> {
+        Connection::open_with(address, &self.config, deadline)
     }
 
     /// Connects to a node of the pinned cluster.
     pub(crate) fn open_pinned(
         &self,
         address: &str,
-        by: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Connection, OpenError> {
-        let mut connection = Connection::connect(address, &self.config, by)?;
+        let mut connection = Connection::connect(address, &self.config, deadline)?;
         let Welcome { cluster_id, version, .. } = connection.welcome;
         self.pin.admit(cluster_id, connection.timeline).map_err(OpenError::Mismatch)?;
-        // Only now, so that no password goes to another cluster.
-        connection.log_in(&self.config, by)?;
+
+        // The login follows that check, so that no password goes to another cluster.
+        connection.log_in(&self.config, deadline)?;
+
         if connection.timeline.is_none() {
             connection.awaited = Some(AwaitedTimeline::new(&self.pin));
             if version >= TIMELINE_SINCE_VERSION {
-                connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), by)?;
-                connection.flush(by)?;
+                connection.queue_as(TIMELINE_REQUEST, Rpc::Admin(AdminCall::Timeline), deadline)?;
+                connection.flush(deadline)?;
             }
         }
+
         Ok(connection)
     }
 }
@@ -81,6 +88,7 @@ pub struct Connection {
     out: Vec<u8>,
     welcome: Welcome,
     timeline: Option<u64>,
+    /// Set on a pinned connection whose node had no timeline at the handshake.
     awaited: Option<AwaitedTimeline>,
     next_id: u64,
 }
@@ -112,17 +120,19 @@ impl Connection {
     }
 
     fn log_in(&mut self, config: &Config, deadline: &Deadline) -> Result<(), ConnectionError> {
-        // An older server has no users.
-        let login =
-            config.login().filter(|login| expect_version(login, self.welcome.version).is_ok());
-        let Some(login) = login else { return Ok(()) };
+        let Some(login) = config.login() else { return Ok(()) };
+        if expect_version(&login, self.welcome.version).is_err() {
+            // The server's protocol version predates users.
+            return Ok(());
+        }
+
         match self.call(login, deadline) {
             Err(ConnectionError::Refused(error))
                 if error == RpcError::from(AuthError::NotEnabled).into() =>
             {
                 Ok(())
             }
-            result => result.map(|answer| config.note_renewal(&answer.reply)),
+            result => result.map(|response| config.note_renewal(&response.reply)),
         }
     }
 
@@ -146,14 +156,16 @@ impl Connection {
     ) -> Result<Self, ConnectionError> {
         let mut failure = ConnectionError::TimedOut;
         for (tried, socket_address) in resolved.iter().enumerate() {
-            // An address that never answers must leave time for the remaining ones.
+            // An address that never responds must leave time for the remaining ones.
             let parts = u32::try_from(resolved.len() - tried).unwrap_or(u32::MAX);
             let deadline = deadline.part(parts);
-            let stream = connect(*socket_address, &deadline)
-                .and_then(|it| secure(it, address, config, &deadline));
-            match stream.and_then(|stream| Self::greet(address.into(), stream, config, &deadline)) {
+
+            let opened = connect(*socket_address, &deadline)
+                .and_then(|socket| secure(socket, address, config, &deadline))
+                .and_then(|stream| Self::handshake(address.into(), stream, config, &deadline));
+            match opened {
                 Ok(connection) => return Ok(connection),
-                // An answer of a server explains more than the silence of another address.
+                // A server's response explains more than the silence of another address.
                 Err(_) if matches!(failure, ConnectionError::Refused(_)) => {}
                 Err(_) if waiting_reason(&failure.to_string()).is_some() => {}
                 Err(error) => failure = error,
@@ -168,10 +180,16 @@ impl Connection {
     ///
     /// Same as [`open`](Self::open).
     pub fn over(stream: Arc<dyn Transport>, deadline: &Deadline) -> Result<Self, ConnectionError> {
-        Self::greet(stream.socket().peer_addr()?.to_string(), stream, &Config::default(), deadline)
+        Self::handshake(
+            stream.socket().peer_addr()?.to_string(),
+            stream,
+            &Config::default(),
+            deadline,
+        )
     }
 
-    fn greet(
+    /// Configures the socket, and exchanges the hellos of the native protocol.
+    fn handshake(
         address: String,
         stream: Arc<dyn Transport>,
         config: &Config,
@@ -181,21 +199,25 @@ impl Connection {
         // The kernel rejects an idle time of less than a second, or of more than nine hours.
         let idle = config.keepalive.clamp(Duration::from_secs(1), Duration::from_hours(9));
         SockRef::from(stream.socket()).set_tcp_keepalive(&KEEPALIVE.with_time(idle))?;
+
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
         ClientHello::default().write(&mut out).map_err(ConnectionError::Refused)?;
         write_all(&*stream, &mut out, deadline)?;
+
         let (hello, timeline) =
             read_frame(&*stream, &mut frames, deadline, ServerHello::decode_with_timeline)?;
         let welcome = match hello {
             ServerHello::Welcome(welcome) => welcome,
             ServerHello::Refused(error @ kv_proto::Error::NoLeader) => {
+                // A node that has not started may send a second frame with what it waits for.
                 let reason =
                     read_frame(&*stream, &mut frames, deadline, ServerHello::decode_waiting);
-                return Err(reason.map_or(ConnectionError::Refused(error), |it| waiting(&it)));
+                return Err(reason.map_or(ConnectionError::Refused(error), |why| waiting(&why)));
             }
             ServerHello::Refused(error) => return Err(ConnectionError::Refused(error)),
         };
+
         frames.set_max_body_bytes(welcome.max_response_frame_bytes());
         let stream = AssertUnwindSafe(stream);
         Ok(Self { address, stream, frames, out, welcome, timeline, awaited: None, next_id: 1 })
@@ -230,6 +252,7 @@ impl Connection {
     ) -> Result<Answer<RpcReply>, ConnectionError> {
         let id = self.queue(call, deadline)?;
         self.flush(deadline)?;
+
         loop {
             let response = self.next_response(deadline)?;
             // A response without an id is the reason for closing the connection.
@@ -261,7 +284,10 @@ impl Connection {
         call: Rpc<'_>,
         deadline: &Deadline,
     ) -> Result<(), ConnectionError> {
-        self.awaited.iter().try_for_each(AwaitedTimeline::check)?;
+        if let Some(awaited) = &self.awaited {
+            awaited.check()?;
+        }
+
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
         queue_request(&request, &self.welcome, &mut self.out)
     }
@@ -337,7 +363,8 @@ impl Connection {
             if let Some(response) = self.buffered_response()? {
                 return Ok(Some(response));
             }
-            match self.frames.fill(&mut Interruptible(&**self.stream)) {
+
+            match self.frames.fill(&mut RetryInterrupted(&**self.stream)) {
                 Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
@@ -366,6 +393,7 @@ impl Connection {
         if is_rejected || self.stream.socket().set_nonblocking(true).is_err() {
             return false;
         }
+
         let is_open = self.drain();
         is_open && self.stream.socket().set_nonblocking(false).is_ok()
     }
@@ -398,11 +426,12 @@ impl Receiver {
     /// `None`, so that the caller notices the progress of a large response.
     pub(crate) fn advance(&mut self) -> Result<Option<RpcResponse>, ConnectionError> {
         while let Some(response) = next_frame(&mut self.frames, RpcResponse::decode)? {
-            if !self.awaited.as_ref().map_or(Ok(false), |awaited| awaited.consume(&response))? {
+            if !consume_timeline(self.awaited.as_ref(), &response)? {
                 return Ok(Some(response));
             }
         }
-        match self.frames.fill(&mut Interruptible(&*self.stream))? {
+
+        match self.frames.fill(&mut RetryInterrupted(&*self.stream))? {
             0 => Err(ConnectionError::Lost(CLOSED.into())),
             _ => Ok(None),
         }
@@ -417,6 +446,7 @@ pub(crate) fn queue_request(
 ) -> Result<(), ConnectionError> {
     let start = out.len();
     request.write(out).map_err(|error| ConnectionError::Refused(error.into()))?;
+
     let size_bytes = (out.len() - start - HEADER_BYTES) as u64;
     let limit_bytes = welcome.max_request_frame_bytes() as u64;
     if size_bytes > limit_bytes {
@@ -481,17 +511,19 @@ fn write_all(
             break Ok(());
         }
         let Some(left) = deadline.next_wait() else { break Err(ConnectionError::TimedOut) };
-        match stream
+
+        let sent = stream
             .socket()
             .set_write_timeout(Some(left))
-            .and_then(|()| stream.send(&out[written..]))
-        {
+            .and_then(|()| stream.send(&out[written..]));
+        match sent {
             Ok(0) => break Err(ConnectionError::Lost(CLOSED.into())),
             Ok(count) => written += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => break Err(error.into()),
         }
     };
+
     out.clear();
     // One large value must not occupy its memory for the life of the connection.
     out.shrink_to(128 << 10);
@@ -507,9 +539,20 @@ fn read_response(
 ) -> Result<RpcResponse, ConnectionError> {
     loop {
         let response = read_frame(stream, frames, deadline, RpcResponse::decode)?;
-        if !awaited.map_or(Ok(false), |awaited| awaited.consume(&response))? {
+        if !consume_timeline(awaited, &response)? {
             return Ok(response);
         }
+    }
+}
+
+/// Returns true if `response` is the awaited timeline, which no caller has requested.
+fn consume_timeline(
+    awaited: Option<&AwaitedTimeline>,
+    response: &RpcResponse,
+) -> Result<bool, ConnectionError> {
+    match awaited {
+        Some(awaited) => awaited.consume(response),
+        None => Ok(false),
     }
 }
 
@@ -524,9 +567,10 @@ fn read_frame<T, E: Display>(
         if let Some(decoded) = next_frame(frames, decode)? {
             return Ok(decoded);
         }
+
         let left = deadline.next_wait().ok_or(ConnectionError::TimedOut)?;
         stream.socket().set_read_timeout(Some(left))?;
-        match frames.fill(&mut Interruptible(stream)) {
+        match frames.fill(&mut RetryInterrupted(stream)) {
             Ok(0) => return Err(ConnectionError::Lost(CLOSED.into())),
             Ok(_) => {}
             Err(error) => return Err(error.into()),
@@ -534,6 +578,7 @@ fn read_frame<T, E: Display>(
     }
 }
 
+/// Decodes the next frame, if it is completely buffered.
 fn next_frame<T, E: Display>(
     frames: &mut FrameReader,
     decode: fn(&[u8]) -> Result<T, E>,
@@ -548,10 +593,10 @@ fn next_frame<T, E: Display>(
     }
 }
 
-/// A stream that repeats calls which a signal interrupted.
-struct Interruptible<'a>(&'a dyn Transport);
+/// A reader that retries the reads that a signal interrupts.
+struct RetryInterrupted<'a>(&'a dyn Transport);
 
-impl Read for Interruptible<'_> {
+impl Read for RetryInterrupted<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.receive(buffer) {
@@ -573,7 +618,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// Starts a server that answers the first greeting with `hello`.
+    /// Starts a server that responds to the first handshake with `hello`.
     fn server(hello: ServerHello) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound socket");
@@ -583,7 +628,7 @@ mod tests {
             let deadline = Deadline::after(TIMEOUT);
             read_frame(&stream, &mut frames, &deadline, ClientHello::decode).expect("a greeting");
             let mut out = Vec::new();
-            hello.write(&mut out).expect("a short answer");
+            hello.write(&mut out).expect("a short response");
             write_all(&stream, &mut out, &deadline).expect("an open connection");
         });
         address
@@ -591,7 +636,7 @@ mod tests {
 
     #[test]
     fn every_address_of_a_name_is_tried_until_a_server_lets_the_client_in() {
-        // The kernel accepts the connection, and no answer ever comes.
+        // The kernel accepts the connection, and no response ever comes.
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let silent_at = silent.local_addr().expect("a bound socket");
         let full = server(ServerHello::Refused(kv_proto::Error::Busy));
@@ -602,6 +647,7 @@ mod tests {
             limits: kv_proto::Limits::default(),
             server: "0.0.0".into(),
         }));
+
         let deadline = Deadline::after(TIMEOUT);
         let opened = Connection::open_first(
             "kv.test:1",
@@ -609,6 +655,7 @@ mod tests {
             &Config::default(),
             &deadline,
         );
+
         assert_eq!(opened.expect("the third one has room").welcome().node_id, 3);
     }
 
@@ -617,12 +664,14 @@ mod tests {
         let full = server(ServerHello::Refused(kv_proto::Error::Busy));
         let closed = TcpListener::bind("127.0.0.1:0").and_then(|gone| gone.local_addr());
         let addresses = [full, closed.expect("a free port")];
+
         let opened = Connection::open_first(
             "kv.test:1",
             &addresses,
             &Config::default(),
             &Deadline::after(TIMEOUT),
         );
+
         assert_eq!(opened.err(), Some(ConnectionError::Refused(kv_proto::Error::Busy)));
     }
 }

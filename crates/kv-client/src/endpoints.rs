@@ -55,6 +55,7 @@ impl Endpoints {
                 addresses.push(address);
             }
         }
+
         if addresses.is_empty() {
             return Err(Error::NoEndpoints);
         }
@@ -94,9 +95,12 @@ impl Endpoints {
     /// Adopts what another list knows, but keeps the current address.
     pub(crate) fn learn_from(&mut self, other: &Self) {
         if self.addresses != other.addresses {
-            other.addresses.iter().for_each(|address| self.learn(address));
+            for address in other.all() {
+                self.learn(address);
+            }
         }
-        let found_at = |it: &Self| it.dead_end.as_ref().map(|dead_end| dead_end.found_at);
+
+        let found_at = |list: &Self| list.dead_end.as_ref().map(|dead_end| dead_end.found_at);
         if found_at(other) > found_at(self) {
             self.dead_end.clone_from(&other.dead_end);
         }
@@ -107,7 +111,7 @@ impl Endpoints {
         self.dead_end = Some(DeadEnd { leader, reason, found_at: Instant::now() });
     }
 
-    /// Returns that reason, if it is recent.
+    /// Returns why a recent redirect to this leader has not reached it, if one has failed.
     pub(crate) fn dead_end(&self, leader: u64) -> Option<&str> {
         let dead_end = self.dead_end.as_ref().filter(|dead_end| dead_end.leader == leader)?;
         (dead_end.found_at.elapsed() < DEAD_END_LIFETIME).then_some(&dead_end.reason)
@@ -132,6 +136,7 @@ mod tests {
         let mut endpoints = Endpoints::new(["a:1", "b:2", "a:1"])?;
         endpoints.learn("c:3");
         endpoints.learn("nonsense");
+
         let mut seen = Vec::new();
         for _ in 0..4 {
             seen.push(endpoints.current().to_owned());

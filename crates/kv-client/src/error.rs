@@ -1,16 +1,19 @@
 //! Client errors, and whether a failed write may have been applied.
 
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 
 use kv_proto::{ExitCode, Outcome, RpcError};
 
 /// The reason why a call failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A server returned an error, and a retry would fail again or could apply the write twice.
+    // The server's error is not the `source`: a report of the whole chain would show it twice.
+    #[error("{0}")]
     Server(kv_proto::Error),
     /// No server could serve the call within the timeout. Nothing was changed.
+    #[error("no node could serve the request within {waited:?} (tried {address}): {reason}")]
     Unavailable {
         /// The total duration of all attempts.
         waited: Duration,
@@ -20,6 +23,10 @@ pub enum Error {
         reason: String,
     },
     /// A write was sent, but it is unknown whether it was applied.
+    #[error(
+        "no response from {address} ({reason}): the write may or may not have been applied, so \
+         read before retrying it"
+    )]
     NoAnswer {
         /// Address of the server.
         address: String,
@@ -27,6 +34,7 @@ pub enum Error {
         reason: String,
     },
     /// An address is invalid.
+    #[error("{address:?} is not a valid server address: {reason}")]
     BadEndpoint {
         /// The address, as it was given.
         address: String,
@@ -34,6 +42,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// No address was given.
+    #[error("no server address was given: specify at least one")]
     NoEndpoints,
 }
 
@@ -94,9 +103,9 @@ const TLS: &str = "TLS: ";
 
 /// Returns true if the server has rejected this client's certificate, or its lack of one.
 fn is_rejected_certificate(reason: &str) -> bool {
-    // The error types are exhaustive, so only the sentences of `wire-tls` tell.
+    // The released error types cannot get a variant for this, so match the messages of `wire-tls`.
     let starts = ["the other side rejected the certificate", "the server requires a client cert"];
-    reason.strip_prefix(TLS).is_some_and(|why| starts.iter().any(|it| why.starts_with(it)))
+    reason.strip_prefix(TLS).is_some_and(|why| starts.iter().any(|start| why.starts_with(start)))
 }
 
 /// The beginning of the message for a node that has not started. The error types are exhaustive, so
@@ -115,52 +124,30 @@ pub(crate) fn waiting_reason(message: &str) -> Option<&str> {
 
 /// Adds what to check to the reason why an address is unreachable.
 pub(crate) fn with_hint(reason: &str) -> String {
-    // Both have their own remedy, and show that a server is running.
+    // A TLS failure and a waiting node show that a server is running, and have their own remedy.
     if reason.starts_with(TLS) || reason.starts_with(WAITING) {
         return reason.into();
     }
     format!("{reason}; is a server running, and is this its client address?")
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Server(error) => error.fmt(f),
-            Self::Unavailable { waited, address, reason } => {
-                write!(
-                    f,
-                    "no node could serve the request within {waited:?} (tried {address}): {reason}"
-                )
-            }
-            Self::NoAnswer { address, reason } => write!(
-                f,
-                "no response from {address} ({reason}): the write may or may not have been \
-                 applied, so read before retrying it"
-            ),
-            Self::BadEndpoint { address, reason } => {
-                write!(f, "{address:?} is not a valid server address: {reason}")
-            }
-            Self::NoEndpoints => f.write_str("no server address was given: specify at least one"),
-        }
-    }
-}
-
-/// It has no source: its message already contains that of the server, and a report that prints the
-/// whole chain would show it twice.
-impl std::error::Error for Error {}
-
 /// The reason why a connection could not be opened, or was closed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectionError {
     /// Nothing is listening on the address, there is no route to it, or the node has not started.
+    #[error("{0}")]
     Unreachable(String),
     /// The server rejected the connection or the request, or the request is too large to send.
+    #[error("{0}")]
     Refused(kv_proto::Error),
     /// An established connection was lost.
+    #[error("{0}")]
     Lost(String),
     /// The peer does not speak this protocol, or violated it.
+    #[error("not a Quorate server ({0}): is this the client address?")]
     Foreign(String),
     /// The deadline passed.
+    #[error("timed out waiting for a response")]
     TimedOut,
 }
 
@@ -184,31 +171,16 @@ impl From<io::Error> for ConnectionError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::TimedOut,
-            // A sentence of the TLS layer, whose names must keep their case.
+            // A message of the TLS layer contains names, which must keep their case.
             io::ErrorKind::InvalidData => Self::Lost(format!("{TLS}{error}")),
             _ => Self::Lost(plain(&error)),
         }
     }
 }
 
-/// Formats the error without the number that the operating system has for it.
+/// Formats the error in lower case, and without the operating system's error number.
 pub(crate) fn plain(error: &io::Error) -> String {
     let text = error.to_string();
     let words = text.split(" (os error").next().unwrap_or(&text);
     words.to_lowercase()
 }
-
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(reason) | Self::Lost(reason) => f.write_str(reason),
-            Self::Refused(error) => error.fmt(f),
-            Self::Foreign(reason) => {
-                write!(f, "not a Quorate server ({reason}): is this the client address?")
-            }
-            Self::TimedOut => f.write_str("timed out waiting for a response"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectionError {}

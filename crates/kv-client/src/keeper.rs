@@ -24,41 +24,41 @@ use crate::config::Options;
 use crate::error::Error;
 use crate::link::Priority;
 use crate::session::Session;
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 
-/// A lease is renewed after a third of its time to live, which leaves time for retries.
-const RENEWALS_PER_LIFE: u32 = 3;
+/// A lease is renewed after a third of its TTL, which leaves time for retries.
+const RENEWALS_PER_TTL: u32 = 3;
 
-/// After a failed renewal, the next attempt comes after this part of the time to live.
-const ATTEMPTS_PER_LIFE: u32 = 20;
+/// After a failed renewal, the next attempt comes after this fraction of the TTL.
+const ATTEMPTS_PER_TTL: u32 = 20;
 
 /// Whoever waits looks at the clock at least this often, because timers do not count the time in
 /// which the machine slept.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// The part of a lease that the keeper knows.
+/// The state of a lease, shared by its holder and the keeper.
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct LeaseState {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
     /// The timeout of a renewal.
     timeout: Duration,
-    times: Mutex<Times>,
+    liveness: Mutex<Liveness>,
     ended: Event,
 }
 
-/// All times are those of [`since_boot`].
+/// The mutable part of a [`LeaseState`]. All times are those of [`since_boot`].
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
-pub(crate) struct Times {
-    /// Until then the lease certainly lives.
+pub(crate) struct Liveness {
+    /// The lease is certain to live until this time.
     safe_until: Duration,
     pub(crate) renew_at: Duration,
     /// The holder must not rely on the lease, and does not renew it.
     pub(crate) has_ended: bool,
     /// The lease ends as soon as its holder is told that it may have expired.
     pub(crate) is_expiry_final: bool,
-    /// The latest renewal has failed.
+    /// Renewals are failing, and a warning about that was logged.
     is_failing: bool,
     /// A renewal is in flight.
     is_renewing: bool,
@@ -68,35 +68,35 @@ pub(crate) struct Times {
     pub(crate) is_gone: bool,
 }
 
-impl Times {
+impl Liveness {
     fn remaining(&self) -> Duration {
         if self.has_ended { Duration::ZERO } else { self.safe_until.saturating_sub(since_boot()) }
     }
 }
 
-impl State {
+impl LeaseState {
     /// Creates the state of a lease whose grant was sent at this time. A renewal may take up to
     /// `timeout`.
     pub(crate) fn new(id: LeaseId, ttl: Duration, sent: Duration, timeout: Duration) -> Self {
         // A slower renewal is useless: the next one could not be confirmed before the lease ends.
         // A node that hangs is left after a part of this time.
         let timeout = timeout.min(ttl / 2);
-        let state = Self { id, ttl, timeout, times: Mutex::default(), ended: Event::new() };
+        let state = Self { id, ttl, timeout, liveness: Mutex::default(), ended: Event::new() };
         state.confirm(sent);
         state
     }
 
-    pub(crate) fn times(&self) -> MutexGuard<'_, Times> {
-        locked(&self.times)
+    pub(crate) fn liveness(&self) -> MutexGuard<'_, Liveness> {
+        locked(&self.liveness)
     }
 
     /// Returns how long the lease certainly lives, for the holder, who may act on the result.
     pub(crate) fn report_remaining(&self) -> Duration {
-        let mut times = self.times();
-        let remaining = times.remaining();
-        if times.is_expiry_final && remaining.is_zero() {
-            times.has_ended = true;
-            drop(times);
+        let mut liveness = self.liveness();
+        let remaining = liveness.remaining();
+        if liveness.is_expiry_final && remaining.is_zero() {
+            liveness.has_ended = true;
+            drop(liveness);
             self.ended.notify(usize::MAX);
         }
         remaining
@@ -117,23 +117,48 @@ impl State {
     pub(crate) async fn ended(&self) {
         loop {
             let ended = self.ended.listen();
-            if self.times().has_ended {
+            if self.liveness().has_ended {
                 return;
             }
             ended.await;
         }
     }
 
-    /// Records that a renewal which was sent at this time has succeeded.
+    /// Extends the lease by a grant or renewal that was sent at this time, and has succeeded.
     fn confirm(&self, sent: Duration) {
-        let mut times = self.times();
-        times.safe_until = sent + self.ttl / 10 * 9;
-        times.renew_at = sent + self.ttl / RENEWALS_PER_LIFE;
+        let mut liveness = self.liveness();
+        liveness.safe_until = sent + self.ttl / 10 * 9;
+        liveness.renew_at = sent + self.ttl / RENEWALS_PER_TTL;
     }
 
-    /// Records the end. Returns whether it was known already.
+    fn note_renewed(&self, sent: Duration) {
+        self.confirm(sent);
+        if mem::take(&mut self.liveness().is_failing) {
+            warn!("regained contact with the cluster and renewed lease {}", self.id);
+        }
+    }
+
+    fn note_gone(&self) {
+        self.liveness().is_gone = true;
+        if !self.end() {
+            warn!("lease {} has expired or was revoked; its keys are deleted", self.id);
+        }
+    }
+
+    /// Schedules the next attempt after a failed renewal. Returns true if a warning is due: once
+    /// per outage, when less than half of the TTL remains.
+    fn schedule_retry(&self, now: Duration) -> bool {
+        let mut liveness = self.liveness();
+        liveness.renew_at = now + self.ttl / ATTEMPTS_PER_TTL;
+
+        let needs_warning = liveness.remaining() < self.ttl / 2 && !liveness.is_failing;
+        liveness.is_failing |= needs_warning;
+        needs_warning
+    }
+
+    /// Marks the lease as ended. Returns true if it had ended before.
     pub(crate) fn end(&self) -> bool {
-        let had_ended = mem::replace(&mut self.times().has_ended, true);
+        let had_ended = mem::replace(&mut self.liveness().has_ended, true);
         self.ended.notify(usize::MAX);
         had_ended
     }
@@ -142,7 +167,7 @@ impl State {
 /// The leases of a client. A background task renews them while there are any.
 #[derive(Debug)]
 pub(crate) struct Keeper {
-    shared: Arc<Shared>,
+    shared: Arc<SharedCluster>,
     leases: Mutex<Leases>,
     /// A lease may be due before the task would wake up.
     changed: Event,
@@ -150,23 +175,25 @@ pub(crate) struct Keeper {
 
 #[derive(Debug, Default)]
 struct Leases {
-    states: Vec<Weak<State>>,
+    states: Vec<Weak<LeaseState>>,
     is_running: bool,
 }
 
 impl Keeper {
-    pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<SharedCluster>) -> Arc<Self> {
         Arc::new(Self { shared, leases: Mutex::default(), changed: Event::new() })
     }
 
-    pub(crate) fn add(self: &Arc<Self>, state: &Arc<State>) {
+    /// Renews this lease from now on, until it ends or is dropped.
+    pub(crate) fn add(self: &Arc<Self>, state: &Arc<LeaseState>) {
         let mut leases = locked(&self.leases);
         leases.states.push(Arc::downgrade(state));
         let was_running = mem::replace(&mut leases.is_running, true);
         drop(leases);
+
         if !was_running {
             background::spawn(Arc::clone(self).renew_all());
-        } else if state.times().renew_at < since_boot() + LONGEST_WAIT {
+        } else if state.liveness().renew_at < since_boot() + LONGEST_WAIT {
             self.changed.notify(usize::MAX);
         }
     }
@@ -179,98 +206,105 @@ impl Keeper {
             if states.is_empty() {
                 return;
             }
+
             let now = since_boot();
-            let waiting = || states.iter().filter(|state| !state.times().is_renewing);
-            let next = waiting().map(|state| state.times().renew_at).min().unwrap_or(Duration::MAX);
+            let idle = states.iter().filter(|state| !state.liveness().is_renewing);
+            let next = idle.map(|state| state.liveness().renew_at).min().unwrap_or(Duration::MAX);
             if next > now {
                 within(next.saturating_sub(now).min(LONGEST_WAIT), changed).await;
                 continue;
             }
-            let mut groups = BTreeMap::<_, Vec<_>>::new();
-            for state in waiting() {
-                let mut times = state.times();
-                // Leases that are due soon are renewed in the same request.
-                let lead =
-                    if times.is_suspect { Duration::ZERO } else { state.ttl / ATTEMPTS_PER_LIFE };
-                if times.renew_at <= now + lead {
-                    times.is_renewing = true;
-                    // Timeouts within a factor of two share a request.
-                    let class = state.timeout.as_millis().checked_ilog2();
-                    let group = (class, times.is_suspect.then_some(state.id));
-                    groups.entry(group).or_default().push(Arc::clone(state));
-                }
-            }
-            for due in groups.into_values() {
+
+            for due in claim_due(&states, now) {
                 background::spawn(Arc::clone(&self).renew_group(due));
             }
         }
     }
 
-    async fn renew_group(self: Arc<Self>, due: Vec<Arc<State>>) {
-        for due in due.chunks(MAX_RENEWALS) {
-            renew(&self.shared, due).await;
-            for state in due {
-                state.times().is_renewing = false;
+    async fn renew_group(self: Arc<Self>, due: Vec<Arc<LeaseState>>) {
+        for batch in due.chunks(MAX_RENEWALS) {
+            renew(&self.shared, batch).await;
+            for state in batch {
+                state.liveness().is_renewing = false;
             }
         }
         self.changed.notify(usize::MAX);
     }
 
     /// Returns the leases that have not ended. If there are none, the task must exit.
-    fn states(&self) -> Vec<Arc<State>> {
+    fn states(&self) -> Vec<Arc<LeaseState>> {
         let mut leases = locked(&self.leases);
-        leases.states.retain(|state| state.upgrade().is_some_and(|it| !it.times().has_ended));
+        leases
+            .states
+            .retain(|state| state.upgrade().is_some_and(|state| !state.liveness().has_ended));
         let states: Vec<_> = leases.states.iter().filter_map(Weak::upgrade).collect();
         leases.is_running = !states.is_empty();
         states
     }
 }
 
+/// Marks the leases that are due as being renewed. Returns them in groups that can share a request.
+fn claim_due(states: &[Arc<LeaseState>], now: Duration) -> Vec<Vec<Arc<LeaseState>>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for state in states.iter().filter(|state| !state.liveness().is_renewing) {
+        let mut liveness = state.liveness();
+
+        // Leases that are due soon are renewed in the same request.
+        let lead = if liveness.is_suspect { Duration::ZERO } else { state.ttl / ATTEMPTS_PER_TTL };
+        if liveness.renew_at > now + lead {
+            continue;
+        }
+        liveness.is_renewing = true;
+
+        // Timeouts within a factor of two share a group. A suspect lease gets its own.
+        let timeout_class = state.timeout.as_millis().checked_ilog2();
+        let group = (timeout_class, liveness.is_suspect.then_some(state.id));
+        groups.entry(group).or_default().push(Arc::clone(state));
+    }
+    groups.into_values().collect()
+}
+
 /// Renews leases that have similar timeouts with one request.
-pub(crate) async fn renew(shared: &Arc<Shared>, due: &[Arc<State>]) {
+pub(crate) async fn renew(shared: &Arc<SharedCluster>, due: &[Arc<LeaseState>]) {
     let timeout = due.iter().map(|state| state.timeout).min().unwrap_or_default();
     let mut session = Session::new(Arc::clone(shared), Options { timeout });
     session.priority = Priority::Urgent;
+
     let ids: Vec<_> = due.iter().map(|state| state.id).collect();
     let sent = since_boot();
-    let answer = session.change_leases(&LeaseCommand::Renew { ids }).await;
-    let is_denied = answer.as_ref().is_err_and(|it| it.rpc_error() == Some(RpcError::NotPermitted));
+    let response = session.change_leases(&LeaseCommand::Renew { ids }).await;
+
+    let is_denied =
+        response.as_ref().is_err_and(|error| error.rpc_error() == Some(RpcError::NotPermitted));
     for state in due {
-        state.times().is_suspect = is_denied;
+        state.liveness().is_suspect = is_denied;
     }
-    match answer.map(|answer| answer.reply) {
-        // They are still due.
+
+    match response.map(|response| response.reply) {
+        // Any of the leases may have caused the denial. All are still due, and are retried singly.
         _ if is_denied && due.len() > 1 => {}
         Ok(LeaseReply::Renewed { ttl_millis }) if ttl_millis.len() == due.len() => {
             for (state, ttl_millis) in due.iter().zip(ttl_millis) {
+                // The server reports a TTL of zero for a lease that it does not know.
                 if ttl_millis > 0 {
-                    state.confirm(sent);
-                    if mem::take(&mut state.times().is_failing) {
-                        warn!("regained contact with the cluster and renewed lease {}", state.id);
-                    }
-                    continue;
-                }
-                state.times().is_gone = true;
-                if !state.end() {
-                    warn!("lease {} has expired or was revoked; its keys are deleted", state.id);
+                    state.note_renewed(sent);
+                } else {
+                    state.note_gone();
                 }
             }
         }
         failed => {
             let now = since_boot();
             let why = match failed {
-                // Its usual advice on retrying a write does not apply to a renewal.
+                // This error's advice on retrying a write does not apply to a renewal.
                 Err(Error::NoAnswer { address, .. }) => format!("no response from {address}"),
                 Err(error) => error.to_string(),
                 Ok(_) => "unexpected response".to_owned(),
             };
+            let what = if is_denied { "renewal denied" } else { "lost contact with the cluster" };
+
             for state in due {
-                let mut times = state.times();
-                times.renew_at = now + state.ttl / ATTEMPTS_PER_LIFE;
-                if times.remaining() < state.ttl / 2 && !mem::replace(&mut times.is_failing, true) {
-                    drop(times);
-                    let what =
-                        if is_denied { "renewal denied" } else { "lost contact with the cluster" };
+                if state.schedule_retry(now) {
                     warn!("{what}, so lease {} may expire: {why}", state.id);
                 }
             }
@@ -284,8 +318,10 @@ mod tests {
 
     #[test]
     fn a_holder_counts_nine_tenths_of_the_time_to_live_from_the_sending_of_a_renewal() {
-        let (ttl, sent) = (Duration::from_secs(30), Duration::from_secs(100));
-        let state = State::new(LeaseId::new(7), ttl, sent, Duration::MAX);
-        assert_eq!(state.times().safe_until, Duration::from_secs(127));
+        let ttl = Duration::from_secs(30);
+        let sent = Duration::from_secs(100);
+
+        let state = LeaseState::new(LeaseId::new(7), ttl, sent, Duration::MAX);
+        assert_eq!(state.liveness().safe_until, Duration::from_secs(127));
     }
 }

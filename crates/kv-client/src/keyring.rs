@@ -14,7 +14,7 @@ use crate::error::Error;
 /// These calls need the role `root`. Each returns an [`Error`] if its request fails.
 #[expect(clippy::missing_errors_doc, reason = "stated once for all")]
 impl Client {
-    /// Returns the authorities of the cluster, and how far a change of them has come.
+    /// Returns the CAs of the cluster, and the progress of their rotation.
     pub fn keyring_status(&mut self) -> Result<KeyringStatus, Error> {
         self.ask_keyring(KeyringCall::Status, |reply| match keyring(reply)? {
             KeyringReply::Status(status) => Some(status),
@@ -29,7 +29,9 @@ impl Client {
                 KeyringReply::JoinToken(token, hash) => Some((token, hash)),
                 _ => None,
             })?;
-        self.change_keyring(KeyringCommand::AddJoinToken(hash)).map(|_| token)
+
+        self.change_keyring(KeyringCommand::AddJoinToken(hash))?;
+        Ok(token)
     }
 
     /// Issues a certificate for a user, which is valid for a year. The cluster records it, unless a
@@ -40,14 +42,19 @@ impl Client {
             KeyringReply::IssuedToRecord(certificate, record) => Some((certificate, record)),
             _ => None,
         };
-        let (certificate, record) =
-            match self.ask_keyring(KeyringCall::IssueToRecord(user.into()), unpack) {
-                Err(error) if matches!(error.rpc_error(), Some(RpcError::LevelMissing(_))) => {
-                    self.ask_keyring(KeyringCall::Issue(user.into()), unpack)
-                }
-                issued => issued,
-            }?;
-        record.map(|record| self.change_keyring(KeyringCommand::Record(record))).transpose()?;
+
+        let issued = self.ask_keyring(KeyringCall::IssueToRecord(user.into()), unpack);
+        let (certificate, record) = match issued {
+            // Before protocol version 7, a server issues certificates without recording them.
+            Err(error) if matches!(error.rpc_error(), Some(RpcError::LevelMissing(_))) => {
+                self.ask_keyring(KeyringCall::Issue(user.into()), unpack)?
+            }
+            issued => issued?,
+        };
+
+        if let Some(record) = record {
+            self.change_keyring(KeyringCommand::Record(record))?;
+        }
         Ok(certificate)
     }
 
@@ -69,7 +76,8 @@ impl Client {
         call: KeyringCall,
         unpack: fn(RpcReply) -> Option<T>,
     ) -> Result<T, Error> {
-        self.call(&Rpc::Auth(Box::new(AuthCall::Keyring(call))), unpack).map(|it| it.reply)
+        self.call(&Rpc::Auth(Box::new(AuthCall::Keyring(call))), unpack)
+            .map(|response| response.reply)
     }
 }
 

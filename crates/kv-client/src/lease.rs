@@ -11,7 +11,7 @@ use crate::background::{self, block_on, within};
 use crate::clock::since_boot;
 use crate::config::Options;
 use crate::error::Error;
-use crate::keeper::{State, renew};
+use crate::keeper::{LeaseState, renew};
 use crate::kv::Kv;
 use crate::session::Session;
 
@@ -48,10 +48,11 @@ pub struct Lease {
     holder: Arc<Holder>,
 }
 
+/// Shared by the clones of a [`Lease`]. Dropping it revokes the lease.
 #[derive(Debug)]
 struct Holder {
     kv: AsyncKv,
-    state: Arc<State>,
+    state: Arc<LeaseState>,
 }
 
 impl Kv {
@@ -90,30 +91,34 @@ impl AsyncKv {
     ) -> Result<Revision, Error> {
         let lease = LeaseChange::Attach(lease.id());
         let put = Put { lease, ..Put::new(key.as_ref(), value.as_ref()) };
-        self.put_with(put).await.map(|answer| answer.header.revision)
+        self.put_with(put).await.map(|response| response.header.revision)
     }
 
     /// Grants a lease that is renewed until this client exits or is cut off, then lasts for `ttl`.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let sent = since_boot();
-        let answer = self.change_leases(&LeaseCommand::Grant { id: None, ttl_millis }).await?;
-        let LeaseReply::Granted { id, ttl_millis } = answer.reply else {
+        let response = self.change_leases(&LeaseCommand::Grant { id: None, ttl_millis }).await?;
+        let LeaseReply::Granted { id, ttl_millis } = response.reply else {
             return Err(Error::Server(kv_proto::Error::malformed(
                 "unexpected response to a grant",
             )));
         };
+
         let ttl = Duration::from_millis(ttl_millis);
-        // Nobody waits for a renewal, so a caller's haste is no reason to give up on one.
+        // Renewals run in the background, so a short timeout of this call must not limit them.
         let timeout = self.options().timeout.max(self.parts.shared.connector.config.timeout);
-        let state = Arc::new(State::new(id, ttl, sent, timeout));
-        // Created first, so that the lease is revoked if this future is dropped from here on.
+        let state = Arc::new(LeaseState::new(id, ttl, sent, timeout));
+
+        // The guard precedes the next await, so that dropping this future revokes the lease.
         let lease =
             Lease { holder: Arc::new(Holder { kv: self.clone(), state: Arc::clone(&state) }) };
+
         // A grant that had to wait for an election has used up much of the time that is certain.
-        if state.times().renew_at <= since_boot() {
+        if state.liveness().renew_at <= since_boot() {
             renew(&self.parts.shared, std::slice::from_ref(&state)).await;
         }
+
         self.parts.keeper.add(&state);
         Ok(lease)
     }
@@ -178,7 +183,7 @@ impl Lease {
     /// From now on, a late renewal does not revive a lease that was reported as possibly expired.
     /// The holder of a lock has stopped its work by then, and would block all others.
     pub(crate) fn make_expiry_final(&self) {
-        self.holder.state.times().is_expiry_final = true;
+        self.holder.state.liveness().is_expiry_final = true;
     }
 
     pub(crate) fn downgrade(&self) -> WeakLease {
@@ -189,7 +194,7 @@ impl Lease {
 /// A reference to a lease that does not keep it alive.
 #[derive(Debug)]
 pub(crate) struct WeakLease {
-    state: Arc<State>,
+    state: Arc<LeaseState>,
     /// Never upgraded: the last strong reference revokes the lease, which may block.
     holder: Weak<Holder>,
 }
@@ -211,19 +216,20 @@ impl WeakLease {
 
     /// Returns whether the holder still has the lease, and the server may have it too.
     pub(crate) fn needs_revoking(&self) -> bool {
-        self.holder.strong_count() > 0 && !self.state.times().is_gone
+        self.holder.strong_count() > 0 && !self.state.liveness().is_gone
     }
 }
 
-async fn revoke(mut session: Session, state: &State) -> Result<(), Error> {
-    // First, so that nobody relies on it any more.
+async fn revoke(mut session: Session, state: &LeaseState) -> Result<(), Error> {
+    // The holder must stop relying on the lease before the server deletes its keys.
     state.end();
-    if state.times().is_gone {
+    if state.liveness().is_gone {
         return Ok(());
     }
+
     match session.change_leases(&LeaseCommand::Revoke { id: state.id }).await {
         Ok(_) | Err(Error::Server(kv_proto::Error::LeaseNotFound { .. })) => {
-            state.times().is_gone = true;
+            state.liveness().is_gone = true;
             Ok(())
         }
         Err(error) => Err(error),
@@ -235,9 +241,11 @@ impl Drop for Holder {
         let session = |timeout| self.kv.and_options(Options { timeout }).session();
         let mut first = session(REVOKE_TIMEOUT.min(self.kv.options().timeout));
         let state = Arc::clone(&self.state);
+
         if self.kv.is_blocking || IS_IN_RUN.get() {
             return report_failure(&state, block_on(revoke(first, &state)));
         }
+
         // Started on this thread and without a write ID, the request usually leaves immediately:
         // ahead of the caller's next one, and even if the process is about to exit.
         first.uses_write_ids = false;
@@ -250,7 +258,7 @@ impl Drop for Holder {
     }
 }
 
-fn report_failure(state: &State, revocation: Result<(), Error>) {
+fn report_failure(state: &LeaseState, revocation: Result<(), Error>) {
     if let Err(error) = revocation {
         debug!("lease {} will expire after its TTL: {error}", state.id);
     }

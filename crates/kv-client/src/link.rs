@@ -1,7 +1,7 @@
 //! [`Link`]: one connection that carries the calls and watches of many tasks and threads.
 //!
 //! 1. No method blocks. One thread connects and then receives: it stores each response, and wakes
-//!    the future that waits for it. Another thread writes what the caller cannot write at once.
+//!    the future that waits for it. Another thread writes whatever would block the caller.
 //! 2. Requests beyond the server's limit wait in a queue. Until a request leaves that queue, it can
 //!    be withdrawn and has certainly not been applied. Urgent requests leave it first.
 //! 3. Silence is a property of the connection, not of a call. So a long queue at a busy node is not
@@ -64,8 +64,21 @@ pub(crate) trait Listener: fmt::Debug + Send + Sync {
     fn receive(&self, response: RpcResponse);
 }
 
-/// After how much silence a caller leaves a link, and after how much it also retires it.
-pub(crate) type SilenceLimits = (Duration, Duration);
+/// How long a caller lets a node be silent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SilenceLimits {
+    /// After this time, the caller leaves the link.
+    pub(crate) leave: Duration,
+    /// After this time, the caller also retires the link for all others.
+    pub(crate) retire: Duration,
+}
+
+impl SilenceLimits {
+    /// Returns limits with which a caller retires a link as soon as it leaves it.
+    pub(crate) fn both(limit: Duration) -> Self {
+        Self { leave: limit, retire: limit }
+    }
+}
 
 /// A connection to one node, which may still be opening.
 #[derive(Debug)]
@@ -78,14 +91,16 @@ struct Inner {
     connector: Connector,
     /// How long each step of the handshake may take.
     step_timeout: Duration,
+    /// The result of the handshake, once it has finished.
     opened: OnceLock<Result<Socket, OpenError>>,
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     /// Wakes the writing thread.
     has_output: Condvar,
     /// The link has opened, learned the members, or closed.
     changed: Event,
 }
 
+/// The sending half of an open connection.
 #[derive(Debug)]
 struct Socket {
     stream: AssertUnwindSafe<Arc<dyn Transport>>,
@@ -94,9 +109,10 @@ struct Socket {
 }
 
 #[derive(Debug)]
-struct State {
+struct LinkState {
     last_id: u64,
-    calls: HashMap<u64, Call>,
+    /// The calls that are queued, in flight, or waiting for their caller, by request ID.
+    calls: HashMap<u64, CallSlot>,
     /// The frames that are not sent yet, in the order in which they will be.
     queue: BTreeMap<(Priority, u64), Vec<u8>>,
     /// The number of calls that have left the queue and have no response, even if cancelled.
@@ -110,11 +126,19 @@ struct State {
     /// When the node was asked for a sign of life, if it has given none since.
     probed_at: Option<Instant>,
     members_asked: Instant,
+    /// The response to [`MEMBERS_REQUEST`] has not arrived yet.
     awaits_members: bool,
     /// The highest term in any response.
     term: u64,
     is_retired: bool,
-    end: Option<(Instant, ConnectionError)>,
+    closed: Option<Closed>,
+}
+
+/// When and why a connection has closed, or failed to open.
+#[derive(Debug)]
+struct Closed {
+    at: Instant,
+    reason: ConnectionError,
 }
 
 /// The state of the writing thread.
@@ -122,7 +146,7 @@ struct State {
 enum Writer {
     Idle,
     Woken,
-    /// It is in the middle of a batch, so nobody else may write.
+    /// The thread is in the middle of a batch, so nobody else may write.
     Busy,
 }
 
@@ -134,8 +158,9 @@ pub(crate) enum Priority {
     Normal,
 }
 
+/// The slot in which a caller and its response meet.
 #[derive(Debug)]
-enum Call {
+enum CallSlot {
     Waiting(Option<Waker>),
     Responded(Box<RpcResponse>),
     /// Nobody waits for the response.
@@ -151,7 +176,7 @@ impl Link {
         timeout: Duration,
     ) -> Self {
         let now = Instant::now();
-        let state = State {
+        let state = LinkState {
             last_id: 0,
             calls: HashMap::new(),
             queue: BTreeMap::new(),
@@ -165,7 +190,7 @@ impl Link {
             awaits_members: true,
             term: 0,
             is_retired: false,
-            end: None,
+            closed: None,
         };
         let inner = Arc::new(Inner {
             address: address.into(),
@@ -176,6 +201,7 @@ impl Link {
             has_output: Condvar::new(),
             changed: Event::new(),
         });
+
         let endpoints = Arc::clone(endpoints);
         let started = inner.spawn("kv-client read", move |inner| {
             let deadline = Deadline::after(timeout.saturating_mul(ATTEMPT_PARTS));
@@ -186,6 +212,7 @@ impl Link {
         if let Err(error) = started {
             inner.fail_to_open(error.into());
         }
+
         Self(inner)
     }
 
@@ -211,10 +238,15 @@ impl Link {
     /// Returns whether a new call to this address should use this link.
     pub(crate) fn is_usable(&self) -> bool {
         let state = locked(&self.0.state);
-        match &state.end {
-            Some((at, ConnectionError::Unreachable(_))) => at.elapsed() < UNREACHABLE_FOR,
+        match &state.closed {
+            Some(Closed { at, reason: ConnectionError::Unreachable(_) }) => {
+                at.elapsed() < UNREACHABLE_FOR
+            }
             Some(_) => false,
-            None => !state.is_retired && self.0.socket().ok().is_none_or(|it| it.check().is_ok()),
+            None => {
+                !state.is_retired
+                    && self.0.socket().ok().is_none_or(|socket| socket.check().is_ok())
+            }
         }
     }
 
@@ -223,17 +255,19 @@ impl Link {
         locked(&self.0.state).is_retired = true;
     }
 
-    /// Waits for the handshake. Fails if the node is silent for too long, even since earlier.
+    /// Waits for the handshake. Fails if the node is silent for too long, which includes its
+    /// silence before this call.
     pub(crate) async fn ready(&self, limits: SilenceLimits) -> Result<&Welcome, OpenError> {
-        let (limit, _) = limits;
+        let limit = limits.leave;
         let is_opening = self.0.opened.get().is_none();
         if is_opening && limit >= self.0.step_timeout / 4 * 3 {
-            // The handshake fails by itself after about as much silence, and it sees the progress.
+            // The handshake has about the same timeout. Rely on that one, which progress resets.
             self.until(|_| self.0.opened.get()).await;
         } else if is_opening {
             let waited = locked(&self.0.state).silent_since.elapsed();
             within(limit.saturating_sub(waited), self.until(|_| self.0.opened.get())).await;
         }
+
         let socket = match self.0.opened.get() {
             Some(opened) => opened.as_ref().map_err(Clone::clone)?,
             None => return Err(ConnectionError::TimedOut.into()),
@@ -246,15 +280,16 @@ impl Link {
 
     /// Waits until the node has responded to the first request for the members.
     pub(crate) async fn members_known(&self) {
-        self.until(|state| (!state.awaits_members || state.end.is_some()).then_some(())).await;
+        self.until(|state| (!state.awaits_members || state.closed.is_some()).then_some(())).await;
     }
 
     /// Waits until the connection is closed, and returns the reason.
     pub(crate) async fn closed(&self) -> ConnectionError {
-        self.until(|state| state.end.as_ref().map(|(_, why)| why.clone())).await
+        self.until(|state| state.closed.as_ref().map(|closed| closed.reason.clone())).await
     }
 
-    async fn until<T>(&self, check: impl Fn(&State) -> Option<T>) -> T {
+    /// Waits until `check` returns a value. It runs again whenever [`Inner::changed`] is notified.
+    async fn until<T>(&self, check: impl Fn(&LinkState) -> Option<T>) -> T {
         loop {
             // Listens first, so that a change right after the check is not missed.
             let changed = self.0.changed.listen();
@@ -271,17 +306,20 @@ impl Link {
     /// After half of that time, the node is asked for its status. If it responds, it is merely
     /// slow, and the others probably are too; or it is partitioned, and will return an error.
     pub(crate) async fn silence(&self, limits: SilenceLimits, deadline: &Deadline) -> bool {
-        let (limit, _) = limits;
+        let limit = limits.leave;
         let half = limit / 2;
         while let Some(left) = deadline.remaining() {
             let pause = {
                 let mut state = locked(&self.0.state);
+                // A node that owes no response is not silent.
                 let silent = if state.in_flight > 0 { state.silent_since } else { Instant::now() };
+
                 if state.probed_at.is_none() && silent.elapsed() >= half {
                     state.probed_at = Some(Instant::now());
                     self.0.ask_for_members(&mut state);
                     self.0.flush(&mut state);
                 }
+
                 if state.has_timed_out(limits) {
                     return true;
                 }
@@ -307,13 +345,15 @@ impl Link {
         priority: Priority,
     ) -> Result<Response<'_>, Failure> {
         let mut state = locked(&self.0.state);
-        if let Some((_, why)) = &state.end {
-            return Err(Failure::NotSent(why.to_string()));
+        if let Some(closed) = &state.closed {
+            return Err(Failure::NotSent(closed.reason.to_string()));
         }
+
         if state.members_asked.elapsed() >= MEMBERS_INTERVAL {
             self.0.ask_for_members(&mut state);
         }
-        let queued = self.0.queue(&mut state, call, deadline, priority, Call::Waiting(None));
+
+        let queued = self.0.queue(&mut state, call, deadline, priority, CallSlot::Waiting(None));
         self.0.flush(&mut state);
         Ok(Response { link: &self.0, id: queued?, priority })
     }
@@ -326,8 +366,10 @@ impl Link {
     /// Sends a request that has any number of responses, and that the server does not count as in
     /// flight. Fails only if the request is too large: a lost connection shows in `closed`.
     pub(crate) fn send(&self, id: u64, call: Rpc<'_>) -> Result<(), ConnectionError> {
-        let (socket, mut state) = (self.0.socket()?, locked(&self.0.state));
-        if state.end.is_none() {
+        let socket = self.0.socket()?;
+        let mut state = locked(&self.0.state);
+
+        if state.closed.is_none() {
             let request =
                 RpcRequest::new(id, Deadline::after(OWN_TIMEOUT).remaining_millis(), call);
             queue_request(&request, &socket.welcome, &mut state.out)?;
@@ -346,7 +388,7 @@ impl Drop for Link {
 impl Socket {
     /// Fails if the node has turned out not to belong to the client's cluster.
     fn check(&self) -> Result<(), ConnectionError> {
-        self.awaited.iter().try_for_each(AwaitedTimeline::check)
+        self.awaited.as_ref().map_or(Ok(()), AwaitedTimeline::check)
     }
 }
 
@@ -357,22 +399,36 @@ impl Inner {
         work: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) -> Result<(), ConnectionError> {
         let inner = Arc::clone(self);
-        let started = thread::Builder::new().name(name.into()).spawn(move || work(&inner));
-        started
-            .map(drop)
-            .map_err(|it| ConnectionError::Lost(format!("cannot start a thread: {it}")))
+        match thread::Builder::new().name(name.into()).spawn(move || work(&inner)) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(ConnectionError::Lost(format!("cannot start a thread: {error}"))),
+        }
     }
 
+    /// Returns the socket, if the handshake has succeeded.
     fn socket(&self) -> Result<&Socket, ConnectionError> {
-        self.opened.get().and_then(|it| it.as_ref().ok()).ok_or(ConnectionError::TimedOut)
+        match self.opened.get() {
+            Some(Ok(socket)) => Ok(socket),
+            Some(Err(_)) | None => Err(ConnectionError::TimedOut),
+        }
     }
 
     /// Opens the connection, and returns its receiving half.
     fn connect(self: &Arc<Self>, deadline: &Deadline) -> Option<Receiver> {
-        let opened = self.connector.open_pinned(&self.address, deadline);
-        let opened = opened.and_then(|mut it| Ok((it.take_receiver()?, it)));
-        let (receiver, connection) = opened.map_err(|error| self.fail_to_open(error)).ok()?;
-        // Otherwise the system takes megabytes at once, and `write` sees no progress.
+        let opened = self
+            .connector
+            .open_pinned(&self.address, deadline)
+            .and_then(|mut connection| Ok((connection.take_receiver()?, connection)));
+        let (receiver, connection) = match opened {
+            Ok(halves) => halves,
+            Err(error) => {
+                self.fail_to_open(error);
+                return None;
+            }
+        };
+
+        // Without a limit the kernel buffers megabytes, and `write` cannot measure the transfer.
+
         #[cfg(any(target_os = "linux", target_os = "android"))]
         let _ = socket2::SockRef::from(&connection).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
         let socket = Socket {
@@ -380,9 +436,10 @@ impl Inner {
             welcome: connection.welcome().clone(),
             awaited: receiver.awaited.clone(),
         };
+
         let mut state = locked(&self.state);
         // The link may have been dropped meanwhile. Otherwise `close` will find the socket.
-        if state.end.is_some() {
+        if state.closed.is_some() {
             return None;
         }
         self.opened.get_or_init(|| Ok(socket));
@@ -390,60 +447,72 @@ impl Inner {
         self.flush(&mut state);
         drop(state);
         self.changed.notify(usize::MAX);
-        let started = self.spawn("kv-client write", |inner| inner.write_all());
-        started.map_err(|error| self.close(error)).ok().map(|()| receiver)
+
+        if let Err(error) = self.spawn("kv-client write", |inner| inner.write_all()) {
+            self.close(error);
+            return None;
+        }
+        Some(receiver)
     }
 
     fn fail_to_open(&self, error: OpenError) {
-        let end = match &error {
+        let reason = match &error {
             OpenError::Connection(error) => error.clone(),
             OpenError::Mismatch(why) => ConnectionError::Lost(why.to_string()),
         };
+
         // Closed first, so that a caller who sees the error does not get this link again.
-        locked(&self.state).end.get_or_insert((Instant::now(), end));
+        locked(&self.state).closed.get_or_insert(Closed { at: Instant::now(), reason });
         self.opened.get_or_init(|| Err(error));
         self.changed.notify(usize::MAX);
     }
 
+    /// Adds a request to the queue, and returns its ID. [`flush`](Self::flush) sends it.
     fn queue(
         &self,
-        state: &mut State,
+        state: &mut LinkState,
         call: Rpc<'_>,
         deadline: &Deadline,
         priority: Priority,
-        caller: Call,
+        slot: CallSlot,
     ) -> Result<u64, ConnectionError> {
         let socket = self.socket()?;
         socket.check()?;
-        let (id, mut frame) = (state.last_id + 1, Vec::new());
+
+        let id = state.last_id + 1;
+        let mut frame = Vec::new();
         let request = RpcRequest::new(id, deadline.remaining_millis(), call);
         queue_request(&request, &socket.welcome, &mut frame)?;
+
         state.last_id = id;
         state.queue.insert((priority, id), frame);
-        state.calls.insert(id, caller);
+        state.calls.insert(id, slot);
         Ok(id)
     }
 
     /// Queues a request for the members, and renews the client's token with it.
-    fn ask_for_members(&self, state: &mut State) {
+    fn ask_for_members(&self, state: &mut LinkState) {
         state.members_asked = Instant::now();
         let deadline = Deadline::after(OWN_TIMEOUT);
+
+        // The first request follows the login, so the token needs no renewal yet.
         let is_first = state.last_id < MEMBERS_REQUEST;
         let renewal = self.connector.config.renewal().filter(|_| !is_first);
         for call in [Rpc::Status].into_iter().chain(renewal) {
             // If the link is not usable, the next call finds out.
-            let _ = self.queue(state, call, &deadline, Priority::Urgent, Call::Detached);
+            let _ = self.queue(state, call, &deadline, Priority::Urgent, CallSlot::Detached);
         }
     }
 
-    /// Sends what the server has room for, without blocking.
-    fn flush(&self, state: &mut State) {
+    /// Sends as many queued requests as the server's limit allows, without blocking.
+    fn flush(&self, state: &mut LinkState) {
         let Ok(socket) = self.socket() else { return };
-        if state.writer == Writer::Busy || state.end.is_some() {
+        if state.writer == Writer::Busy || state.closed.is_some() {
             return;
         }
+
         state.dequeue(socket);
-        // After an error, the writing thread gets it again.
+        // An error is ignored here, because the writing thread will get it again.
         if !state.out.is_empty()
             && state.in_flight <= MAX_DIRECT_IN_FLIGHT
             && let Ok(count) = socket.stream.send_now(&state.out)
@@ -451,6 +520,7 @@ impl Inner {
             state.out.drain(..count);
             state.dequeue(socket);
         }
+
         if state.out.is_empty() {
             // One large value must not occupy its memory for the life of the connection.
             state.out.shrink_to(2 * MAX_BATCH_BYTES);
@@ -459,7 +529,7 @@ impl Inner {
         }
     }
 
-    fn wake_writer(&self, state: &mut State) {
+    fn wake_writer(&self, state: &mut LinkState) {
         if state.writer == Writer::Idle {
             state.writer = Writer::Woken;
             self.has_output.notify_one();
@@ -469,22 +539,27 @@ impl Inner {
     /// Writes whatever is left to the writing thread, until the connection ends.
     fn write_all(&self) {
         let Ok(socket) = self.socket() else { return };
-        let (mut state, mut batch) = (locked(&self.state), Vec::new());
-        while state.end.is_none() {
+        let mut state = locked(&self.state);
+        let mut batch = Vec::new();
+
+        while state.closed.is_none() {
             state.dequeue(socket);
             if state.out.is_empty() {
                 state.writer = Writer::Idle;
                 state = self.has_output.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
+
             state.writer = Writer::Busy;
             mem::swap(&mut batch, &mut state.out);
             drop(state);
+
             if self.write(&**socket.stream, &batch).is_err() {
                 // The receiving thread closes the link, after the responses that have arrived.
                 let _ = socket.stream.socket().shutdown(Shutdown::Both);
                 return;
             }
+
             batch.clear();
             batch.shrink_to(2 * MAX_BATCH_BYTES);
             state = locked(&self.state);
@@ -497,7 +572,9 @@ impl Inner {
         for piece in batch.chunks(MAX_BATCH_BYTES) {
             let began = Instant::now();
             stream.write_all(piece)?;
-            let (took, mut state) = (began.elapsed(), locked(&self.state));
+            let took = began.elapsed();
+
+            let mut state = locked(&self.state);
             let now = Instant::now();
             state.silent_since = now.min(state.silent_since + took);
             state.probed_at = state.probed_at.map(|at| now.min(at + took));
@@ -517,6 +594,7 @@ impl Inner {
                 }
                 Err(error) => return error,
             };
+
             match &response {
                 RpcResponse::Done { reply: RpcReply::Status(status), .. } => {
                     locked(endpoints).learn_members(status);
@@ -536,44 +614,54 @@ impl Inner {
         if let RpcResponse::Done { header, .. } = &response {
             state.term = state.term.max(header.term);
         }
+
         if id >= FIRST_STREAM_ID {
             let listener = state.listener.clone();
             drop(state);
-            if let Some(listener) = listener.and_then(|it| it.upgrade()) {
+            if let Some(listener) = listener.and_then(|weak| weak.upgrade()) {
                 listener.receive(response);
             }
             return;
         }
+
         let waker = match state.calls.get_mut(&id) {
-            Some(Call::Waiting(waker)) => {
+            Some(CallSlot::Waiting(waker)) => {
                 let waker = waker.take();
-                state.calls.insert(id, Call::Responded(Box::new(response)));
+                state.calls.insert(id, CallSlot::Responded(Box::new(response)));
                 waker
             }
-            Some(Call::Detached) => state.calls.remove(&id).and(None),
-            // A faulty server.
-            Some(Call::Responded(_)) | None => return,
+            Some(CallSlot::Detached) => {
+                state.calls.remove(&id);
+                None
+            }
+            // Only a faulty server responds twice, or to an unknown ID.
+            Some(CallSlot::Responded(_)) | None => return,
         };
+
         state.in_flight = state.in_flight.saturating_sub(1);
         state.awaits_members &= id != MEMBERS_REQUEST;
         self.flush(&mut state);
         drop(state);
+
         if id == MEMBERS_REQUEST {
             self.changed.notify(usize::MAX);
         }
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Ends the connection and both threads, and wakes every caller.
-    fn close(&self, why: ConnectionError) {
+    fn close(&self, reason: ConnectionError) {
         let mut state = locked(&self.state);
-        state.end.get_or_insert((Instant::now(), why));
+        state.closed.get_or_insert(Closed { at: Instant::now(), reason });
         let waiting = state.calls.values_mut().filter_map(|call| match call {
-            Call::Waiting(waker) => waker.take(),
-            Call::Responded(_) | Call::Detached => None,
+            CallSlot::Waiting(waker) => waker.take(),
+            CallSlot::Responded(_) | CallSlot::Detached => None,
         });
         let wakers: Vec<_> = waiting.collect();
         drop(state);
+
         if let Ok(socket) = self.socket() {
             let _ = socket.stream.socket().shutdown(Shutdown::Both);
         }
@@ -583,7 +671,7 @@ impl Inner {
     }
 }
 
-impl State {
+impl LinkState {
     /// Returns how much longer a node that was asked for a sign of life may be silent. A caller
     /// with a shorter limit may have asked it early.
     fn time_left(&self, limit: Duration) -> Option<Duration> {
@@ -592,18 +680,20 @@ impl State {
     }
 
     /// Returns true if the caller should leave the link, and retires it if that is due.
-    fn has_timed_out(&mut self, (to_leave, to_retire): SilenceLimits) -> bool {
-        self.is_retired |= self.time_left(to_retire) == Some(Duration::ZERO);
-        self.time_left(to_leave) == Some(Duration::ZERO)
+    fn has_timed_out(&mut self, limits: SilenceLimits) -> bool {
+        self.is_retired |= self.time_left(limits.retire) == Some(Duration::ZERO);
+        self.time_left(limits.leave) == Some(Duration::ZERO)
     }
 
     fn end_silence(&mut self) {
-        (self.silent_since, self.probed_at) = (Instant::now(), None);
+        self.silent_since = Instant::now();
+        self.probed_at = None;
     }
 
-    /// Moves requests from the queue to the output, as far as the server has room for them.
+    /// Moves requests from the queue to the output, up to the server's limit.
     fn dequeue(&mut self, socket: &Socket) {
         let max_in_flight = socket.welcome.limits.max_in_flight.max(1) as usize;
+
         while self.in_flight < max_in_flight
             && self.out.len() < MAX_BATCH_BYTES
             && let Some((_, frame)) = self.queue.pop_first()
@@ -634,15 +724,18 @@ impl Response<'_> {
         Failure::NoResponse(ConnectionError::TimedOut.to_string())
     }
 
-    /// Returns true if the request was still queued.
+    /// Withdraws the request, or discards its response. Returns true if it was still queued.
     fn cancel(&self) -> bool {
         let mut state = locked(&self.link.state);
         let was_queued = state.queue.remove(&(self.priority, self.id)).is_some();
         let call = state.calls.remove(&self.id);
-        if !was_queued && matches!(call, Some(Call::Waiting(_) | Call::Detached)) {
-            // It occupies its place at the server until the response arrives.
-            state.calls.insert(self.id, Call::Detached);
+
+        if !was_queued && matches!(call, Some(CallSlot::Waiting(_) | CallSlot::Detached)) {
+            // The request counts towards the server's limit until its response arrives.
+            state.calls.insert(self.id, CallSlot::Detached);
         }
+
+        // The waker in `call` is dropped without the lock.
         drop(state);
         was_queued
     }
@@ -654,23 +747,26 @@ impl Future for Response<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut state = locked(&self.link.state);
         let call = state.calls.remove(&self.id);
-        if let Some(Call::Responded(response)) = call {
+        if let Some(CallSlot::Responded(response)) = call {
             let result = response.into_result().map_err(Failure::Rejected);
             return Poll::Ready(result.map(|(header, reply)| Answer { header, reply }));
         }
-        let Some((_, why)) = &state.end else {
-            state.calls.insert(self.id, Call::Waiting(Some(context.waker().clone())));
+
+        let Some(Closed { reason, .. }) = &state.closed else {
+            state.calls.insert(self.id, CallSlot::Waiting(Some(context.waker().clone())));
             drop(state);
             return Poll::Pending;
         };
-        Poll::Ready(Err(if state.queue.contains_key(&(self.priority, self.id)) {
-            Failure::NotSent(why.to_string())
-        } else if *why == RpcError::ShuttingDown.into() {
-            // The server has responded to every request that it accepted, so not to this one.
+
+        let failure = if state.queue.contains_key(&(self.priority, self.id)) {
+            Failure::NotSent(reason.to_string())
+        } else if *reason == RpcError::ShuttingDown.into() {
+            // A server responds to all requests that it has accepted before it shuts down.
             Failure::Rejected(RpcError::ShuttingDown)
         } else {
-            Failure::NoResponse(why.to_string())
-        }))
+            Failure::NoResponse(reason.to_string())
+        };
+        Poll::Ready(Err(failure))
     }
 }
 

@@ -33,8 +33,10 @@ impl Namespace {
 
     /// Returns the key and the range end in the store.
     pub(crate) fn span(&self, key: &[u8], range_end: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let is_open = range_end == TO_THE_END;
-        (self.key(key), if is_open { prefix_end(self.prefix()) } else { self.key(range_end) })
+        // An open range ends with the namespace.
+        let range_end =
+            if range_end == TO_THE_END { prefix_end(self.prefix()) } else { self.key(range_end) };
+        (self.key(key), range_end)
     }
 
     /// Validates and encodes a write, with the keys that it has in the store.
@@ -44,6 +46,7 @@ impl Namespace {
         if self.0.is_none() {
             return write.encode(&mut bytes).map(|()| bytes);
         }
+
         // A write borrows its keys, so the first pass creates them and the second one uses them.
         let mut spans = Vec::new();
         let mut write = write.clone();
@@ -55,8 +58,11 @@ impl Namespace {
             },
             None,
         )?;
+
         let mut spans = spans.iter().map(|(key, range_end)| (&**key, &**range_end));
         replace_keys(&mut write, &mut |keys| spans.next().unwrap_or(keys), Some(self))?;
+
+        // The prefix may have made a key too long.
         write.validate(limits)?;
         write.encode(&mut bytes).map(|()| bytes)
     }
@@ -98,11 +104,15 @@ impl Namespace {
 
     fn strip_range(&self, range: &mut RangeReply) {
         self.strip_pairs(&mut range.kvs);
-        range.next_key.iter_mut().for_each(|key| self.strip_key(key));
+        if let Some(key) = &mut range.next_key {
+            self.strip_key(key);
+        }
     }
 
     fn strip_pairs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
-        pairs.into_iter().for_each(|pair| self.strip_key(&mut pair.key));
+        for pair in pairs {
+            self.strip_key(&mut pair.key);
+        }
     }
 
     fn strip_key(&self, key: &mut Bytes) {
@@ -139,6 +149,7 @@ fn replace_in_transaction<'a>(
     for compare in &mut transaction.compare {
         (compare.key, compare.range_end) = replace((compare.key, compare.range_end));
     }
+
     for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
         match operation {
             Operation::Put(put) => put.key = replace((put.key, &[])).0,

@@ -46,8 +46,9 @@ impl Iterator for Pages<'_> {
 /// What is left of a range.
 #[derive(Debug)]
 pub(crate) enum Pager {
+    /// The request for the next page.
     At(Range),
-    /// A range in another order than that of the keys, without these keys of its first page.
+    /// A range that is not sorted by key, and the keys that its first page has already returned.
     Unsorted(Range, HashSet<Vec<u8>>),
     /// The last page was incomplete, and does not say where the next one begins.
     Stuck,
@@ -70,6 +71,7 @@ impl Pager {
         }
     }
 
+    /// Returns the request for the next page, or `None` after the last one.
     fn request(self) -> Result<Option<Range>, Error> {
         match self {
             Self::At(range) | Self::Unsorted(range, _) => Ok(Some(range)),
@@ -80,10 +82,13 @@ impl Pager {
         }
     }
 
+    /// Returns what is left of `range` after this page of it.
     fn after(mut range: Range, Answer { header, reply }: &Answer<RangeReply>) -> Self {
         if !reply.more || range.options.count_only {
             return Self::Done;
         }
+
+        // Except in ascending key order, the limit is the total of all pages.
         if !range.options.is_by_key_ascending()
             && let Some(limit) = &mut range.options.limit
         {
@@ -92,11 +97,14 @@ impl Pager {
                 return Self::Done;
             }
         }
+
+        // All further pages are read at the revision of the first one.
         range.options.revision.get_or_insert(header.revision);
         if range.options.sort_by != SortBy::Key {
-            return Self::Unsorted(range, reply.kvs.iter().map(|it| it.key.to_vec()).collect());
+            return Self::Unsorted(range, reply.kvs.iter().map(|pair| pair.key.to_vec()).collect());
         }
-        // With a key that is no progress, the client would read the same page for ever.
+
+        // The range must shrink, or the client would read the same page forever.
         let is_inside = |key: &[u8]| key > &*range.key;
         match (range.options.direction, &reply.next_key, reply.kvs.last()) {
             (Direction::Ascending, Some(next), _) if is_inside(next) => range.key = next.to_vec(),
@@ -123,6 +131,7 @@ async fn sorted_rest(
     let needs_values = !keys_only || sort_by == SortBy::Value;
     range.options =
         RangeOptions { revision, consistency, keys_only: !needs_values, ..RangeOptions::default() };
+
     let mut all = session.range(&range).await?;
     let mut rest = Pager::after(range, &all);
     while let Some(range) = rest.request()? {
@@ -130,6 +139,7 @@ async fn sorted_rest(
         rest = Pager::after(range, &page);
         all.reply.kvs.extend(page.reply.kvs);
     }
+
     let RangeReply { mut kvs, count, .. } = all.reply;
     kvs.retain(|pair| !seen.contains(&*pair.key));
     // Equal pairs stay in the order of their keys.
@@ -143,6 +153,7 @@ async fn sorted_rest(
         };
         if direction == Direction::Descending { order.reverse() } else { order }
     });
+
     let more = kvs.len() > limit;
     kvs.truncate(limit);
     if keys_only {

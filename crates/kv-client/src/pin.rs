@@ -1,13 +1,12 @@
-//! [`Pin`]: the one cluster that a client talks to.
+//! [`ClusterPin`]: the one cluster that a client talks to.
 //!
-//! 1. The first handshake fixes the cluster ID. Two foundings with the same flags share that ID, so
-//!    the first timeline that the client learns is fixed too.
-//! 2. From then on, no request goes to a node with another timeline, or with none: that one may be
-//!    about to found another cluster.
+//! 1. The first handshake fixes the cluster ID. Two clusters that were bootstrapped with the same
+//!    flags share that ID, so the first timeline that the client learns is fixed too.
+//! 2. From then on, no request goes to a node with another timeline, or with none: that node may be
+//!    about to bootstrap another cluster.
 //! 3. A node that has no timeline at the handshake is asked for it. It responds ahead of the first
 //!    result from a state with a timeline, so the client has no such result without the timeline.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use kv_proto::{AdminReply, RpcReply, RpcResponse};
@@ -19,23 +18,29 @@ pub(crate) const TIMELINE_REQUEST: u64 = u64::MAX;
 
 /// The identity of a cluster, as far as it is known. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pin(Arc<Known>);
+pub(crate) struct ClusterPin(Arc<Identity>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct Identity {
     cluster_id: OnceLock<u64>,
     timeline: OnceLock<u64>,
 }
 
 /// Reason why a node is not accepted as one of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Mismatch {
+    #[error("the node belongs to another cluster")]
     OtherCluster,
+    #[error(
+        "the node belongs to another cluster with the same id, which was founded or restored \
+         separately"
+    )]
     OtherTimeline,
+    #[error("the node does not have the state of this cluster yet")]
     NoTimeline,
 }
 
-impl Pin {
+impl ClusterPin {
     pub(crate) fn cluster_id(&self) -> Option<u64> {
         self.0.cluster_id.get().copied()
     }
@@ -64,12 +69,13 @@ impl Pin {
 /// Watches over a connection whose node had no timeline at the handshake. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct AwaitedTimeline {
-    pin: Pin,
+    pin: ClusterPin,
+    /// The node's timeline, once the node has reported it.
     of_node: Arc<OnceLock<u64>>,
 }
 
 impl AwaitedTimeline {
-    pub(crate) fn new(pin: &Pin) -> Self {
+    pub(crate) fn new(pin: &ClusterPin) -> Self {
         Self { pin: pin.clone(), of_node: Arc::default() }
     }
 
@@ -104,18 +110,5 @@ pub(crate) enum OpenError {
 impl From<ConnectionError> for OpenError {
     fn from(error: ConnectionError) -> Self {
         Self::Connection(error)
-    }
-}
-
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::OtherCluster => "the node belongs to another cluster",
-            Self::OtherTimeline => {
-                "the node belongs to another cluster with the same id, which was founded or \
-                 restored separately"
-            }
-            Self::NoTimeline => "the node does not have the state of this cluster yet",
-        })
     }
 }

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::link::Priority;
 use crate::namespace::Namespace;
 use crate::resolve::{Resolution, Unanswered};
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 use crate::transport::{Request, Transport};
 use crate::version::expect_version;
 
@@ -43,7 +43,7 @@ macro_rules! reply {
 /// The state of calls that are made one after the other.
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedCluster>,
     pub(crate) options: Options,
     pub(crate) endpoints: Endpoints,
     pub(crate) namespace: Namespace,
@@ -81,14 +81,14 @@ enum Route {
 
 impl Session {
     /// Creates a session with a connection of its own. Its futures block.
-    pub(crate) fn exclusive(shared: Arc<Shared>, options: Options) -> Self {
+    pub(crate) fn exclusive(shared: Arc<SharedCluster>, options: Options) -> Self {
         let mut session = Self::new(shared, options);
         session.transport = Transport::Own(None);
         session
     }
 
     /// Creates a session on the shared links.
-    pub(crate) fn new(shared: Arc<Shared>, options: Options) -> Self {
+    pub(crate) fn new(shared: Arc<SharedCluster>, options: Options) -> Self {
         shared.note_timeout(options.timeout);
         Self {
             endpoints: shared.endpoints(),
@@ -170,22 +170,29 @@ impl Session {
         if !(self.uses_write_ids && write.can_have_id()) {
             return self.call(&Rpc::Write(&bytes), unpack).await;
         }
+
         let deadline = Deadline::after(self.options.timeout);
         self.give_up_write();
+
+        // A write ID expires by the cluster's clock, which the client may have to read first.
         let mut needs_time = locked(&self.shared.write_ids).needs_time(since_boot());
+
         loop {
             if needs_time {
                 self.request_time(&deadline).await?;
             }
-            // In doubt from the start, because this future may be dropped at any point.
+
+            // The write is in doubt from the start, because this future may be dropped at any time.
             self.in_doubt = locked(&self.shared.write_ids).allocate();
             let call = self.in_doubt.map_or(Rpc::Write(&bytes), |id| Rpc::WriteOnce(id, &bytes));
             let ending = self.execute(&call, &deadline).await;
+
             needs_time = matches!(ending, Ok(Ending::IdExpired));
             if needs_time {
                 self.release_write();
                 continue;
             }
+
             let result = ending.and_then(|ending| self.unpack(&call, ending, unpack));
             if !matches!(result, Err(Error::NoAnswer { .. })) {
                 self.release_write();
@@ -212,9 +219,10 @@ impl Session {
                 _ => Limits::default(),
             },
             Ending::Rejected(error) if error.is_denial() => return Err(error.into()),
-            // The first release has no settings.
+            // Release 0.1.0 has no settings.
             _ => Limits::default(),
         };
+
         self.encode(write, limits)
     }
 
@@ -239,13 +247,17 @@ impl Session {
     /// Returns the latest write if its outcome is unknown, and lets the store keep that outcome.
     pub(crate) fn take_unanswered(&mut self) -> Option<Unanswered> {
         let pin = &self.shared.connector.pin;
-        let (cluster_id, timeline, id) = (pin.cluster_id()?, pin.timeline(), self.in_doubt.take()?);
+        let cluster_id = pin.cluster_id()?;
+        let timeline = pin.timeline();
+        let id = self.in_doubt.take()?;
+
         locked(&self.shared.write_ids).abandon(id);
         Some(Unanswered { id, cluster_id, timeline })
     }
 
     pub(crate) async fn resolve(&mut self, write: &Unanswered) -> Result<Resolution, Error> {
         let Unanswered { id, cluster_id, timeline } = *write;
+
         // Another cluster has never seen the write, and would report it as not applied.
         let pin = &self.shared.connector.pin;
         if pin.admit(cluster_id, timeline.or(pin.timeline())).is_err() {
@@ -254,28 +266,31 @@ impl Session {
                 format!("the write was sent to cluster {cluster_id:x}{timeline}: resolve it there");
             return Err(RpcError::invalid(reason).into());
         }
+
         let deadline = Deadline::after(self.options.timeout);
         Ok(match self.execute(&Rpc::Outcome(id), &deadline).await? {
-            Ending::Done(answer) => match answer.reply {
+            Ending::Done(response) => match response.reply {
                 RpcReply::Outcome(WriteOutcome::NotApplied) => Resolution::NotApplied,
                 RpcReply::Outcome(WriteOutcome::Forgotten) => Resolution::Forgotten,
-                _ => Resolution::Applied(answer),
+                _ => Resolution::Applied(response),
             },
             Ending::Rejected(error) => Resolution::Failed(error),
             Ending::IdExpired => Resolution::NotApplied,
         })
     }
 
+    /// Learns the cluster's time, for new write IDs.
     async fn request_time(&mut self, deadline: &Deadline) -> Result<(), Error> {
         let requested_at = since_boot();
         let time = match self.execute(&Rpc::Time, deadline).await? {
             Ending::Done(Answer { reply: RpcReply::Time(millis), .. }) => millis,
-            // A node of the first release: the write goes without an ID.
+            // A node of release 0.1.0 has no write IDs, so the write is sent without one.
             Ending::Rejected(RpcError::LevelMissing(_) | RpcError::UnsupportedVersion { .. })
             | Ending::Done(_)
             | Ending::IdExpired => None,
             Ending::Rejected(error) => return Err(error.into()),
         };
+
         locked(&self.shared.write_ids).learn_time(time, requested_at);
         Ok(())
     }
@@ -290,6 +305,8 @@ impl Session {
         self.unpack(call, ending, unpack)
     }
 
+    /// Converts the ending of `call` into its typed result. A write with an unusable reply fails
+    /// with an unknown outcome.
     fn unpack<T>(
         &self,
         call: &Rpc<'_>,
@@ -308,6 +325,7 @@ impl Session {
             Ending::Rejected(error) => return Err(error.into()),
             Ending::IdExpired => WRONG_REPLY.into(),
         };
+
         let address = self.endpoints.current().into();
         Err(match call {
             Rpc::Write(_) | Rpc::WriteOnce(..) | Rpc::Trace(_) => {
@@ -320,8 +338,10 @@ impl Session {
     /// Makes attempts until the policy stops, or the deadline passes.
     async fn execute(&mut self, call: &Rpc<'_>, deadline: &Deadline) -> Result<Ending, Error> {
         let mut retry = Retry::new(call, true);
-        let (mut route, mut free_redirects) = (Route::Direct, FREE_REDIRECTS);
-        let mut best: Option<FailedAttempt> = None;
+        let mut route = Route::Direct;
+        let mut free_redirects = FREE_REDIRECTS;
+        let mut most_informative: Option<FailedAttempt> = None;
+
         loop {
             let address = self.endpoints.current().to_owned();
             let sent = match call {
@@ -330,19 +350,21 @@ impl Session {
             };
             let result = self.attempt(sent, &route, &retry, deadline).await;
             self.endpoints.learn_from(&self.shared.endpoints());
+
             let failure = match result {
                 Err(failure) => failure,
-                Ok(mut answer) => {
-                    self.shared.note_term(answer.header.term, &address);
-                    self.namespace.strip(&mut answer.reply);
+                Ok(mut response) => {
+                    self.shared.note_term(response.header.term, &address);
+                    self.namespace.strip(&mut response.reply);
                     let reason = "its outcome is no longer known";
-                    return match retry.after(Attempt::Response(Ok(&answer.reply))) {
-                        Decision::Return => Ok(Ending::Done(answer)),
+                    return match retry.after(Attempt::Response(Ok(&response.reply))) {
+                        Decision::Return => Ok(Ending::Done(response)),
                         Decision::NewId => Ok(Ending::IdExpired),
                         _ => Err(Error::NoAnswer { address, reason: reason.into() }),
                     };
                 }
             };
+
             debug!("{address}: {failure:?}");
             let decision = retry.after(failure.as_attempt());
             if decision != Decision::Retry {
@@ -354,20 +376,26 @@ impl Session {
                     (_, failure, _) => Err(Error::NoAnswer { address, reason: failure.reason() }),
                 };
             }
-            // Following a redirect needs no pause, unless the nodes name a leader that is gone.
-            let is_free = failure.redirect().is_some() && free_redirects > 0;
-            free_redirects -= u32::from(is_free);
+
             route = self.choose_route(&route, &failure);
             self.note_move(&address, &failure);
-            let is_free = is_free || matches!(route, Route::Forwarded);
-            let pause = if is_free {
+
+            // Following a redirect needs no pause, unless the nodes name a leader that is gone.
+            let pause = if failure.redirect().is_some() && free_redirects > 0 {
+                free_redirects -= 1;
+                Duration::ZERO
+            } else if matches!(route, Route::Forwarded) {
                 Duration::ZERO
             } else {
                 retry.next_pause(since_boot().subsec_micros())
             };
-            let failed = FailedAttempt { address, failure: self.explain(failure) }.or(best.take());
+
+            // Give up if no time would be left after the pause.
+            let latest = FailedAttempt { address, failure: self.explain(failure) };
+            let failed = latest.or(most_informative.take());
             if deadline.remaining().is_none_or(|left| left <= pause) {
-                let (address, reason) = (failed.address, failed.failure.reason());
+                let address = failed.address;
+                let reason = failed.failure.reason();
                 return Err(match call {
                     Rpc::WriteOnce(..) if retry.is_in_doubt() => {
                         Error::NoAnswer { address, reason }
@@ -375,7 +403,8 @@ impl Session {
                     _ => Error::Unavailable { waited: deadline.allowed(), address, reason },
                 });
             }
-            best = Some(failed);
+
+            most_informative = Some(failed);
             sleep(pause).await;
         }
     }
@@ -398,12 +427,15 @@ impl Session {
     ) -> Result<Answer<RpcReply>, Failure> {
         let node = self.transport.connect(&self.shared, self.endpoints.current(), deadline).await?;
         *locked(&self.shared.limits) = node.limits;
+
+        // A loopback or load balancer address may lead to another node than the leader.
         if let Route::Redirected { leader, .. } = *route
             && leader != node.id
         {
             self.endpoints.note_dead_end(leader, format!("it leads to node {}", node.id));
         }
         expect_version(call, node.version).map_err(Failure::Rejected)?;
+
         let body;
         let call = if let Route::Forwarded = route {
             body = call.to_body().map_err(Failure::Rejected)?;
@@ -411,14 +443,19 @@ impl Session {
         } else {
             call.clone()
         };
-        let (may_resend, priority) = (retry.may_resend(), self.priority);
-        let request = Request { call, deadline: *deadline, may_resend, priority };
+
+        let request = Request {
+            call,
+            deadline: *deadline,
+            may_resend: retry.may_resend(),
+            priority: self.priority,
+        };
         self.transport.exchange(request, &self.shared, &mut self.endpoints).await
     }
 
     /// Chooses the route and the endpoint of the next attempt, after one on the route `last`.
     fn choose_route(&mut self, last: &Route, failure: &Failure) -> Route {
-        // Only nodes of this release have a timeline, and a pinned client connects to no other.
+        // A node that reports a timeline can also forward, and a pinned client uses no other node.
         let can_forward = self.shared.connector.pin.timeline().is_some();
         if let Route::Redirected { leader, from } = last
             && let Some(reason) = failure.why_not_reached()
@@ -431,19 +468,23 @@ impl Session {
                 return Route::Direct;
             }
         }
+
         let Failure::Rejected(RpcError::NotLeader { leader, client_address }) = failure else {
             self.choose_next_endpoint(failure);
             return Route::Direct;
         };
-        let is_useless = client_address.is_none() || self.endpoints.dead_end(*leader).is_some();
-        if is_useless && can_forward && !matches!(last, Route::Forwarded) {
+
+        let is_unreachable = client_address.is_none() || self.endpoints.dead_end(*leader).is_some();
+        if is_unreachable && can_forward && !matches!(last, Route::Forwarded) {
             return Route::Forwarded;
         }
+
         let from = self.endpoints.current().to_owned();
         self.choose_next_endpoint(failure);
-        client_address
-            .as_ref()
-            .map_or(Route::Direct, |_| Route::Redirected { leader: *leader, from })
+        match client_address {
+            Some(_) => Route::Redirected { leader: *leader, from },
+            None => Route::Direct,
+        }
     }
 
     /// Adds to a redirect why following it has not helped.
@@ -462,8 +503,8 @@ impl Session {
     /// Chooses the endpoint of the next attempt.
     fn choose_next_endpoint(&mut self, failure: &Failure) {
         match failure {
-            // The server is only busy: stay with it. (Without a connection it had no room for this
-            // client, and another server may have some.)
+            // The server is only busy: stay with it. If it has refused the connection itself,
+            // another server may accept one.
             Failure::Rejected(
                 RpcError::Busy | RpcError::TooManyInFlight { .. } | RpcError::Overwritten,
             ) if self.transport.is_connected() => {}

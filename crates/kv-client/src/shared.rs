@@ -1,4 +1,4 @@
-//! [`Shared`]: what the calls of a client know about the cluster, and their connections to it.
+//! [`SharedCluster`]: what the calls of a client know about the cluster, and their links to it.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -15,37 +15,49 @@ use crate::endpoints::Endpoints;
 use crate::error::Error;
 use crate::link::Link;
 
-/// The most patience that a client derives from a timeout: that of the default one. So a call that
-/// may take minutes does not keep the others at a node that hangs.
+/// The upper bound of [`SharedCluster::patience`], which the default timeout reaches. So a call
+/// that may take minutes does not keep the others at a node that hangs.
 const MAX_PATIENCE: Duration = Duration::from_millis(5000 / ATTEMPT_PARTS as u64);
 
 /// How long a link stays open that only a caller with a short timeout has needed.
 const DETOUR_LIFETIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedCluster {
     pub(crate) connector: Connector,
     /// Where a new call begins. Each call then moves through a copy of its own.
     endpoints: Arc<Mutex<Endpoints>>,
     /// The limits of the last connected node.
     pub(crate) limits: Mutex<Limits>,
     pub(crate) write_ids: Mutex<WriteIds>,
-    /// One for each address, unless a handshake is overdue. The oldest comes first. Each has the
-    /// time at which a call last took it instead of that to the current endpoint.
-    links: Mutex<Vec<(Arc<Link>, Option<Instant>)>>,
+    /// One link for each address, unless a handshake is overdue. The oldest comes first.
+    links: Mutex<Vec<PooledLink>>,
     /// The longest timeout of the configuration and of any call.
     longest_timeout: Mutex<Duration>,
-    /// The highest term in the result of any call, and the address that it came from.
-    latest_term: Mutex<(u64, String)>,
+    latest_term: Mutex<LatestTerm>,
     term_changed: Event,
 }
 
-impl Shared {
+#[derive(Debug)]
+struct PooledLink {
+    link: Arc<Link>,
+    /// When a call last took this link, if the link did not lead to the current endpoint then.
+    detour_at: Option<Instant>,
+}
+
+/// The highest term in the result of any call, and the address that it came from.
+#[derive(Clone, Debug, Default)]
+struct LatestTerm {
+    term: u64,
+    address: String,
+}
+
+impl SharedCluster {
     pub(crate) fn new(
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         config: Config,
     ) -> Result<Arc<Self>, Error> {
-        let endpoints = endpoints.into_iter().map(|it| config.address_of(it.into()));
+        let endpoints = endpoints.into_iter().map(|endpoint| config.address_of(endpoint.into()));
         Ok(Arc::new(Self {
             endpoints: Arc::new(Mutex::new(Endpoints::new(endpoints)?)),
             longest_timeout: Mutex::new(config.timeout),
@@ -75,27 +87,33 @@ impl Shared {
     /// Returns the link to `address`, or begins to open one. Closes the others that nobody uses.
     pub(crate) fn link(&self, address: &str, timeout: Duration) -> Arc<Link> {
         let current = locked(&self.endpoints).current().to_owned();
-        let (timeout, mut links) = (self.connect_timeout(timeout), locked(&self.links));
-        links.retain(|(link, _)| link.is_usable());
-        let candidates = || links.iter().map(|it| &it.0).filter(|link| link.address() == address);
-        // A more patient call may be waiting for a handshake that the network has lost.
+        let timeout = self.connect_timeout(timeout);
+        let mut links = locked(&self.links);
+        links.retain(|pooled| pooled.link.is_usable());
+
+        let candidates =
+            || links.iter().map(|pooled| &pooled.link).filter(|link| link.address() == address);
+        // Skip an overdue handshake: the network may have lost it while a patient call still waits.
         let connecting = || candidates().rfind(|link| !link.is_overdue(timeout));
         let found = candidates().find(|link| link.has_opened()).or_else(connecting).cloned();
         let link = found.unwrap_or_else(|| {
             let link = Arc::new(Link::open(address, &self.connector, &self.endpoints, timeout));
-            links.push((Arc::clone(&link), None));
+            links.push(PooledLink { link: Arc::clone(&link), detour_at: None });
             link
         });
-        links.retain_mut(|(other, detour_at)| {
+
+        links.retain_mut(|PooledLink { link: other, detour_at }| {
             if Arc::ptr_eq(other, &link) {
                 *detour_at = (address != current).then(Instant::now);
             }
-            // One that is still connecting stays, or a hanging node would collect threads.
-            Arc::strong_count(other) > 1
-                || !other.has_opened()
-                || other.address() == current
-                || detour_at.is_some_and(|at| at.elapsed() < DETOUR_LIFETIME)
+
+            let is_in_use = Arc::strong_count(other) > 1;
+            // Without its connecting link, a hanging node would get another thread for each call.
+            let is_connecting = !other.has_opened();
+            let is_recent_detour = detour_at.is_some_and(|at| at.elapsed() < DETOUR_LIFETIME);
+            is_in_use || is_connecting || other.address() == current || is_recent_detour
         });
+
         link
     }
 
@@ -115,9 +133,10 @@ impl Shared {
     pub(crate) fn is_hasty(&self, timeout: Duration, address: &str) -> bool {
         // An open link keeps counting the silence. One that fails to open between two calls would
         // leave no trace.
-        let is_trusted = |it: &Link| it.address() == address && it.has_opened() && it.is_usable();
+        let is_open =
+            |link: &Link| link.address() == address && link.has_opened() && link.is_usable();
         timeout / ATTEMPT_PARTS < self.patience()
-            && locked(&self.links).iter().any(|it| is_trusted(&it.0))
+            && locked(&self.links).iter().any(|pooled| is_open(&pooled.link))
     }
 
     /// Returns how long a link may take to open, for a caller who would allow `timeout`. Other
@@ -129,8 +148,8 @@ impl Shared {
     /// Notes that the node at `address` has served a call in this term.
     pub(crate) fn note_term(&self, term: u64, address: &str) {
         let mut latest = locked(&self.latest_term);
-        if term > latest.0 {
-            *latest = (term, address.into());
+        if term > latest.term {
+            *latest = LatestTerm { term, address: address.into() };
             drop(latest);
             self.term_changed.notify(usize::MAX);
         }
@@ -139,10 +158,10 @@ impl Shared {
     /// Waits until another node serves a call in a new term that `link` has not reported, and
     /// returns its address.
     pub(crate) async fn newer_leader(&self, link: &Link) -> String {
-        let known = locked(&self.latest_term).0;
+        let known = locked(&self.latest_term).term;
         loop {
             let changed = self.term_changed.listen();
-            let (term, address) = locked(&self.latest_term).clone();
+            let LatestTerm { term, address } = locked(&self.latest_term).clone();
             if term > known.max(link.term()) && address != link.address() {
                 return address;
             }

@@ -31,7 +31,7 @@ pub(crate) struct Subscription {
     /// Number of changes of that revision that have arrived.
     received: usize,
     /// Number of changes that arrive again, because their revision came only in part.
-    repeated: usize,
+    duplicates: usize,
     events: VecDeque<Event>,
     unread_bytes: usize,
     pub(crate) is_paused: bool,
@@ -41,20 +41,20 @@ pub(crate) struct Subscription {
     pub(crate) is_cancelling: bool,
     /// The reader waits for the next report of progress.
     pub(crate) wants_progress: bool,
-    /// Why it has ended. The reader gets this after the events.
+    /// Why the watch has ended. The reader gets this error after the remaining events.
     pub(crate) end: Option<Error>,
     pub(crate) waker: Option<Waker>,
 }
 
 impl Subscription {
     pub(crate) fn new(mut watch: Watch, from: Revision) -> Self {
-        // Without it, a quiet watch would resume at a revision that is long compacted.
+        // Without progress reports, a quiet watch would resume at a long compacted revision.
         watch.options.progress = true;
         Self {
             watch,
             next: from,
             received: 0,
-            repeated: 0,
+            duplicates: 0,
             events: VecDeque::new(),
             unread_bytes: 0,
             is_paused: false,
@@ -71,7 +71,8 @@ impl Subscription {
         if self.request.is_some() || self.is_paused || self.end.is_some() {
             return None;
         }
-        self.repeated = self.received;
+
+        self.duplicates = self.received;
         Some(self.watch.clone().from_revision(self.next))
     }
 
@@ -92,19 +93,22 @@ impl Subscription {
                 continue;
             }
             if revision > self.next {
-                (self.next, self.received, self.repeated) = (revision, 0, 0);
+                self.advance_to(revision);
             }
-            // Only between revisions: the server would send all of a large one again and again.
+
+            // Pause only between revisions, or the server would keep resending a large one.
             if self.received == 0 && self.unread_bytes >= PAUSE_BYTES {
                 self.is_paused = true;
                 if self.unread_bytes >= MAX_UNREAD_BYTES {
                     return false;
                 }
             }
-            if self.repeated > 0 {
-                self.repeated -= 1;
+
+            if self.duplicates > 0 {
+                self.duplicates -= 1;
                 continue;
             }
+
             self.received += 1;
             self.unread_bytes += size_bytes(&event);
             self.events.push_back(event);
@@ -116,9 +120,15 @@ impl Subscription {
     pub(crate) fn complete(&mut self, revision: Revision) -> bool {
         let is_new = revision >= self.next;
         if is_new {
-            (self.next, self.received, self.repeated) = (revision.next(), 0, 0);
+            self.advance_to(revision.next());
         }
         is_new
+    }
+
+    fn advance_to(&mut self, revision: Revision) {
+        self.next = revision;
+        self.received = 0;
+        self.duplicates = 0;
     }
 
     /// Returns the error for a compaction that has overtaken the watch.
@@ -126,10 +136,13 @@ impl Subscription {
         Error::Server(kv_proto::Error::Compacted { asked: self.next, compacted })
     }
 
+    /// Takes the oldest unread event. Taking the last one ends a pause.
     pub(crate) fn pop(&mut self) -> Option<Event> {
         let event = self.events.pop_front()?;
         self.unread_bytes -= size_bytes(&event);
-        self.is_paused &= !self.events.is_empty();
+        if self.events.is_empty() {
+            self.is_paused = false;
+        }
         Some(event)
     }
 }
@@ -166,6 +179,7 @@ mod tests {
             event.kv.value = vec![0; PAUSE_BYTES].into();
             vec![event]
         };
+
         assert!(watch.receive(medium(5)) && !watch.is_paused, "its reader may be prompt");
         assert!(watch.receive(medium(6)) && watch.receive(medium(7)) && watch.is_paused);
         assert_eq!(std::iter::from_fn(|| watch.pop()).count(), 3);
@@ -176,6 +190,7 @@ mod tests {
         let mut watch = Subscription::new(Watch::key("k"), Revision::new(5));
         assert!(watch.receive(vec![large(5), large(5)]), "a revision is not divided");
         assert!(!watch.receive(vec![large(5), large(7), large(8)]));
+
         for _ in 0..3 {
             assert_eq!(watch.resume(), None);
             assert_eq!(watch.pop().map(|event| event.kv.mod_revision.get()), Some(5));

@@ -15,7 +15,7 @@ use crate::connection::{Connection, ConnectionError, Connector};
 use crate::deadline::Deadline;
 use crate::endpoints::{Endpoints, MEMBERS_INTERVAL};
 use crate::link::{Link, Priority, SilenceLimits};
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 
 /// How long a rejected client waits for the addresses of the other nodes. A node can reject a
 /// request before it returns them, and without them a client that knows only this node could not go
@@ -25,10 +25,12 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_millis(250);
 /// Even a call that is almost out of time gives a node this long.
 const MIN_SILENCE: Duration = Duration::from_millis(100);
 
+/// The connection of a session. Both variants hold `None` while disconnected.
 #[derive(Debug)]
 pub(crate) enum Transport {
-    /// Its futures block instead of waiting, so it needs no other thread.
-    Own(Option<Box<Own>>),
+    /// The futures of this variant block instead of waiting, so it needs no other thread.
+    Own(Option<Box<OwnConnection>>),
+    /// A link that other calls use too.
     Shared(Option<Arc<Link>>),
 }
 
@@ -50,10 +52,10 @@ impl From<&Welcome> for Node {
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) call: Rpc<'a>,
-    /// That of the whole call, not of this attempt: the server should give up only when the caller
-    /// does.
+    /// The deadline of the whole call, not of this attempt: the server should give up only when the
+    /// caller does.
     pub(crate) deadline: Deadline,
-    /// If not, there is no other attempt to save time for.
+    /// Whether another attempt may follow. If not, this attempt waits until the deadline.
     pub(crate) may_resend: bool,
     pub(crate) priority: Priority,
 }
@@ -73,21 +75,29 @@ impl Transport {
     /// Connects to `address`, unless the connection is still open.
     pub(crate) async fn connect(
         &mut self,
-        shared: &Shared,
+        shared: &SharedCluster,
         address: &str,
         deadline: &Deadline,
     ) -> Result<Node, Failure> {
         match self {
             Self::Own(slot) => {
-                let own = Own::reuse_or_open(slot.take(), &shared.connector, address, deadline)?;
+                let own = OwnConnection::reuse_or_open(
+                    slot.take(),
+                    &shared.connector,
+                    address,
+                    deadline,
+                )?;
                 Ok(slot.insert(own).connection.welcome().into())
             }
             Self::Shared(slot) => {
                 *slot = None;
-                let (limits, left) =
-                    (silence_limits(shared, deadline), deadline.remaining().unwrap_or_default());
-                let link = shared.link(address, limits.1);
-                let node = within(left, link.ready(limits)).await.ok_or(Failure::TimedOut)??.into();
+                let limits = silence_limits(shared, deadline);
+                let left = deadline.remaining().unwrap_or_default();
+
+                let link = shared.link(address, limits.retire);
+                let ready = within(left, link.ready(limits)).await.ok_or(Failure::TimedOut)?;
+                let node = Node::from(ready?);
+
                 *slot = Some(link);
                 Ok(node)
             }
@@ -98,22 +108,24 @@ impl Transport {
     pub(crate) async fn exchange(
         &mut self,
         request: Request<'_>,
-        shared: &Shared,
+        shared: &SharedCluster,
         endpoints: &mut Endpoints,
     ) -> Result<Answer<RpcReply>, Failure> {
         let config = &shared.connector.config;
         match self {
-            Self::Own(slot) => Own::exchange(slot, request, config, endpoints),
+            Self::Own(slot) => OwnConnection::exchange(slot, request, config, endpoints),
             Self::Shared(None) => Err(Failure::TimedOut),
             Self::Shared(Some(link)) => {
                 let deadline = request.deadline;
                 let result = exchange_on(link, request, silence_limits(shared, &deadline)).await;
                 let Err(Failure::Rejected(error)) = &result else { return result };
+
                 if error.needs_login() && config.login().is_some() {
                     // A new link logs in once for all calls. The policy retries this error there.
                     link.retire();
                     return Err(Failure::Rejected(RpcError::Overwritten));
                 }
+
                 if error.is_temporary() && endpoints.all().len() == 1 {
                     within(members_deadline(&deadline).allowed(), link.members_known()).await;
                 }
@@ -123,6 +135,7 @@ impl Transport {
     }
 }
 
+/// Sends a request on a shared link, and waits for its response or for the node's silence.
 async fn exchange_on(
     link: &Link,
     request: Request<'_>,
@@ -130,12 +143,14 @@ async fn exchange_on(
 ) -> Result<Answer<RpcReply>, Failure> {
     let Request { call, deadline, may_resend, priority } = request;
     let mut response = link.request(call, &deadline, priority)?;
+
     let timeout = async {
         if link.silence(limits, &deadline).await && !may_resend {
             sleep(deadline.remaining().unwrap_or_default()).await;
         }
         None
     };
+
     let result = future::or(async { Some((&mut response).await) }, timeout).await;
     result.unwrap_or_else(|| Err(response.time_out()))
 }
@@ -145,9 +160,9 @@ fn max_silence(deadline: &Deadline) -> Duration {
     deadline.part(ATTEMPT_PARTS).allowed().max(MIN_SILENCE)
 }
 
-fn silence_limits(shared: &Shared, deadline: &Deadline) -> SilenceLimits {
-    let to_leave = max_silence(deadline);
-    (to_leave, to_leave.max(shared.patience()))
+fn silence_limits(shared: &SharedCluster, deadline: &Deadline) -> SilenceLimits {
+    let leave = max_silence(deadline);
+    SilenceLimits { leave, retire: leave.max(shared.patience()) }
 }
 
 fn members_deadline(deadline: &Deadline) -> Deadline {
@@ -156,7 +171,7 @@ fn members_deadline(deadline: &Deadline) -> Deadline {
 
 /// A connection with one caller.
 #[derive(Debug)]
-pub(crate) struct Own {
+pub(crate) struct OwnConnection {
     connection: Connection,
     /// The node has not returned the addresses of the other nodes yet.
     awaits_members: bool,
@@ -164,7 +179,7 @@ pub(crate) struct Own {
     members_asked: Instant,
 }
 
-impl Own {
+impl OwnConnection {
     fn reuse_or_open(
         own: Option<Box<Self>>,
         connector: &Connector,
@@ -189,7 +204,8 @@ impl Own {
         Ok(Box::new(Self { connection, awaits_members: true, members_asked: Instant::now() }))
     }
 
-    /// Leaves the connection in `slot` only if the node has responded.
+    /// Sends a request and waits for its response. Leaves the connection in `slot` only if the node
+    /// has responded.
     fn exchange(
         slot: &mut Option<Box<Self>>,
         request: Request<'_>,
@@ -203,6 +219,7 @@ impl Own {
 
         let id = own.connection.queue(call, &deadline)?;
         own.connection.flush(&while_responsive)?;
+
         loop {
             let response = own.next_response(&deadline, silence);
             match response.map_err(|error| Failure::NoResponse(error.to_string()))? {
@@ -218,7 +235,7 @@ impl Own {
                     *slot = Some(own);
                     return Err(Failure::Rejected(error));
                 }
-                // The server has responded to every request that it accepted, so not to this one.
+                // A server responds to all requests that it has accepted before it shuts down.
                 RpcResponse::Closing { error: error @ RpcError::ShuttingDown } => {
                     return Err(Failure::Rejected(error));
                 }
@@ -264,26 +281,34 @@ impl Own {
 
     /// Logs in if `error` asks for that: authentication was enabled, or the password was set again,
     /// since the connection was opened. Returns the error that the attempt ends with.
-    fn log_in_again(&mut self, config: &Config, error: RpcError, by: &Deadline) -> RpcError {
-        let Some(login) = error.needs_login().then(|| config.login()).flatten() else {
+    fn log_in_again(&mut self, config: &Config, error: RpcError, deadline: &Deadline) -> RpcError {
+        if !error.needs_login() {
             return error;
-        };
-        let connection = &mut self.connection;
-        let exchange = || {
-            let id = connection.queue(login, by)?;
-            connection.flush(by)?;
-            loop {
-                let response = connection.next_response(by)?;
-                if response.id() == Some(id) {
-                    return Ok::<_, ConnectionError>(response.into_result());
-                }
+        }
+        let Some(login) = config.login() else { return error };
+
+        // The retry policy retries `NoLeader` on another node, and `Overwritten` on this one.
+        let Ok(response) = self.round_trip(login, deadline) else { return RpcError::NoLeader };
+        match response.into_result() {
+            Ok(_) | Err(RpcError::Auth(AuthError::NotEnabled)) => RpcError::Overwritten,
+            Err(error) => error,
+        }
+    }
+
+    /// Sends `call`, and discards all responses but its own.
+    fn round_trip(
+        &mut self,
+        call: Rpc<'_>,
+        deadline: &Deadline,
+    ) -> Result<RpcResponse, ConnectionError> {
+        let id = self.connection.queue(call, deadline)?;
+        self.connection.flush(deadline)?;
+
+        loop {
+            let response = self.connection.next_response(deadline)?;
+            if response.id() == Some(id) {
+                return Ok(response);
             }
-        };
-        match exchange() {
-            // The policy retries this error on the same connection, and the last one on another.
-            Ok(Ok(_) | Err(RpcError::Auth(AuthError::NotEnabled))) => RpcError::Overwritten,
-            Ok(Err(error)) => error,
-            Err(_) => RpcError::NoLeader,
         }
     }
 

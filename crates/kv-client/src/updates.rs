@@ -83,6 +83,7 @@ impl AsyncKv {
     pub async fn follow_updates(&self, mut watch: Watch) -> Result<ResultStream<Update>, Error> {
         // A wrong address must not look like an outage.
         self.revision().await?;
+
         watch.options.from = None;
         let start = (self.clone(), watch, None::<AsyncWatcher>);
         Ok(ResultStream::new(stream::try_unfold(start, |(kv, watch, watcher)| async move {
@@ -95,6 +96,8 @@ impl AsyncKv {
                     Ok(None) | Err(_) => {}
                 }
             }
+
+            // This is the first item, or a compaction has overtaken the watch.
             let (listed, watcher) = kv.list_until_done(&watch).await?;
             Ok(Some((listed, (kv, watch, Some(watcher)))))
         })))
@@ -115,8 +118,9 @@ impl AsyncKv {
 
     async fn list_and_watch(&self, watch: &Watch) -> Result<(Update, AsyncWatcher), Error> {
         let revision = self.revision().await?;
-        // First, so that a compaction after a long listing does not overtake it.
+        // The watch starts first, so that a compaction during a long listing does not overtake it.
         let watcher = self.watch_after(watch.clone(), revision);
+
         let mut range = Range::new(watch.key.clone(), watch.range_end.clone());
         range.options.revision = Some(revision);
         let pairs = self.pairs(range).try_collect().await?;

@@ -24,7 +24,7 @@ const CERTIFICATES_SINCE_VERSION: u16 = 7;
 
 /// Fails with the missing feature if a server of this protocol version does not know the call.
 pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcError> {
-    Err(RpcError::LevelMissing(match call {
+    let missing = match call {
         Rpc::Lease(LeaseQuery::Expiries { .. }) if version < EXPIRIES_SINCE_VERSION => {
             Feature::Other
         }
@@ -33,19 +33,15 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
             Feature::Other
         }
         Rpc::Auth(_) if version < USERS_SINCE_VERSION => Feature::Users,
-        Rpc::Write(bytes)
-            if version < USERS_SINCE_VERSION
-                && matches!(
-                    LogCommand::decode(bytes),
-                    Ok(LogCommand::Cluster(ClusterCommand::Auth(_)))
-                ) =>
-        {
+        Rpc::Write(bytes) if version < USERS_SINCE_VERSION && is_auth_command(bytes) => {
             Feature::Users
         }
         _ if version < CERTIFICATES_SINCE_VERSION && concerns_issued_certificates(call) => {
             Feature::Other
         }
         _ if version >= FULL_API_SINCE_VERSION => return Ok(()),
+
+        // The remaining cases are for a server without the full API.
         Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests => return Ok(()),
         Rpc::Write(bytes) => match (Write::decode(bytes), LogCommand::decode(bytes)) {
             (Ok(Write::Command(_)), _) => return Ok(()),
@@ -60,7 +56,9 @@ pub(crate) fn expect_version(call: &Rpc<'_>, version: u16) -> Result<(), RpcErro
         Rpc::Watch(_) => Feature::Watches,
         Rpc::Admin(AdminCall::Settings) => Feature::Settings,
         _ => Feature::Other,
-    }))
+    };
+
+    Err(RpcError::LevelMissing(missing))
 }
 
 fn concerns_issued_certificates(call: &Rpc<'_>) -> bool {
@@ -69,12 +67,12 @@ fn concerns_issued_certificates(call: &Rpc<'_>) -> bool {
             matches!(**call, AuthCall::Keyring(KeyringCall::IssueToRecord(_) | KeyringCall::List))
         }
         Rpc::Write(bytes) => {
-            LogCommand::feature_level(bytes) >= PROOF_LEVEL
-                && matches!(
-                    LogCommand::decode(bytes),
-                    Ok(LogCommand::Cluster(ClusterCommand::Auth(_)))
-                )
+            LogCommand::feature_level(bytes) >= PROOF_LEVEL && is_auth_command(bytes)
         }
         _ => false,
     }
+}
+
+fn is_auth_command(bytes: &[u8]) -> bool {
+    matches!(LogCommand::decode(bytes), Ok(LogCommand::Cluster(ClusterCommand::Auth(_))))
 }

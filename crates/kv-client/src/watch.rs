@@ -40,6 +40,7 @@ pub struct Watcher(AsyncWatcher);
 #[derive(Debug)]
 pub struct AsyncWatcher {
     watches: Arc<Watches>,
+    /// Identifies this watch in `watches`.
     key: u64,
     namespace: Namespace,
     has_ended: bool,
@@ -118,9 +119,11 @@ impl AsyncKv {
         let mut range = Range::new(watch.key.clone(), watch.range_end.clone());
         range.options.revision = Some(revision);
         let present = self.pairs(range).map(|pair| Ok(Event::new(EventKind::Put, pair?, None)));
+
         watch.options.from = None;
-        // Changes must not follow an incomplete list of the keys.
         let events = present.chain(self.watch_after(watch, revision));
+
+        // The stream ends at the first error, because changes must not follow an incomplete list.
         Ok(ResultStream::new(stream::try_unfold(events, |mut events| async move {
             Ok(events.try_next().await?.map(|event| (event, events)))
         })))
@@ -139,6 +142,7 @@ impl AsyncKv {
     pub(crate) fn watch_after(&self, mut watch: Watch, revision: Revision) -> AsyncWatcher {
         (watch.key, watch.range_end) = self.namespace.span(&watch.key, &watch.range_end);
         let from = watch.options.from.unwrap_or(revision.next());
+
         let watches = Arc::clone(&self.parts.watches);
         let valid = watch.validate(&locked(&self.parts.shared.limits));
         let key = watches.add(watch, from, valid.err().map(Error::Server));
@@ -204,6 +208,7 @@ impl AsyncWatcher {
     async fn next_up_to(&mut self, last: Revision) -> Result<Option<Event>, Error> {
         while self.next_revision() <= last {
             self.watches.ask_for_progress(self.key);
+
             let next = poll_fn(|context| match Pin::new(&mut *self).poll_next(context) {
                 Poll::Pending if self.next_revision() > last => Poll::Ready(None),
                 polled => polled,
@@ -223,6 +228,7 @@ impl Stream for AsyncWatcher {
         if self.has_ended {
             return Poll::Ready(None);
         }
+
         self.watches.poll(self.key, context).map(|mut next| {
             match &mut next {
                 Ok(event) => self.namespace.strip_event(event),

@@ -9,8 +9,8 @@
 //! 4. no watch advances for a while, and the node fails a linearizable read. A node that is cut off
 //!    from the others still reports its status and its old progress.
 //!
-//! Nodes of an earlier release or of another cluster are passed over. The watches end if all nodes
-//! are like that, for example after a backup was restored.
+//! Nodes of release 0.1.0, which has no watches, and nodes of another cluster are skipped. The
+//! watches end if all nodes are like that, for example after a backup was restored.
 
 use std::collections::HashMap;
 use std::mem;
@@ -29,9 +29,9 @@ use crate::background::{self, locked, sleep, within};
 use crate::connection::ConnectionError;
 use crate::deadline::Deadline;
 use crate::error::Error;
-use crate::link::{FIRST_STREAM_ID, Link, Listener, Priority};
+use crate::link::{FIRST_STREAM_ID, Link, Listener, Priority, SilenceLimits};
 use crate::pin::{Mismatch, OpenError};
-use crate::shared::Shared;
+use crate::shared::SharedCluster;
 use crate::subscription::Subscription;
 use crate::version::expect_version;
 
@@ -48,24 +48,26 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Watches {
-    shared: Arc<Shared>,
-    state: Mutex<State>,
-    /// Wakes the supervisor: there is trouble, or no watch is left.
+    shared: Arc<SharedCluster>,
+    state: Mutex<WatchTable>,
+    /// Wakes the supervisor: the watches have to leave their link, or no watch is left.
     changed: event_listener::Event,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct WatchTable {
+    /// Every watch, by a key that stays the same when the watch moves to another node.
     all: HashMap<u64, Subscription>,
-    /// The number of those that have not ended.
+    /// The number of watches that have not ended.
     active: usize,
     /// The keys in `all`, by request ID. No ID is used twice, so late responses find nothing.
     by_request: HashMap<u64, u64>,
+    /// The counter for both keys and request IDs.
     last_id: u64,
     link: Option<Arc<Link>>,
     is_supervised: bool,
     /// Why the watches have to leave the link.
-    trouble: Option<RpcError>,
+    link_error: Option<RpcError>,
     /// The node has accepted a watch.
     has_accepted: bool,
     /// A watch has advanced since the last check.
@@ -74,14 +76,23 @@ struct State {
 
 /// Why the watches leave a node.
 enum Departure {
+    /// The node at this address has served a call in a later term.
     NewerLeader(String),
     /// The node cannot serve this client at all.
     Rejected(Error),
+    /// The node or the connection has failed, for this reason.
     Failed(String),
 }
 
+/// Whether a new connection could overcome an error that asks for a login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Login {
+    Possible,
+    Impossible,
+}
+
 impl Watches {
-    pub(crate) fn new(shared: Arc<Shared>) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<SharedCluster>) -> Arc<Self> {
         Arc::new(Self { shared, state: Mutex::default(), changed: event_listener::Event::new() })
     }
 
@@ -93,8 +104,12 @@ impl Watches {
         let key = state.last_id;
         state.all.insert(key, Subscription::new(watch, from));
         state.active += 1;
-        error.and_then(|error| state.end(key, error));
+
+        if let Some(error) = error {
+            state.end(key, error);
+        }
         state.create(key);
+
         if !mem::replace(&mut state.is_supervised, true) {
             let watches = Arc::clone(self);
             background::spawn(async move { watches.unused().or(watches.supervise()).await });
@@ -111,9 +126,12 @@ impl Watches {
         let mut state = locked(&self.state);
         state.cancel(key);
         let removed = state.all.remove(&key);
-        state.active -= usize::from(removed.as_ref().is_some_and(|it| it.end.is_none()));
+        if removed.as_ref().is_some_and(|watch| watch.end.is_none()) {
+            state.active -= 1;
+        }
         let is_unused = state.active == 0;
         drop(state);
+
         if is_unused {
             self.changed.notify(usize::MAX);
         }
@@ -123,16 +141,20 @@ impl Watches {
     pub(crate) fn poll(&self, key: u64, context: &Context<'_>) -> Poll<Result<Event, Error>> {
         let mut state = locked(&self.state);
         let Some(watch) = state.all.get_mut(&key) else { return Poll::Pending };
+
         if let Some(event) = watch.pop() {
-            // It may have been paused.
+            // Taking the event may have ended a pause.
             state.create(key);
             return Poll::Ready(Ok(event));
         }
         if let Some(error) = &watch.end {
             return Poll::Ready(Err(error.clone()));
         }
+
+        // The old waker is dropped without the lock: it may own a task that owns a watch.
         let replaced = watch.waker.replace(context.waker().clone());
-        drop((state, replaced));
+        drop(state);
+        drop(replaced);
         Poll::Pending
     }
 
@@ -143,8 +165,9 @@ impl Watches {
     /// Asks the node how far it has reported, unless there are events to read. The response wakes
     /// the reader.
     pub(crate) fn ask_for_progress(&self, key: u64) {
-        let State { all, link, .. } = &mut *locked(&self.state);
-        let Some(watch) = all.get_mut(&key).filter(|it| !it.has_events()) else { return };
+        let WatchTable { all, link, .. } = &mut *locked(&self.state);
+        let Some(watch) = all.get_mut(&key).filter(|watch| !watch.has_events()) else { return };
+
         watch.wants_progress = true;
         if let Some((link, id)) = link.as_ref().zip(watch.request) {
             let _ = link.send(id, Rpc::WatchProgress);
@@ -160,7 +183,8 @@ impl Watches {
         .await;
     }
 
-    async fn until<T>(&self, check: impl Fn(&mut State) -> Option<T>) -> T {
+    /// Waits until `check` returns a value. It runs again whenever `changed` is notified.
+    async fn until<T>(&self, check: impl Fn(&mut WatchTable) -> Option<T>) -> T {
         loop {
             let changed = self.changed.listen();
             if let Some(found) = check(&mut locked(&self.state)) {
@@ -173,7 +197,10 @@ impl Watches {
     /// Moves the watches from node to node, for ever.
     async fn supervise(self: &Arc<Self>) {
         let mut endpoints = self.shared.endpoints();
-        let (mut backoff, mut rejections) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), 0);
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+        // The number of nodes in a row that cannot serve this client.
+        let mut rejections = 0;
+
         loop {
             let limit = self.shared.connector.config.timeout / ATTEMPT_PARTS;
             let limit = limit.max(self.shared.patience()).clamp(PING_INTERVAL, CHECK_INTERVAL);
@@ -182,9 +209,12 @@ impl Watches {
             let departure = self.stay_at(&link, limit).or(newer).await;
             let address = link.address().to_owned();
             drop(link);
-            if locked(&self.state).detach() {
+
+            let had_accepted = locked(&self.state).detach();
+            if had_accepted {
                 backoff.reset();
             }
+
             endpoints.learn_from(&self.shared.endpoints());
             rejections = if let Departure::Rejected(_) = departure { rejections + 1 } else { 0 };
             let why = match departure {
@@ -199,6 +229,7 @@ impl Watches {
                 Departure::Rejected(error) => error.to_string(),
                 Departure::Failed(why) => why,
             };
+
             debug!("the watches at {address} failed, resuming on another node: {why}");
             endpoints.advance();
             // The call that follows an event must not wait for the same node again.
@@ -211,18 +242,21 @@ impl Watches {
     async fn stay_at(self: &Arc<Self>, link: &Arc<Link>, limit: Duration) -> Departure {
         // The link's own timeout may be that of a far more patient call.
         let limit_to_connect = self.shared.connect_timeout(limit);
-        let version = match link.ready((limit_to_connect, limit_to_connect)).await {
+        let version = match link.ready(SilenceLimits::both(limit_to_connect)).await {
             Ok(welcome) => welcome.version,
             Err(error) => return error.into(),
         };
         if let Err(error) = expect_version(&Rpc::Watch(Watch::prefix(b"")), version) {
             return Departure::Rejected(error.into());
         }
+
         let listener: Weak<Self> = Arc::downgrade(self);
         link.listen(listener);
         locked(&self.state).attach(link);
-        let trouble = async {
-            let error = self.until(|state| state.trouble.take()).await;
+
+        // Each of these futures completes with a reason to leave, except for the endless pings.
+        let link_error = async {
+            let error = self.until(|state| state.link_error.take()).await;
             if error.needs_login() {
                 // A new connection logs in again.
                 link.retire();
@@ -231,7 +265,8 @@ impl Watches {
         };
         let closed = async { link.closed().await.to_string() };
         let silent = async {
-            while !link.silence((limit, limit), &Deadline::after(Duration::MAX)).await {}
+            while !link.silence(SilenceLimits::both(limit), &Deadline::after(Duration::MAX)).await {
+            }
             ConnectionError::TimedOut.to_string()
         };
         let pings = async {
@@ -240,7 +275,8 @@ impl Watches {
                 link.ping();
             }
         };
-        Departure::Failed(trouble.or(closed).or(silent).or(pings).or(self.cut_off(link)).await)
+
+        Departure::Failed(link_error.or(closed).or(silent).or(pings).or(self.cut_off(link)).await)
     }
 
     /// Waits until the node fails a read that only a node in contact with the leader can serve.
@@ -250,11 +286,13 @@ impl Watches {
             if mem::take(&mut locked(&self.state).has_advanced) {
                 continue;
             }
+
             let mut range = Range::key(*b"\0");
             range.options.count_only = true;
             let deadline = Deadline::after(CHECK_INTERVAL);
             let read =
                 async { link.request(Rpc::Range(range), &deadline, Priority::Urgent)?.await };
+
             match within(CHECK_INTERVAL, read).await {
                 Some(Ok(_)) => {}
                 // A user may not read that key. The denial took a quorum all the same.
@@ -270,6 +308,7 @@ impl Watches {
         let keys: Vec<_> = state.all.keys().copied().collect();
         let wakers: Vec<_> = keys.iter().filter_map(|key| state.end(*key, error.clone())).collect();
         drop(state);
+
         self.changed.notify(usize::MAX);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -279,26 +318,33 @@ impl Listener for Watches {
     fn receive(&self, response: RpcResponse) {
         let mut state = locked(&self.state);
         let Some(&key) = response.id().and_then(|id| state.by_request.get(&id)) else { return };
+
         let waker = match response.into_result() {
             Ok((header, RpcReply::Watch(reply))) => state.receive(key, header.revision, reply),
             Ok(_) => None,
-            Err(_) if state.all.get(&key).is_some_and(|it| it.is_cancelling) => state.restart(key),
+            Err(_) if state.all.get(&key).is_some_and(|watch| watch.is_cancelling) => {
+                state.restart(key)
+            }
             Err(error) => {
-                let can_log_in = self.shared.connector.config.credentials.is_some();
-                state.fail(key, error, can_log_in)
+                let has_credentials = self.shared.connector.config.credentials.is_some();
+                let login = if has_credentials { Login::Possible } else { Login::Impossible };
+                state.fail(key, error, login)
             }
         };
-        let needs_supervisor = state.trouble.is_some() || state.active == 0;
+
+        let needs_supervisor = state.link_error.is_some() || state.active == 0;
         drop(state);
         if needs_supervisor {
             self.changed.notify(usize::MAX);
         }
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 
 /// Methods that return a waker leave it to the caller, who wakes it without the lock.
-impl State {
+impl WatchTable {
     fn attach(&mut self, link: &Arc<Link>) {
         self.link = Some(Arc::clone(link));
         for key in self.all.keys().copied().collect::<Vec<_>>() {
@@ -311,14 +357,17 @@ impl State {
         for key in self.by_request.values().copied().collect::<Vec<_>>() {
             self.cancel(key);
         }
-        (self.link, self.trouble) = (None, None);
+
+        self.link = None;
+        self.link_error = None;
         mem::take(&mut self.has_accepted)
     }
 
-    /// Creates a watch at the node, if it needs that.
+    /// Creates a watch at the node, unless it exists there, is paused, or has ended.
     fn create(&mut self, key: u64) {
         let Some((link, watch)) = self.link.as_ref().zip(self.all.get_mut(&key)) else { return };
         let Some(request) = watch.resume() else { return };
+
         self.last_id += 1;
         let id = FIRST_STREAM_ID + self.last_id;
         // The request cannot be too large: the watch was validated.
@@ -326,6 +375,7 @@ impl State {
         if watch.wants_progress {
             let _ = link.send(id, Rpc::WatchProgress);
         }
+
         watch.request = Some(id);
         self.by_request.insert(id, key);
     }
@@ -345,10 +395,13 @@ impl State {
         }
     }
 
+    /// Ignores all further responses to the watch's current request.
     fn forget(&mut self, key: u64) {
         let Some(watch) = self.all.get_mut(&key) else { return };
         watch.is_cancelling = false;
-        watch.request.take().and_then(|id| self.by_request.remove(&id));
+        if let Some(id) = watch.request.take() {
+            self.by_request.remove(&id);
+        }
     }
 
     /// Creates a watch again whose request has ended, unless it is still paused.
@@ -362,12 +415,15 @@ impl State {
         let watch = self.all.get_mut(&key)?;
         match reply {
             WatchReply::Events { events, continues } => {
-                (self.has_accepted, self.has_advanced) = (true, true);
+                self.has_accepted = true;
+                self.has_advanced = true;
+
                 let waker = watch.waker.take();
                 let has_all = watch.receive(events);
                 if has_all && !continues {
                     watch.complete(revision);
                 }
+
                 if watch.is_paused {
                     self.request_cancellation(key);
                 }
@@ -378,18 +434,20 @@ impl State {
             }
             WatchReply::Progress => {
                 self.has_advanced |= watch.complete(revision);
-                // Other readers have no interest in it, and there may be thousands.
-                mem::take(&mut watch.wants_progress).then(|| watch.waker.take())?
+                // Wake only a reader that has asked for progress: there may be thousands of others.
+                if mem::take(&mut watch.wants_progress) { watch.waker.take() } else { None }
             }
-            // If it is more than the confirmation, the next request finds that out.
+            // This usually confirms the cancellation. Any other cause recurs with the next request.
             WatchReply::Ended(_) if watch.is_cancelling => self.restart(key),
             WatchReply::Ended(WatchEnd::Compacted { compacted }) => {
                 let error = watch.compacted(compacted);
                 self.end(key, error)
             }
             // The user of a certificate also gets a new identity with a new connection.
-            WatchReply::Ended(WatchEnd::Failed(error)) => self.fail(key, error.into(), true),
-            WatchReply::Ended(_) => self.fail(key, RpcError::ShuttingDown, true),
+            WatchReply::Ended(WatchEnd::Failed(error)) => {
+                self.fail(key, error.into(), Login::Possible)
+            }
+            WatchReply::Ended(_) => self.fail(key, RpcError::ShuttingDown, Login::Possible),
             // `Created`, and what later versions add.
             _ => {
                 self.has_accepted = true;
@@ -399,19 +457,22 @@ impl State {
     }
 
     /// Ends a watch, unless another connection may serve it.
-    fn fail(&mut self, key: u64, error: RpcError, can_log_in: bool) -> Option<Waker> {
-        if error.is_temporary() || error.needs_login() && can_log_in {
-            self.trouble = Some(error);
+    fn fail(&mut self, key: u64, error: RpcError, login: Login) -> Option<Waker> {
+        if error.is_temporary() || (error.needs_login() && login == Login::Possible) {
+            self.link_error = Some(error);
             return None;
         }
         self.end(key, error.into())
     }
 
     fn end(&mut self, key: u64, error: Error) -> Option<Waker> {
-        let watch = self.all.get_mut(&key).filter(|it| it.end.is_none())?;
+        let watch = self.all.get_mut(&key).filter(|watch| watch.end.is_none())?;
         watch.end = Some(error);
         self.active -= 1;
-        watch.request.take().and_then(|id| self.by_request.remove(&id));
+
+        if let Some(id) = watch.request.take() {
+            self.by_request.remove(&id);
+        }
         watch.waker.take()
     }
 }
@@ -423,7 +484,7 @@ impl From<OpenError> for Departure {
                 Self::Rejected(Error::Server(error))
             }
             OpenError::Connection(error) => Self::Failed(error.to_string()),
-            // It may be catching up.
+            // The node may still be catching up with the cluster.
             OpenError::Mismatch(why @ Mismatch::NoTimeline) => Self::Failed(why.to_string()),
             OpenError::Mismatch(_) => {
                 let reason = "the node belongs to another cluster, perhaps a restored one: read \

@@ -13,8 +13,10 @@ use crate::fake::Fake;
 #[test]
 fn a_closure_runs_with_the_blocking_client_and_may_return_a_guard() -> Result<(), Error> {
     let server = Fake::real_store();
-    let (options, ttl) = (Options { timeout: Duration::from_secs(30) }, Duration::from_mins(1));
+    let options = Options { timeout: Duration::from_secs(30) };
+    let ttl = Duration::from_mins(1);
     let kv = AsyncKv::with_options([server.address.as_str()], options)?;
+
     block_on(async {
         let lock = kv.run(move |kv| kv.lock("job", ttl)).await?;
         assert!(lock.is_held() && kv.count("job/").await? == 1);

@@ -58,9 +58,11 @@ fn calls_are_futures_and_lists_and_watches_are_streams() {
     run(async {
         let server = Fake::real_store();
         let kv = at(&server);
+
         let (first, second) = future::zip(kv.put("k/a", "1"), kv.put("k/b", "2")).await;
         // Concurrent calls have no order.
         let expected = if first? < second? { [b"k/a", b"k/b"] } else { [b"k/b", b"k/a"] };
+
         let history = Watch::prefix(b"k/").from_revision(Revision::FRESH);
         let mut watch = kv.watch(history.clone()).await?;
         let mut keys = Vec::new();
@@ -72,11 +74,14 @@ fn calls_are_futures_and_lists_and_watches_are_streams() {
             sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(keys, expected);
+
         assert!(kv.txn().if_exists("k/a").delete("k/a").commit().await?.reply.succeeded);
         assert_eq!(kv.list("k/").count().await, 1);
         assert_eq!(kv.changes(history).await?.count().await, 3);
+
         let mut followed = kv.follow(Watch::prefix(b"k/")).await?;
         assert_eq!(&*followed.recv().await.expect("it exists")?.kv.key, b"k/b");
+
         let mut invalid = kv.watch(Watch::key("")).await?;
         assert_eq!(invalid.recv().await, Some(Err(RpcError::EmptyKey.into())));
         assert_eq!((invalid.recv().await, server.accepted()), (None, 1));
@@ -88,10 +93,13 @@ fn calls_are_futures_and_lists_and_watches_are_streams() {
 fn every_recipe_is_a_future() {
     run(async {
         let server = Fake::real_store();
-        let (kv, now) = (at(&server), Duration::ZERO);
+        let kv = at(&server);
+        let now = Duration::ZERO;
+
         let reader = kv.read_lock("rw", LONG).await?;
         assert!(kv.read_lock_within("rw", LONG, now).await?.is_some());
         assert!(kv.write_lock_within("rw", LONG, now).await?.is_none());
+
         let (writer, released) =
             future::zip(kv.write_lock("rw", LONG), reader.release_async()).await;
         let writer = released.and(writer)?;
@@ -130,6 +138,7 @@ fn a_lock_future_that_is_dropped_at_any_point_leaves_the_queue() {
         let server = Fake::real_store();
         let kv = at(&server);
         let held = kv.lock("job", LONG).await?;
+
         for round_trips in 0..6 {
             let mut waiter = pin!(kv.lock("job", Duration::from_hours(1)));
             for _ in 0..=round_trips {
@@ -137,6 +146,7 @@ fn a_lock_future_that_is_dropped_at_any_point_leaves_the_queue() {
                 kv.revision().await?;
             }
         }
+
         until_count(&kv, "job/", 1).await?;
         drop(held);
         until_count(&kv, "job/", 0).await
@@ -147,9 +157,12 @@ fn a_lock_future_that_is_dropped_at_any_point_leaves_the_queue() {
 #[test]
 fn a_dropped_guard_is_revoked_in_the_background_once_the_server_responds() {
     run(async {
-        let (is_back, revocations) =
-            (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (back, counted, id) = (Arc::clone(&is_back), Arc::clone(&revocations), LeaseId::new(7));
+        let is_back = Arc::new(AtomicBool::new(false));
+        let revocations = Arc::new(AtomicUsize::new(0));
+
+        let back = Arc::clone(&is_back);
+        let counted = Arc::clone(&revocations);
+        let id = LeaseId::new(7);
         let server = Fake::single(move |call| match call {
             Rpc::Write(bytes) => match Write::decode(bytes) {
                 Ok(Write::Lease(LeaseCommand::Grant { ttl_millis, .. })) => {
@@ -163,8 +176,10 @@ fn a_dropped_guard_is_revoked_in_the_background_once_the_server_responds() {
             },
             _ => Play::Drop,
         });
+
         drop(at(&server).lease(Duration::from_hours(1)).await?);
         is_back.store(true, Ordering::SeqCst);
+
         until(|| revocations.load(Ordering::SeqCst) > 0).await;
         Ok(())
     });
@@ -173,24 +188,31 @@ fn a_dropped_guard_is_revoked_in_the_background_once_the_server_responds() {
 #[test]
 fn calls_beyond_the_limit_of_the_server_wait_in_the_client_where_they_can_be_cancelled() {
     run(async {
-        let ((resume, paused), writes) = (mpsc::channel::<()>(), Arc::new(AtomicUsize::new(0)));
-        let (paused, counted) = (Mutex::new(paused), Arc::clone(&writes));
+        // After the first write, the server blocks until `resume` is dropped.
+        let (resume, paused) = mpsc::channel::<()>();
+        let paused = Mutex::new(paused);
+        let writes = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&writes);
         let server = Fake::single(move |_| {
             if counted.fetch_add(1, Ordering::SeqCst) > 0 {
                 let _ = paused.lock().expect("no panic").recv();
             }
             Play::Reply(RpcReply::Put(PutReply::default()))
         });
-        let (server, limit) = (server.with_time(5), Limits::default().max_in_flight as usize);
+        let server = server.with_time(5);
         let kv = at(&server);
         kv.put("first", "").await?;
+
+        let limit = Limits::default().max_in_flight as usize;
         let mut calls: Vec<_> = (0..2 * limit).map(|_| Box::pin(kv.put("k", ""))).collect();
         for call in &mut calls {
             assert!(poll_once(call).await.is_none());
         }
+
         drop(calls);
         drop(resume);
         kv.put("last", "").await?;
+
         assert!(writes.load(Ordering::SeqCst) <= limit + 2, "{writes:?}");
         assert_eq!(server.accepted(), 1);
         Ok(())
@@ -200,19 +222,21 @@ fn calls_beyond_the_limit_of_the_server_wait_in_the_client_where_they_can_be_can
 #[test]
 fn a_hanging_node_is_left_although_every_call_is_cancelled_early() {
     run(async {
-        let (is_hanging, answer) = (Arc::new(AtomicBool::new(false)), RangeReply::default);
+        let is_hanging = Arc::new(AtomicBool::new(false));
         let hanging = Arc::clone(&is_hanging);
         let first = Fake::start(move |_| {
             if hanging.load(Ordering::SeqCst) {
                 Play::Hang
             } else {
-                Play::Reply(RpcReply::Range(answer()))
+                Play::Reply(RpcReply::Range(RangeReply::default()))
             }
         });
+
         let second = Fake::store();
         let options = Options { timeout: Duration::from_millis(900) };
         let kv = AsyncKv::with_options([&first.address, &second.address], options)?;
         kv.and_options(Options { timeout: LONG }).get("k").await?;
+
         is_hanging.store(true, Ordering::SeqCst);
         while !matches!(timeout(Duration::from_millis(100), kv.get("k")).await, Ok(Ok(_))) {}
         Ok(())
@@ -230,11 +254,13 @@ fn a_cancelled_write_is_tracked_and_no_later_write_lets_the_store_forget_it() {
         });
         let server = server.with_time(5);
         let kv = at(&server);
+
         let cancelled = |kv: AsyncKv| async move {
             let sent = until(|| writes.load(Ordering::SeqCst) == 1);
             sent.or(async { panic!("{:?}", kv.put("k", "").await) }).await;
         };
         assert_eq!(kv.track(cancelled).await.1.len(), 1);
+
         kv.put("k", "").await?;
         let ids = server.identities();
         assert_ne!(ids[0].client, ids[1].client);
@@ -249,14 +275,17 @@ fn a_watch_that_is_not_read_pauses_without_a_gap_and_delays_nobody() {
         let kv = at(&server);
         let mut slow = kv.watch(Watch::key("large")).await?;
         let mut quick = kv.watch(Watch::key("large")).await?;
+
         for version in 1..=8 {
             kv.put("large", vec![0; 512 << 10]).await?;
             assert_eq!(quick.recv().await.expect("it goes on")?.kv.version, version);
         }
+
         until(|| server.ended_watches() > 0).await;
         for version in 1..=8 {
             assert_eq!(slow.recv().await.expect("it goes on")?.kv.version, version);
         }
+
         kv.revision().await?;
         let ended = server.ended_watches();
         drop(quick);
@@ -271,6 +300,7 @@ fn the_callers_of_one_client_waste_no_request_on_a_counter() {
     run(async {
         let server = Fake::real_store().with_time(5);
         let counter = at(&server).counter("n");
+
         let add = |_| {
             let counter = counter.clone();
             tokio::spawn(async move { counter.add(1).await })
@@ -278,6 +308,7 @@ fn the_callers_of_one_client_waste_no_request_on_a_counter() {
         for added in (0..50).map(add).collect::<Vec<_>>() {
             added.await.expect("no panic")?;
         }
+
         assert_eq!((counter.get().await?, server.identities().len()), (50, 50));
         Ok(())
     });
@@ -289,6 +320,7 @@ fn a_counter_that_always_loses_gives_up_at_the_timeout() {
         let lost = || Play::Reply(RpcReply::Transaction(TransactionReply::default()));
         let server = Fake::single(move |_| lost()).with_time(5);
         let counter = at(&server).and_options(Options { timeout: Duration::from_millis(300) });
+
         // On a slow machine, the last attempt itself may time out.
         loop {
             let error = counter.counter("n").add(1).await.expect_err("it never wins");
@@ -298,6 +330,7 @@ fn a_counter_that_always_loses_gives_up_at_the_timeout() {
             }
             server.identities();
         }
+
         assert!(server.identities().len() < 50, "it backs off");
         Ok(())
     });

@@ -29,11 +29,13 @@ fn client(addresses: &[&str]) -> Client {
 fn pieces_come_in_order_and_end_with_the_last_although_more_were_asked_for() -> Result<(), Error> {
     for count in [1, 2, 3, 100] {
         let server = serves(count);
+
         let mut numbers = Vec::new();
         for piece in client(&[&server.address]).backup(BackupOptions::default())? {
             let bytes = (*piece?.bytes).try_into().expect("a number");
             numbers.push(u64::from_le_bytes(bytes));
         }
+
         assert_eq!(numbers, (0..count).collect::<Vec<_>>());
     }
     Ok(())
@@ -44,7 +46,9 @@ fn the_first_node_that_can_gives_it() -> Result<(), Error> {
     let busy = Fake::single(|_| Play::Fail(kv_proto::Error::Busy));
     let server = serves(3);
     let client = client(&[&nobody(), &busy.address, &server.address]);
+
     let backup = client.backup(BackupOptions::default())?;
+
     assert_eq!(backup.address(), server.address);
     assert_eq!(backup.count(), 3);
     Ok(())
@@ -53,9 +57,10 @@ fn the_first_node_that_can_gives_it() -> Result<(), Error> {
 #[test]
 fn where_nobody_can_the_last_one_says_why() {
     let busy = Fake::single(|_| Play::Fail(kv_proto::Error::Busy));
+
     let refused = client(&[&busy.address]).backup(BackupOptions::default()).map(|_| ());
-    let said = refused.expect_err("it is busy").to_string();
-    assert!(said.contains("overloaded") && said.contains(&busy.address), "{said}");
+    let message = refused.expect_err("it is busy").to_string();
+    assert!(message.contains("overloaded") && message.contains(&busy.address), "{message}");
 }
 
 /// Another node cannot continue a backup, because its state is from another moment.
@@ -70,8 +75,10 @@ fn a_backup_that_breaks_off_ends_with_the_error_and_nothing_follows() -> Result<
         })),
         _ => Play::Drop,
     });
+
     let mut backup = client(&[&server.address]).backup(BackupOptions::default())?;
     let came: Vec<bool> = backup.by_ref().map(|piece| piece.is_ok()).collect();
+
     assert_eq!(came, [true, true, false]);
     assert!(backup.next().is_none());
     Ok(())

@@ -42,33 +42,36 @@ fn failing_once(error: kv_proto::Error) -> (Fake, Arc<AtomicU32>) {
 fn what_was_put_is_read_until_it_is_deleted() -> Result<(), Error> {
     let server = Fake::store();
     let mut client = client(&[&server.address]);
+
     client.put(b"colour", b"green")?;
     let pair = client.get(b"colour")?.reply.expect("it was put");
     assert_eq!((&*pair.value, pair.version), (b"green".as_slice(), 1));
+
     assert_eq!(client.delete(b"colour")?.reply.deleted, 1);
     assert_eq!(client.get(b"colour")?.reply, None);
     assert_eq!(server.accepted(), 1, "one connection served all");
     Ok(())
 }
 
-/// A node can refuse a request before it returns the addresses of the other nodes.
+/// A node can reject a request before it returns the addresses of the other nodes.
 #[test]
 fn a_client_that_knows_only_a_node_that_does_not_serve_finds_another() -> Result<(), Error> {
-    let sound = Fake::store();
-    let members = status(2, Role::Follower, &[(1, Some(sound.address.clone())), (2, None)]);
+    let healthy = Fake::store();
+    let members = status(2, Role::Follower, &[(1, Some(healthy.address.clone())), (2, None)]);
     let corrupt = Fake::start(move |call| {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         if !matches!(call, Rpc::Status) {
             let error = kv_proto::Error::Diverged { node: 2, index: 9 };
             // The requests before it ask for the status and for the time.
-            let refusal = RpcResponse::Failed { id: 3, error: error.into() };
+            let rejection = RpcResponse::Failed { id: 3, error: error.into() };
             let header = Header::default();
             let status = RpcResponse::Done { id: 1, header, reply: members.clone() };
-            refusal.write(&mut answers).expect("a short frame");
-            status.write(&mut answers).expect("a short frame");
+            rejection.write(&mut responses).expect("a short frame");
+            status.write(&mut responses).expect("a short frame");
         }
-        Play::Raw(answers)
+        Play::Raw(responses)
     });
+
     client(&[&corrupt.address]).put(b"colour", b"green")?;
     Ok(())
 }
@@ -85,14 +88,17 @@ fn a_list_goes_through_every_page_at_one_revision() -> Result<(), Error> {
         }
         store.lock().expect("no panic").call(call)
     });
+
     let mut client = client(&[&server.address]);
     for key in ["a1", "a2", "a3", "a4", "a5", "b1"] {
         client.put(key.as_bytes(), b"v")?;
     }
+
     let mut keys = Vec::new();
     for page in client.list(b"a") {
         keys.extend(page?.reply.kvs.into_iter().map(|kv| kv.key.to_vec()));
     }
+
     assert_eq!(keys, [b"a1", b"a2", b"a3", b"a4", b"a5"]);
     assert_eq!(*asked.lock().expect("no panic"), [None, Some(42), Some(42)]);
     Ok(())
@@ -108,6 +114,7 @@ fn a_server_that_never_ends_a_list_does_not_keep_the_client_for_ever() {
         })),
         _ => Play::Hang,
     });
+
     let pages: Vec<_> = client(&[&server.address]).list(b"a").map(|page| page.is_ok()).collect();
     assert_eq!(pages, [true, false]);
 }
@@ -119,6 +126,7 @@ fn a_write_follows_the_leader() -> Result<(), Error> {
     let follower = Fake::start(move |_| {
         Play::Fail(kv_proto::Error::NotLeader { leader: 1, client_address: Some(address.clone()) })
     });
+
     let mut client = client(&[&follower.address]);
     client.put(b"k", b"v")?;
     assert_eq!(client.endpoints().current(), leader.address);
@@ -137,6 +145,7 @@ fn followers_that_name_a_dead_leader_are_asked_until_there_is_another() -> Resul
         Rpc::Write(_) => ok(),
         _ => Play::Hang,
     });
+
     client(&[&follower.address]).put(b"k", b"v")?;
     Ok(())
 }
@@ -148,7 +157,7 @@ fn a_dead_endpoint_is_passed_over() -> Result<(), Error> {
     Ok(())
 }
 
-/// The client once retried with a full node until the timeout.
+/// A node at its connection limit must not be retried until the timeout.
 #[test]
 fn a_node_without_a_place_for_the_client_is_left_for_another() -> Result<(), Error> {
     let full = Fake::start_with(1, Greeting::Refuse(kv_proto::Error::Busy), |_| Play::Hang);
@@ -166,8 +175,8 @@ fn a_node_that_hangs_leaves_time_for_the_others() -> Result<(), Error> {
     Ok(())
 }
 
-/// With slow timing, a linearizable read takes seconds on every node. The client once gave each
-/// node a third of the time and then reported that none had answered.
+/// With slow timing, a linearizable read takes seconds on every node. A client that gave each node
+/// only a third of the time would get no response at all.
 #[test]
 fn a_node_that_is_slow_but_alive_is_waited_for() -> Result<(), Error> {
     let timeout = Duration::from_secs(3);
@@ -175,6 +184,7 @@ fn a_node_that_is_slow_but_alive_is_waited_for() -> Result<(), Error> {
         std::thread::sleep(timeout / 2);
         Play::Reply(RpcReply::Range(RangeReply::default()))
     });
+
     let nowhere = nobody();
     let mut client = client_within(&[&server.address, &nowhere], timeout);
     assert_eq!(client.get(b"key")?.reply, None);
@@ -189,8 +199,10 @@ fn the_other_nodes_are_learned_from_the_first() -> Result<(), Error> {
         Rpc::Status => Play::Reply(status(1, Role::Leader, &members)),
         _ => ok(),
     });
+
     let mut client = client(&[&first.address]);
     client.put(b"k", b"v")?;
+
     drop(first);
     client.put(b"k", b"v")?;
     assert_eq!(client.endpoints().current(), other.address);
@@ -207,6 +219,7 @@ fn a_write_that_was_not_applied_is_repeated() -> Result<(), Error> {
         kv_proto::Error::TooManyInFlight { limit: 1 },
         kv_proto::Error::Timeout { waited_millis: 1, outcome: Outcome::NotApplied },
     ];
+
     for error in errors {
         let (server, writes) = failing_once(error);
         client(&[&server.address]).put(b"k", b"v")?;
@@ -222,10 +235,12 @@ fn a_write_that_may_have_been_applied_is_never_repeated() {
         kv_proto::Error::Internal { reason: "test".into() },
         kv_proto::Error::Timeout { waited_millis: 1, outcome: Outcome::Unknown },
     ];
+
     for error in errors {
         let (server, writes) = failing_once(error.clone());
         let result = client(&[&server.address]).put(b"k", b"v");
         let failure = result.expect_err("it must be told");
+
         assert_eq!(failure, Error::Server(error));
         assert_eq!(failure.outcome(), Outcome::Unknown);
         assert_eq!(failure.exit_code(), ExitCode::Unknown);
@@ -246,6 +261,7 @@ fn what_breaks_the_limits_is_not_even_sent() {
     let mut client = client(&[&nobody()]);
     let empty = client.put(b"", b"v").expect_err("an empty key");
     assert_eq!(empty, Error::Server(kv_proto::Error::EmptyKey));
+
     let large = client.put(b"k", &vec![0; 11 << 20]).expect_err("no cluster accepts it");
     assert_eq!(large.exit_code(), ExitCode::Usage);
 }
@@ -261,6 +277,7 @@ fn a_connection_lost_after_a_write_was_sent_leaves_it_unknown() {
         }
         _ => Play::Hang,
     });
+
     let failure = client(&[&server.address]).put(b"k", b"v").expect_err("no answer came");
     assert!(matches!(failure, Error::NoAnswer { .. }), "{failure}");
     assert_eq!(failure.outcome(), Outcome::Unknown);
@@ -275,6 +292,7 @@ fn a_connection_lost_during_a_read_is_made_again() -> Result<(), Error> {
         Rpc::Range(_) => Play::Reply(RpcReply::Range(RangeReply::default())),
         _ => Play::Hang,
     });
+
     assert_eq!(client(&[&server.address]).get(b"k")?.reply, None);
     Ok(())
 }
@@ -284,6 +302,7 @@ fn a_connection_that_ended_while_idle_costs_no_write() -> Result<(), Error> {
     let server = Fake::store();
     let mut client = client(&[&server.address]);
     client.put(b"k", b"1")?;
+
     server.hang_up();
     client.put(b"k", b"2")?;
     Ok(())
@@ -292,9 +311,11 @@ fn a_connection_that_ended_while_idle_costs_no_write() -> Result<(), Error> {
 #[test]
 fn a_write_without_an_answer_is_unknown_when_its_time_is_over() {
     let server = Fake::start(|_| Play::Hang);
+
     let began = Instant::now();
     let mut client = client_within(&[&server.address], Duration::from_millis(200));
     let failure = client.put(b"k", b"v").expect_err("no answer came");
+
     assert_eq!(failure.outcome(), Outcome::Unknown);
     assert!(began.elapsed() >= Duration::from_millis(200));
 }
@@ -313,6 +334,7 @@ fn a_read_has_no_unknown_outcome() {
     let error = kv_proto::Error::Internal { reason: "test".into() };
     let server = Fake::start(move |_| Play::Fail(error.clone()));
     let mut client = client_within(&[&server.address], Duration::from_millis(200));
+
     let failure = client.get(b"k").expect_err("it never works");
     assert_eq!(failure.exit_code(), ExitCode::Unavailable);
 }
@@ -339,6 +361,7 @@ fn garbage_and_a_frame_of_4_gib_end_the_connection_not_the_client() {
             Fake::start_with(1, Greeting::Raw(bytes), |_| Play::Hang),
             Fake::start(move |_| Play::Raw(reply.clone())),
         ];
+
         for server in &servers {
             let mut client = client_within(&[&server.address], Duration::from_millis(300));
             let failure = client.get(b"k").expect_err("that is no answer");
@@ -353,6 +376,7 @@ fn a_node_of_another_cluster_is_not_talked_to() -> Result<(), Error> {
     let theirs = Fake::start_with(1, Greeting::Welcome { cluster_id: 8 }, |_| ok());
     let mut client = client_within(&[&ours.address, &theirs.address], Duration::from_millis(300));
     client.put(b"k", b"v")?;
+
     drop(ours);
     let failure = client.put(b"k", b"v").expect_err("the only node left is not of ours");
     assert_eq!(failure.outcome(), Outcome::NotApplied);
@@ -366,6 +390,7 @@ fn a_range_keeps_its_options_on_the_way() -> Result<(), Error> {
     for key in ["a", "b"] {
         client.put(key.as_bytes(), b"v")?;
     }
+
     let mut range = Range::prefix(b"");
     range.options.limit = Some(1);
     let answer = client.range(&range)?;
@@ -381,13 +406,14 @@ fn addresses_that_cannot_be_are_refused_before_anything_else() {
         bad.to_string(),
         "\"nowhere\" is not a valid server address: it has no port; use HOST:PORT"
     );
+
     let none: [&str; 0] = [];
     assert_eq!(Client::new(none, Options::default()).expect_err("none"), Error::NoEndpoints);
 }
 
-/// Starts a server that supports identities, does this with the first writes, and accepts the
+/// Starts a server that supports write IDs, plays `first` for the first writes, and accepts the
 /// others.
-fn identifying<const N: usize>(first: [Play; N]) -> Fake {
+fn with_write_ids<const N: usize>(first: [Play; N]) -> Fake {
     let first = Mutex::new(first.into_iter());
     let server = Fake::start(move |call| match call {
         Rpc::Write(_) => first.lock().expect("no panic").next().unwrap_or_else(ok),
@@ -398,10 +424,12 @@ fn identifying<const N: usize>(first: [Play; N]) -> Fake {
 
 #[test]
 fn a_write_without_an_answer_is_repeated_under_its_identity() -> Result<(), Error> {
-    let server = identifying([Play::Drop]);
+    let server = with_write_ids([Play::Drop]);
     let mut client = client(&[&server.address]);
+
     client.put(b"k", b"v")?;
     client.put(b"k", b"w")?;
+
     let identities = server.identities();
     let [first, again, next] = &*identities else { panic!("{identities:?}") };
     assert_eq!((first, first.until_millis), (again, 5 + MAX_VALID_MILLIS));
@@ -414,11 +442,11 @@ fn outcome(outcome: WriteOutcome) -> Play {
     Play::At(Revision::new(9), RpcReply::Outcome(outcome))
 }
 
-/// With the time of a node that is far behind, the very first copy is "forgotten".
+/// With the time of a node that is far behind, the very first attempt is "forgotten".
 #[test]
 fn a_write_that_came_too_late_gets_another_identity() -> Result<(), Error> {
     for late in [WriteOutcome::NotApplied, WriteOutcome::Forgotten] {
-        let server = identifying([outcome(late)]);
+        let server = with_write_ids([outcome(late)]);
         client(&[&server.address]).put(b"k", b"v")?;
         let numbers: Vec<_> = server.identities().iter().map(|it| it.number).collect();
         assert_eq!(numbers, [1, 2]);
@@ -428,7 +456,7 @@ fn a_write_that_came_too_late_gets_another_identity() -> Result<(), Error> {
 
 #[test]
 fn a_write_whose_outcome_is_forgotten_is_not_repeated() {
-    let server = identifying([Play::Drop, outcome(WriteOutcome::Forgotten)]);
+    let server = with_write_ids([Play::Drop, outcome(WriteOutcome::Forgotten)]);
     let failure = client(&[&server.address]).put(b"k", b"v").expect_err("nobody knows");
     assert_eq!(failure.outcome(), Outcome::Unknown);
     assert_eq!(server.identities().len(), 2);
@@ -436,8 +464,9 @@ fn a_write_whose_outcome_is_forgotten_is_not_repeated() {
 
 #[test]
 fn the_refusal_of_a_copy_does_not_hide_that_an_earlier_one_was_applied() -> Result<(), Error> {
-    let refusal = kv_proto::Error::InvalidOptions { reason: "a limit was lowered".into() };
-    let server = identifying([Play::Drop, Play::Fail(refusal)]);
+    let rejection = kv_proto::Error::InvalidOptions { reason: "a limit was lowered".into() };
+    let server = with_write_ids([Play::Drop, Play::Fail(rejection)]);
+
     client(&[&server.address]).put(b"k", b"v")?;
     assert_eq!(server.identities().len(), 2, "the third request asks for the outcome");
     Ok(())

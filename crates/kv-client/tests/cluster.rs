@@ -24,8 +24,10 @@ fn every_configured_node_has_a_row_the_dead_ones_too() -> Result<(), Error> {
     let follower = node(2, Role::Follower, vec![(1, None), (2, None), (3, Some(dead.clone()))]);
     let known = vec![(1, None), (2, Some(follower.address.clone())), (3, Some(dead))];
     let leader = node(1, Role::Leader, known);
+
     let mut client = Client::new([leader.address.clone()], Options::default())?;
     let status = client.cluster_status()?;
+
     assert_eq!(status.cluster_id, 7);
     let rows: Vec<_> = status
         .nodes
@@ -41,6 +43,7 @@ fn every_configured_node_has_a_row_the_dead_ones_too() -> Result<(), Error> {
 fn a_node_that_nobody_can_locate_is_down_and_says_why() -> Result<(), Error> {
     let leader = node(1, Role::Leader, vec![(1, None), (2, None)]);
     let status = Client::new([leader.address.clone()], Options::default())?.cluster_status()?;
+
     let why = status.nodes[1].status.as_ref().expect_err("nobody knows where it is");
     assert_eq!(why, "its client address is unknown");
     Ok(())
@@ -60,6 +63,7 @@ fn a_node_of_another_cluster_is_left_out() -> Result<(), Error> {
     let greeting = Greeting::Welcome { cluster_id: 8 };
     let theirs =
         Fake::start_with(5, greeting, |_| Play::Reply(status(5, Role::Leader, &[(5, None)])));
+
     let addresses = [ours.address.clone(), theirs.address.clone()];
     let status = Client::new(addresses, Options::default())?.cluster_status()?;
     assert_eq!(status.nodes.len(), 1);
@@ -70,6 +74,7 @@ fn a_node_of_another_cluster_is_left_out() -> Result<(), Error> {
 fn many_requests_share_a_connection_and_every_one_is_answered() -> Result<(), ConnectionError> {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
+
     let mut waiting = BTreeSet::new();
     for number in 0..100_u32 {
         let key = number.to_be_bytes();
@@ -78,6 +83,7 @@ fn many_requests_share_a_connection_and_every_one_is_answered() -> Result<(), Co
         waiting.insert(connection.queue(Rpc::Write(&bytes), &generous())?);
     }
     assert_eq!(waiting.len(), 100, "every request has an id of its own");
+
     connection.flush(&generous())?;
     while !waiting.is_empty() {
         let RpcResponse::Done { id, .. } = connection.next_response(&generous())? else {
@@ -94,9 +100,11 @@ fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(
 {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
+
     let large = vec![0; 12 << 20];
     let refused = connection.queue(Rpc::Write(&large), &generous());
     assert!(matches!(refused, Err(ConnectionError::Refused(_))));
+
     let id = connection.queue(Rpc::Status, &generous())?;
     connection.flush(&generous())?;
     let answer = connection.next_response(&generous())?;
@@ -108,8 +116,10 @@ fn a_request_above_the_limit_is_refused_and_the_connection_goes_on() -> Result<(
 fn a_wait_that_timed_out_can_go_on() -> Result<(), ConnectionError> {
     let server = Fake::store();
     let mut connection = Connection::open(&server.address, &generous())?;
+
     let impatient = Deadline::after(Duration::from_millis(20));
     assert_eq!(connection.next_response(&impatient), Err(ConnectionError::TimedOut));
+
     connection.queue(Rpc::Status, &generous())?;
     connection.flush(&generous())?;
     connection.next_response(&generous())?;

@@ -23,6 +23,7 @@ fn a_hundred_threads_share_one_connection() {
     let server = Fake::real_store();
     let kv = at(&server);
     kv.put("ready", "").expect("the server is there");
+
     thread::scope(|scope| {
         for number in 0..100 {
             let kv = kv.clone();
@@ -33,18 +34,19 @@ fn a_hundred_threads_share_one_connection() {
             });
         }
     });
+
     assert_eq!(server.accepted(), 1);
     let pairs: Vec<_> = kv.list("k").map(|pair| pair.expect("it is there")).collect();
     assert_eq!(pairs.len(), 100);
     assert!(pairs.iter().all(|pair| &*pair.value == b"19" && pair.version == 20));
 }
 
-/// Many requests wait at the server at the same time: none waits for the answer of another.
+/// Many requests wait at the server concurrently: none waits for the response to another.
 #[test]
 fn answers_find_the_threads_that_wait_for_them() {
     const THREADS: usize = 20;
-    // Each connection of the server has one thread, so the answers must not wait for each other
-    // there. The first ones are therefore not given at all.
+    // The fake server has one thread per connection, so it cannot delay a response without
+    // delaying the later ones. It omits the first responses instead.
     let asked = AtomicUsize::new(0);
     let server = Fake::single(move |call| match call {
         Rpc::Range(_) if asked.fetch_add(1, Ordering::SeqCst) < THREADS => Play::Hang,
@@ -52,16 +54,19 @@ fn answers_find_the_threads_that_wait_for_them() {
     });
     let options = Options { timeout: Duration::from_millis(300) };
     let kv = Kv::with_options([server.address.as_str()], options).expect("the address is valid");
+
     let together = Arc::new(Barrier::new(THREADS));
     thread::scope(|scope| {
         for _ in 0..THREADS {
-            let (kv, together) = (kv.clone(), Arc::clone(&together));
+            let kv = kv.clone();
+            let together = Arc::clone(&together);
             scope.spawn(move || {
                 together.wait();
                 let _ = kv.get("k");
             });
         }
     });
+
     assert_eq!(at(&server).get("k"), Ok(None));
 }
 
@@ -74,8 +79,10 @@ fn a_lost_connection_fails_the_writes_in_flight_and_is_replaced() {
         _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     });
     let kv = at(&server);
+
     let error = kv.put("k", "v").expect_err("the answer is lost");
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+
     kv.put("k", "v").expect("there is a new connection");
 }
 
@@ -83,9 +90,11 @@ fn a_lost_connection_fails_the_writes_in_flight_and_is_replaced() {
 fn a_request_that_is_too_large_fails_alone() {
     let server = Fake::real_store();
     let kv = at(&server);
+
     let value = vec![b'v'; (1 << 20) + 1];
     let error = kv.put("k", &value).expect_err("it is too large");
     assert!(matches!(error, Error::Server(ServerError::TooLarge { part: Part::Value, .. })));
+
     kv.put("k", "v").expect("the connection is unharmed");
     assert_eq!(server.accepted(), 1);
 }
@@ -97,10 +106,13 @@ fn a_transaction_reads_like_a_sentence() {
     let own = |owner: &str| {
         kv.txn().if_missing("owner").put("owner", owner).otherwise().get("owner").commit()
     };
+
     assert!(own("me").expect("it is valid").reply.succeeded);
+
     let reply = own("you").expect("it is valid").reply;
     let [OperationReply::Range(range)] = &*reply.replies else { panic!("{reply:?}") };
     assert_eq!((reply.succeeded, &*range.kvs[0].value), (false, &b"me"[..]));
+
     let changed = range.kvs[0].mod_revision;
     let guarded = kv.txn().if_unchanged("owner", changed).if_value("owner", "me").delete("owner");
     assert!(guarded.commit().expect("it is valid").reply.succeeded);
@@ -111,6 +123,7 @@ fn a_transaction_reads_like_a_sentence() {
 fn a_counter_counts_every_addition_of_all_threads() {
     let server = Fake::real_store();
     let counter = at(&server).counter("visits");
+
     thread::scope(|scope| {
         for _ in 0..8 {
             let counter = counter.clone();
@@ -121,10 +134,13 @@ fn a_counter_counts_every_addition_of_all_threads() {
             });
         }
     });
+
     assert_eq!(counter.get(), Ok(200));
+
     let (value, token) = counter.add(-50).expect("a number");
     assert_eq!(value, 150);
     assert!(counter.add(0).expect("a number").1 > token);
+
     at(&server).put("visits", "many").expect("it is stored");
     assert!(counter.add(1).expect_err("no number").to_string().contains("\"many\""));
 }
@@ -151,7 +167,7 @@ fn events(all: &[(&str, u64)], continues: bool) -> WatchReply {
 #[test]
 fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
     let server = Fake::store().with_watches(|watch| {
-        let answers = match watch.options.from.map(Revision::get) {
+        let responses = match watch.options.from.map(Revision::get) {
             // The server is at revision 42.
             Some(43) => vec![(43, events(&[("a", 43)], false)), (43, events(&[("b", 45)], true))],
             Some(45) => vec![(45, events(&[("b", 45), ("c", 45), ("d", 45)], false))],
@@ -164,8 +180,9 @@ fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
             }
             from => panic!("{from:?}"),
         };
-        [vec![(42, WatchReply::Created)], answers].concat()
+        [vec![(42, WatchReply::Created)], responses].concat()
     });
+
     let mut watcher = at(&server).watch(Watch::prefix(b"")).expect("the server is there");
     let mut seen = Vec::new();
     let end = loop {
@@ -174,9 +191,12 @@ fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
             Err(error) => break error,
         }
     };
+
     let expected = [("a", 43), ("b", 45), ("c", 45), ("d", 45), ("e", 51), ("f", 52)];
     assert_eq!(seen, expected.map(|(key, revision)| (key.as_bytes().to_vec(), revision)));
-    let (asked, compacted) = (Revision::new(53), Revision::new(60));
+
+    let asked = Revision::new(53);
+    let compacted = Revision::new(60);
     assert_eq!(end, Error::Server(ServerError::Compacted { asked, compacted }));
     assert!(watcher.next().is_none());
 }
@@ -185,6 +205,7 @@ fn a_watch_has_no_gap_and_no_repetition_wherever_its_connection_breaks() {
 fn the_changes_up_to_now_contain_no_later_one() {
     let server = Fake::store()
         .with_watches(|_| vec![(43, events(&[("later", 43)], false)), (43, WatchReply::Progress)]);
+
     let watch = Watch::prefix(b"").from_revision(Revision::FRESH);
     assert_eq!(at(&server).changes(watch).expect("the server is there").count(), 0);
 }
@@ -206,11 +227,13 @@ fn a_watch_leaves_a_node_whose_progress_stands_still() {
         0 => vec![(REVISION, WatchReply::Progress)],
         _ => vec![(50, events(&[("missed", 50)], false)), (50, WatchReply::Progress)],
     });
+
     // This kind of watch asks for progress all the time.
     let watch = Watch::prefix(b"").from_revision(Revision::FRESH);
     let mut changes = at(&server).changes(watch).expect("the server is there");
     let (sender, first) = mpsc::channel();
     thread::spawn(move || sender.send(changes.next()).is_ok());
+
     assert_eq!(first.recv_timeout(Duration::from_secs(30)), Ok(Some(Ok(event("missed", 50)))));
 }
 
@@ -219,6 +242,7 @@ fn watching_elsewhere(quiet: &Fake, created: &mpsc::Receiver<()>) -> (Fake, Kv, 
     let other = Fake::store().with_term(4);
     let other =
         other.with_watches(|_| vec![(43, events(&[("k", 43)], false)), (43, WatchReply::Progress)]);
+
     let kv = Kv::new([&quiet.address, &other.address]).expect("the addresses are valid");
     let kv = kv.and_options(Options { timeout: Duration::from_secs(30) });
     let watcher = kv.watch(Watch::key("k")).expect("the server is there");
@@ -243,6 +267,7 @@ fn a_watch_follows_as_soon_as_a_call_finds_a_new_leader() {
         _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     }));
     let (_new, kv, mut watcher) = watching_elsewhere(&old, &created);
+
     kv.put("k", "v").expect("the other node leads");
     assert_eq!(watcher.next_within(Duration::from_secs(30)), Ok(Some(event("k", 43))));
 }
@@ -253,6 +278,7 @@ fn a_watch_leaves_a_node_that_does_not_respond_to_pings() {
         Rpc::Status => Play::Hang,
         _ => Play::Reply(RpcReply::Range(RangeReply::default())),
     }));
+
     let (_other, _kv, mut watcher) = watching_elsewhere(&silent, &created);
     assert_eq!(watcher.next_within(Duration::from_secs(30)), Ok(Some(event("k", 43))));
 }
@@ -260,11 +286,13 @@ fn a_watch_leaves_a_node_that_does_not_respond_to_pings() {
 /// A read that was left half done would time out until the next call, and fail that one.
 #[test]
 fn an_observer_completes_the_read_that_follows_a_change() -> Result<(), Error> {
-    let (server, long) = (Fake::real_store(), Duration::from_mins(1));
+    let server = Fake::real_store();
+    let long = Duration::from_mins(1);
     let kv = Kv::with_options([&server.address], Options { timeout: long })?;
     let mut observer = kv.election("boss").observe()?;
     let leadership = kv.election("boss").campaign("0", long)?;
     assert!(observer.next_within(long)?.is_some());
+
     for value in ["1", "2", "3"] {
         leadership.announce(value)?;
         // This server sends the event ahead of the next response.
@@ -279,11 +307,13 @@ fn an_observer_completes_the_read_that_follows_a_change() -> Result<(), Error> {
 fn pairs_come_completely_in_every_order() -> Result<(), Error> {
     use kv_client::kv_proto::SortBy::{CreateRevision, Key, ModRevision, Value, Version};
     use kv_client::kv_proto::{Direction, Range};
+
     let server = Fake::real_store();
     let kv = Kv::new([&server.address])?.namespace("shop/");
     for number in [7, 3, 9, 0, 3, 5, 1, 9, 3, 8] {
         kv.put([number], [number % 4])?;
     }
+
     for sort_by in [Key, Version, CreateRevision, ModRevision, Value] {
         for (direction, keys_only) in [(Direction::Ascending, true), (Direction::Descending, false)]
         {
@@ -292,11 +322,13 @@ fn pairs_come_completely_in_every_order() -> Result<(), Error> {
             range.options.direction = direction;
             range.options.keys_only = keys_only;
             let expected = kv.range(&range)?.reply.kvs;
+
             for (max_bytes, limit) in [(1, None), (15, None), (15, Some(5)), (999, Some(2))] {
                 range.options.max_bytes = Some(max_bytes);
                 range.options.limit = limit;
                 let limit = limit.filter(|_| !range.options.is_by_key_ascending());
                 let expected = &expected[..limit.map_or(expected.len(), |it| it as usize)];
+
                 let mut pairs = kv.pairs(range.clone());
                 let first = pairs.next();
                 // All pages are of one revision.

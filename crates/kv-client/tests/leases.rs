@@ -28,15 +28,19 @@ fn a_revocation_is_sent_again_until_the_server_confirms_it() {
             _ => Play::Fail(ServerError::LeaseNotFound { lease: id }),
         }
     });
+
     let options = Options { timeout: Duration::from_secs(30) };
     let kv = Kv::with_options([server.address.as_str()], options).expect("the address is valid");
     let lease = kv.lease(Duration::from_hours(1)).expect("it is granted");
+
     lease.revoke().expect_err("the server fails");
     assert!(!lease.is_alive(), "it may be revoked");
+
     for _ in 0..2 {
         lease.revoke().expect("the lease is gone");
         assert_eq!(revocations.load(Ordering::SeqCst), 2);
     }
+
     drop(lease);
     assert_eq!(revocations.load(Ordering::SeqCst), 2);
 }

@@ -36,6 +36,7 @@ fn relay_slowly(listener: TcpListener, server: &Fake) {
         }
         let _ = to.shutdown(Shutdown::Both);
     };
+
     let address = server.address.clone();
     thread::spawn(move || {
         while let Ok((client, _)) = listener.accept()
@@ -67,6 +68,7 @@ fn a_node_that_is_still_receiving_a_large_request_is_not_silent() -> Result<(), 
     let server = Fake::start(|_| Play::Reply(RpcReply::Put(PutReply::default()))).with_time(5);
     let (listener, kv) = client();
     relay_slowly(listener, &server);
+
     eventually(|| kv.put("k", vec![0; LARGE_BYTES])).map(drop)
 }
 
@@ -77,6 +79,7 @@ fn a_node_that_is_still_sending_a_large_response_is_not_silent() -> Result<(), E
     let server = Fake::start(move |call| store.lock().expect("no panic").call(call));
     let direct = Kv::with_options([&server.address], Options { timeout: LONG })?;
     direct.put("k", vec![0; LARGE_BYTES])?;
+
     let (listener, kv) = client();
     relay_slowly(listener, &server);
     assert_eq!(eventually(|| kv.get("k"))?.map(|pair| pair.value.len()), Some(LARGE_BYTES));
@@ -87,9 +90,11 @@ fn a_node_that_is_still_sending_a_large_response_is_not_silent() -> Result<(), E
 fn a_patient_call_whose_handshake_is_lost_holds_up_no_other_call() -> Result<(), Error> {
     let server = Fake::start(|_| Play::Reply(RpcReply::Range(RangeReply::default())));
     let (listener, kv) = client();
+
     let patient = kv.and_options(Options { timeout: Duration::from_hours(1) });
     thread::spawn(move || patient.get("k"));
     let _lost = listener.accept().expect("a client");
+
     relay_slowly(listener, &server);
     eventually(|| kv.get("k")).map(drop)
 }
@@ -100,7 +105,8 @@ fn rare_calls_with_a_short_timeout_leave_a_node_that_never_completes_a_handshake
     let hung = Fake::start_with(2, Greeting::Silence, |_| Play::Hang);
     let server = Fake::start(|_| Play::Reply(RpcReply::Range(RangeReply::default())));
     let kv = Kv::new([&hung.address, &server.address])?;
-    // It has no time for a second node.
+
+    // This timeout leaves no time for a second node.
     let hasty = kv.and_options(Options { timeout: Duration::from_millis(100) });
     hasty.get("k").expect_err("the first node hangs");
     assert_eq!(kv.with(|client| client.endpoints().current().to_owned()), server.address);

@@ -69,8 +69,8 @@ impl Barrier {
 impl AsyncBarrier {
     /// Closes the barrier and returns the fencing token, or `None` if it was already closed.
     pub async fn close(&self) -> Result<Option<Revision>, Error> {
-        let answer = self.kv.txn().if_missing(&self.key).put(&self.key, b"").commit().await?;
-        Ok(answer.reply.succeeded.then_some(answer.header.revision))
+        let response = self.kv.txn().if_missing(&self.key).put(&self.key, b"").commit().await?;
+        Ok(response.reply.succeeded.then_some(response.header.revision))
     }
 
     /// Opens the barrier.
@@ -80,26 +80,34 @@ impl AsyncBarrier {
 
     /// Waits up to `timeout` for the barrier to open. Returns whether it is open.
     pub async fn wait(&self, timeout: Duration) -> Result<bool, Error> {
-        let (deadline, mut backoff) = (Deadline::after(timeout), queue::backoff());
-        let mut closure = None;
+        let deadline = Deadline::after(timeout);
+        let mut backoff = queue::backoff();
+        // The revision that closed the barrier, as of the first read.
+        let mut closed_at = None;
+
         loop {
-            let answer = match self.kv.session().get(&self.key).await {
-                Ok(answer) => answer,
-                Err(error) if error.is_temporary() && closure.is_some() => {
-                    sleep(deadline.remaining().ok_or(error)?.min(backoff.next_wait())).await;
+            let response = match self.kv.session().get(&self.key).await {
+                Ok(response) => response,
+                Err(error) if error.is_temporary() && closed_at.is_some() => {
+                    let Some(left) = deadline.remaining() else { return Err(error) };
+                    sleep(left.min(backoff.next_wait())).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            let Some(closed) = answer.reply else { return Ok(true) };
-            // If it was closed again, it was open in between.
-            if *closure.get_or_insert(closed.create_revision) != closed.create_revision {
+
+            let Some(closed) = response.reply else { return Ok(true) };
+            // A barrier that was closed again has been open in between.
+            if *closed_at.get_or_insert(closed.create_revision) != closed.create_revision {
                 return Ok(true);
             }
-            let (watch, revision) = (Watch::key(&*self.key), answer.header.revision);
-            if !queue::wait_for_delete(&self.kv, (&[watch], |_| true), revision, None, &deadline)
-                .await?
-            {
+
+            let watches = [Watch::key(&*self.key)];
+            let revision = response.header.revision;
+            let is_in_time =
+                queue::wait_for_delete(&self.kv, &watches, |_| true, revision, None, &deadline)
+                    .await?;
+            if !is_in_time {
                 return Ok(false);
             }
         }

@@ -8,6 +8,7 @@ use pacing::Backoff;
 use crate::async_kv::AsyncKv;
 use crate::background::{block_on, sleep, within};
 use crate::config::Options;
+use crate::counter_locks::Reading;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::kv::Kv;
@@ -75,24 +76,31 @@ impl AsyncCounter {
     /// Adds `amount`. Returns the new value and its revision, which serves as a fencing token.
     pub async fn add(&self, amount: i64) -> Result<(i64, Revision), Error> {
         let deadline = Deadline::after(self.kv.options().timeout);
-        let ticket = self.kv.parts.turns.ticket(self.kv.namespace.key(&self.key));
+        let ticket = self.kv.parts.counter_locks.ticket(self.kv.namespace.key(&self.key));
         let turn = within(deadline.allowed(), ticket.lock.lock()).await;
         let mut last = turn.ok_or_else(|| self.contended(&deadline))?;
+
         // Guesses that the previous caller's value is still there, or else that the key is missing.
-        let mut seen = if last.0.checked_add(amount).is_some() { *last } else { MISSING };
-        let (mut backoff, mut is_guess) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), true);
+        let mut expected =
+            if last.value.checked_add(amount).is_some() { *last } else { Reading::MISSING };
+        let mut is_guess = true;
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+
         loop {
             // A write that starts at the last moment would only end with an unknown outcome.
             let timeout = deadline.remaining().filter(|left| *left > deadline.allowed() / 10);
             let timeout = timeout.ok_or_else(|| self.contended(&deadline))?;
-            match self.try_add(amount, seen, timeout).await? {
-                Ok(added) => {
-                    *last = added;
-                    return Ok(added);
+
+            match self.try_add(amount, expected, timeout).await? {
+                Addition::Applied(sum) => {
+                    *last = sum;
+                    return Ok((sum.value, sum.revision));
                 }
-                Err(found) => seen = found,
+                Addition::Conflict(found) => expected = found,
             }
-            // After a pause, the value is a guess again. That attempt refreshes it for the next.
+
+            // A wrong guess is retried immediately with the value that it has read. Only a conflict
+            // on such a fresh value causes a pause, after which the value is a guess again.
             if !is_guess {
                 sleep(backoff.next_wait().min(deadline.remaining().unwrap_or_default())).await;
             }
@@ -100,31 +108,38 @@ impl AsyncCounter {
         }
     }
 
-    /// Adds `amount` if the counter is as `seen`. Otherwise returns what is there.
+    /// Adds `amount` with one compare-and-swap.
     async fn try_add(
         &self,
         amount: i64,
-        (value, changed): Version,
+        expected: Reading,
         timeout: Duration,
-    ) -> Result<Result<Version, Version>, Error> {
-        let sum = i64::checked_add(value, amount)
+    ) -> Result<Addition, Error> {
+        let Reading { value, revision } = expected;
+        let sum = value
+            .checked_add(amount)
             .ok_or_else(|| invalid(&self.key, format!("{value} + {amount} overflows")))?;
+
         let text = sum.to_string();
         let put = Put::new(&self.key, text.as_bytes());
-        let add = Transaction::new([Compare::unchanged_since(&self.key, changed)], [put.into()])
+        let add = Transaction::new([Compare::unchanged_since(&self.key, revision)], [put.into()])
             .or_else([Range::key(self.key.clone()).into()]);
-        let answer = self.kv.and_options(Options { timeout }).transaction(&add).await?;
-        if answer.reply.succeeded {
-            return Ok(Ok((sum, answer.header.revision)));
+
+        let response = self.kv.and_options(Options { timeout }).transaction(&add).await?;
+        if response.reply.succeeded {
+            return Ok(Addition::Applied(Reading {
+                value: sum,
+                revision: response.header.revision,
+            }));
         }
-        let found = match answer.reply.replies.into_iter().next() {
+
+        let found = match response.reply.replies.into_iter().next() {
             Some(OperationReply::Range(range)) => range.kvs.into_iter().next(),
             _ => None,
         };
-        Ok(Err(match found {
-            Some(pair) => (number(&self.key, &pair.value)?, pair.mod_revision),
-            None => MISSING,
-        }))
+        let Some(pair) = found else { return Ok(Addition::Conflict(Reading::MISSING)) };
+        let value = number(&self.key, &pair.value)?;
+        Ok(Addition::Conflict(Reading { value, revision: pair.mod_revision }))
     }
 
     fn contended(&self, deadline: &Deadline) -> Error {
@@ -136,10 +151,11 @@ impl AsyncCounter {
     }
 }
 
-/// The value of a counter, and the revision that has written it.
-type Version = (i64, Revision);
-
-const MISSING: Version = (0, Revision::ZERO);
+/// The outcome of one compare-and-swap, with the state of the counter afterwards.
+enum Addition {
+    Applied(Reading),
+    Conflict(Reading),
+}
 
 fn number(key: &[u8], value: &[u8]) -> Result<i64, Error> {
     let number = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());

@@ -134,9 +134,8 @@ impl AsyncElection {
         timeout: Duration,
     ) -> Result<Option<Leadership>, Error> {
         let request = Request::exclusive(&self.name, value.as_ref(), ttl);
-        Ok(queue::acquire_with(&self.kv, &request, &Deadline::after(timeout))
-            .await?
-            .map(Leadership))
+        let held = queue::acquire_with(&self.kv, &request, &Deadline::after(timeout)).await?;
+        Ok(held.map(Leadership))
     }
 
     /// Returns the current leader.
@@ -189,8 +188,9 @@ impl Leadership {
         let held = &self.0;
         let lease = LeaseChange::Attach(held.lease().id());
         let put = Put { lease, ..Put::new(held.key(), value.as_ref()) };
-        let answer = held.kv().txn().compare(held.compare()).then(put).commit().await?;
-        if answer.reply.succeeded { Ok(()) } else { Err(queue::ended(held.lease())) }
+
+        let response = held.kv().txn().compare(held.compare()).then(put).commit().await?;
+        if response.reply.succeeded { Ok(()) } else { Err(queue::ended(held.lease())) }
     }
 
     /// Resigns the leadership. Dropping the value does the same, but ignores errors.
@@ -240,7 +240,9 @@ impl Iterator for Observer {
 struct Observation {
     election: AsyncElection,
     watcher: Option<AsyncWatcher>,
+    /// The leader at the last read, until it has been compared with `reported`.
     current: Option<Leader>,
+    /// The leader that the observer has yielded last.
     reported: Option<Leader>,
     /// The queue has changed since `current` was read. This stays set if the read fails.
     is_stale: bool,
@@ -249,17 +251,23 @@ struct Observation {
 impl Observation {
     async fn start(election: &AsyncElection) -> Result<Self, Error> {
         let election = election.clone();
-        let mut new =
+        let mut observation =
             Self { election, watcher: None, current: None, reported: None, is_stale: true };
-        new.refresh().await.map(|()| new)
+        observation.refresh().await?;
+        Ok(observation)
     }
 
+    /// Reads the leader, and starts to watch the queue unless a watch exists.
     async fn refresh(&mut self) -> Result<(), Error> {
         let (leader, revision) = self.election.leader_and_revision().await?;
+
         let AsyncElection { kv, name } = &self.election;
-        let queue = || kv.watch_after(Watch::prefix(&queue::prefix(name)), revision);
-        self.watcher.get_or_insert_with(queue);
-        (self.current, self.is_stale) = (leader, false);
+        if self.watcher.is_none() {
+            self.watcher = Some(kv.watch_after(Watch::prefix(&queue::prefix(name)), revision));
+        }
+
+        self.current = leader;
+        self.is_stale = false;
         Ok(())
     }
 
@@ -275,7 +283,8 @@ impl Observation {
     /// out while the caller does something else.
     async fn next_within(&mut self, timeout: Duration) -> Result<Option<Leader>, Error> {
         let deadline = Deadline::after(timeout);
-        let mut left = Some(timeout);
+        let mut first_wait = Some(timeout);
+
         loop {
             if self.is_stale {
                 self.refresh().await?;
@@ -285,11 +294,15 @@ impl Observation {
             {
                 return Ok(Some(self.reported.insert(leader).clone()));
             }
-            // Even without time, the first round takes an event that has arrived.
-            let left = left.take().or_else(|| deadline.remaining());
-            let Some((watcher, left)) = self.watcher.as_mut().zip(left) else { return Ok(None) };
+
+            // Even with a timeout of zero, the first round takes an event that has arrived.
+            let Some(left) = first_wait.take().or_else(|| deadline.remaining()) else {
+                return Ok(None);
+            };
+            let Some(watcher) = &mut self.watcher else { return Ok(None) };
             let Some(event) = within(left, watcher.recv()).await else { return Ok(None) };
-            // Any change of the queue may have changed its first key, and so may missing ones.
+
+            // Any event may have changed the head of the queue, including one lost to an error.
             self.is_stale = true;
             if let Some(Err(error)) = event {
                 self.watcher = None;

@@ -43,8 +43,8 @@
 //! # fn main() -> Result<(), Error> {
 //! # let server = fake::Fake::real_store();
 //! # let kv = Kv::new([server.address.as_str()])?;
-//! let at_once = Wait::at_most(Duration::ZERO);
-//! if let Some(lock) = kv.lock_with("jobs/nightly", Duration::from_secs(10), &at_once)? {
+//! let no_wait = Wait::at_most(Duration::ZERO);
+//! if let Some(lock) = kv.lock_with("jobs/nightly", Duration::from_secs(10), &no_wait)? {
 //!     // Do the work, then write the result only if the lock is still held.
 //!     kv.txn().compare(lock.compare()).put("report", "42").commit()?;
 //! }

@@ -1,7 +1,8 @@
 //! Watches the key of a lock that is held, so that the holder learns of its deletion immediately.
 //!
-//! Renewals cannot tell: a lease survives the deletion of its keys, and a revocation only shows at
-//! the next renewal. Each lock that is held for longer than a moment costs a read and a watch.
+//! Renewals do not reveal a deletion: a lease survives the deletion of its keys, and a revocation
+//! only shows at the next renewal. Each lock that is held for longer than [`START_DELAY`] costs a
+//! read and a watch.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,10 @@ const START_DELAY: Duration = Duration::from_millis(50);
 /// Starts to monitor the key that was created at revision `token`.
 pub(super) fn start(kv: &AsyncKv, key: &[u8], token: Revision, lease: &Lease) {
     let margin = lease.ttl() / 10;
-    let (kv, key, lease) = (kv.clone(), key.to_vec(), lease.downgrade());
+    let kv = kv.clone();
+    let key = key.to_vec();
+    let lease = lease.downgrade();
+
     background::spawn(async move {
         let monitor = async {
             let mut backoff = backoff();
@@ -32,6 +36,7 @@ pub(super) fn start(kv: &AsyncKv, key: &[u8], token: Revision, lease: &Lease) {
             }
             lease.end();
         };
+
         lease.ended().or(monitor).await;
         revoke(&kv, &lease, margin).await;
     });
@@ -51,13 +56,16 @@ async fn deleted(kv: &AsyncKv, key: &[u8], token: Revision) -> Result<(), Error>
 /// Revokes the lease of a lost lock that its holder has not dropped yet. The key may have survived
 /// an outage, and would block the next holder for another TTL.
 async fn revoke(kv: &AsyncKv, lease: &WeakLease, margin: Duration) {
-    let (lost_at, mut backoff) = (Instant::now(), backoff());
+    let lost_at = Instant::now();
+    let mut backoff = backoff();
+
     while lease.needs_revoking() {
         // The holder is told of an expiry this much early, so that it has time to stop its work.
         if let Some(left) = margin.checked_sub(lost_at.elapsed()) {
             sleep(left.min(backoff.next_wait())).await;
             continue;
         }
+
         let revoked = kv.change_leases(&LeaseCommand::Revoke { id: lease.id() }).await;
         if !revoked.is_err_and(|error| error.is_temporary()) {
             return;

@@ -1,13 +1,15 @@
 //! The wait queue shared by all locks and elections.
+//!
+//! An *entry* of the queue is a key that is attached to its waiter's lease. Entries are ordered by
+//! their create revisions, and the oldest ones hold the lock.
 
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::{FutureExt, StreamExt, future};
 use kv_proto::{
-    Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, LeaseId, Operation,
-    OperationReply, Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction,
-    Watch,
+    Compare, Direction, EventKind, Filters, KeyValue, LeaseChange, Operation, OperationReply,
+    Operator, Outcome, Put, Query, Range, Revision, SortBy, Target, Transaction, Watch,
 };
 use log::warn;
 use pacing::Backoff;
@@ -34,7 +36,7 @@ pub(super) fn backoff() -> Backoff {
     Backoff::new(FIRST_PAUSE, LONGEST_PAUSE)
 }
 
-/// Returns the prefix of all keys in the line `name`.
+/// Returns the prefix of all keys in the queue `name`.
 pub(super) fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
@@ -91,7 +93,9 @@ pub(super) async fn acquire_with(
     request: &Request,
     wait: &impl Limit,
 ) -> Result<Option<Held>, Error> {
-    let (mut held, mut backoff) = (join(kv, request, wait).await?, backoff());
+    let mut held = join(kv, request, wait).await?;
+    let mut backoff = backoff();
+
     loop {
         let error = match wait_for_turn(&held, request, wait).await {
             Ok(false) => return Ok(None),
@@ -113,6 +117,7 @@ pub(super) async fn acquire_with(
             }
             Err(error) => error,
         };
+
         let is_compacted = matches!(error, Error::Server(kv_proto::Error::Compacted { .. }));
         match wait.remaining() {
             Some(left) if error.is_temporary() || is_ended(&error) || is_compacted => {
@@ -123,41 +128,50 @@ pub(super) async fn acquire_with(
     }
 }
 
-/// Creates a key with a lease of its own, at the end of the line `name`.
+/// Creates a key with a lease of its own, at the end of the queue `name`.
 async fn join(kv: &AsyncKv, request: &Request, wait: &impl Limit) -> Result<Held, Error> {
     let Request { name, value, ttl, .. } = request;
-    let (lease, mut backoff) = (kv.lease(*ttl).await?, backoff());
+    let lease = kv.lease(*ttl).await?;
+
     let key = [name, format!("/{}", lease.id()).as_bytes()].concat();
     let change = LeaseChange::Attach(lease.id());
     let put = Put { lease: change, ..Put::new(&key, value) };
     let create = Transaction::new([Compare::missing(&key)], [put.into()])
         .or_else([Range::key(key.clone()).into()]);
+
+    let mut backoff = backoff();
     let token = loop {
-        let answer = match kv.transaction(&create).await {
-            Ok(answer) => answer,
-            // The key belongs to this program alone, so another attempt finds out.
+        let response = match kv.transaction(&create).await {
+            Ok(response) => response,
+            // Only this waiter writes the key, so a retry either creates it or reads it back.
             Err(error) if error.outcome() == Outcome::Unknown && lease.is_alive() => {
-                sleep(wait.remaining().ok_or(error)?.min(backoff.next_wait())).await;
+                let Some(left) = wait.remaining() else { return Err(error) };
+                sleep(left.min(backoff.next_wait())).await;
                 continue;
             }
             Err(error) => return Err(error),
         };
-        match &*answer.reply.replies {
+
+        match &*response.reply.replies {
             [OperationReply::Range(range)] => match range.kvs.first() {
                 Some(own) => break own.create_revision,
                 None => return Err(unexpected()),
             },
-            _ if answer.reply.succeeded => break answer.header.revision,
+            _ if response.reply.succeeded => break response.header.revision,
             _ => return Err(unexpected()),
         }
     };
+
     Ok(Held::new(kv.clone(), key, token, lease))
 }
 
 /// Waits until fewer entries than the permits are older than `held`. Returns `false` if `wait` is
 /// over first.
 async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Result<bool, Error> {
-    let (kv, lease, mut backoff) = (held.kv(), held.lease(), backoff());
+    let kv = held.kv();
+    let lease = held.lease();
+    let mut backoff = backoff();
+
     loop {
         let (older, revision) = last_older(held, &request.others, request.permits).await?;
         if older.len() < request.permits as usize {
@@ -168,6 +182,8 @@ async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Res
             sleep(backoff.next_wait().min(lease.ttl() / 10)).await;
             continue;
         }
+
+        // The reporter is fetched twice, because it is not `Send` and cannot live across an await.
         if wait.reporter().is_some()
             && let (Some(first), _) = first(kv, &request.others).await?
             && first.create_revision < held.token()
@@ -175,16 +191,18 @@ async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Res
         {
             report(&first);
         }
-        // It cannot be the caller's turn while all of these exist. Watching only them spares the
-        // waiters at the end of a long queue the news from its front.
+
+        // It cannot be the caller's turn while all of `older` exist. Watching only those keys
+        // spares the waiters at the end of a long queue the events from its front.
         let has_budget = kv.parts.watches.count() + older.len() <= MAX_WATCHES;
         let watches = if older.len() == 1 || has_budget {
             older.iter().map(|entry| Watch::key(&*entry.key)).collect()
         } else {
             vec![Watch::prefix(&request.others)]
         };
+
         let is_awaited = |key: &[u8]| older.iter().any(|entry| *entry.key == *key);
-        if !wait_for_delete(kv, (&watches, is_awaited), revision, Some(lease), wait).await? {
+        if !wait_for_delete(kv, &watches, is_awaited, revision, Some(lease), wait).await? {
             return Ok(false);
         }
     }
@@ -193,10 +211,11 @@ async fn wait_for_turn(held: &Held, request: &Request, wait: &impl Limit) -> Res
 /// Waits until a key that is watched and awaited may have been deleted after this revision: the
 /// caller has to read again. Returns whether that was in time.
 ///
-/// Fails if the lease of the waiting program is known to have ended.
+/// Fails if the waiter's lease is known to have ended.
 pub(super) async fn wait_for_delete(
     kv: &AsyncKv,
-    (watches, is_awaited): (&[Watch], impl Fn(&[u8]) -> bool),
+    watches: &[Watch],
+    is_awaited: impl Fn(&[u8]) -> bool,
     revision: Revision,
     lease: Option<&Lease>,
     wait: &impl Limit,
@@ -206,6 +225,8 @@ pub(super) async fn wait_for_delete(
         watch.options.only = Some(EventKind::Delete);
         kv.watch_after(watch, revision)
     };
+
+    // The watches start lazily, so a wait that is already over creates none.
     let mut streams = None;
     while let Some(left) = wait.remaining() {
         let streams: &mut Vec<_> =
@@ -219,6 +240,7 @@ pub(super) async fn wait_for_delete(
             lease.ended().await;
             Some(Err(ended(lease)))
         };
+
         match within(left, lost.or(next)).await.flatten() {
             None => {}
             Some(Ok(event)) if !is_awaited(&event.kv.key) => {}
@@ -242,19 +264,23 @@ async fn last_older(
     range.options.direction = Direction::Descending;
     range.options.limit = Some(count);
     range.options.keys_only = true;
+
     let mut filters = Filters::default();
     filters.max_create_revision = Some(Revision::new(held.token().get() - 1));
     let older = Query::from(range).filtered(filters);
-    // The own key must still exist: its lease may have ended while this program slept.
+
+    // The waiter's own key must still exist: its lease may have expired in the meantime.
     let read = Transaction::new([held.compare()], [Operation::Range(older)]);
-    let answer = held.kv().transaction(&read).await?;
-    let revision = answer.header.revision;
-    let Some(OperationReply::Range(range)) = answer.reply.replies.into_iter().next() else {
+    let response = held.kv().transaction(&read).await?;
+    let revision = response.header.revision;
+    let Some(OperationReply::Range(range)) = response.reply.replies.into_iter().next() else {
         return Err(ended(held.lease()));
     };
     if range.kvs.iter().all(|pair| is_entry(prefix, pair)) {
         return Ok((range.kvs, revision));
     }
+
+    // Unrelated keys have used up part of the limit, so read all keys instead.
     let mut older = entries(held.kv(), prefix, revision).await?;
     older.retain(|entry| entry.create_revision < held.token());
     Ok((older.into_iter().rev().take(count as usize).collect(), revision))
@@ -268,18 +294,22 @@ pub(super) async fn first(
     let mut range = Range::prefix(prefix);
     range.options.sort_by = SortBy::CreateRevision;
     range.options.limit = Some(1);
-    let answer = kv.range(&range).await?;
-    let revision = answer.header.revision;
-    let oldest = answer.reply.kvs.into_iter().next();
+    let response = kv.range(&range).await?;
+    let revision = response.header.revision;
+    let oldest = response.reply.kvs.into_iter().next();
     if oldest.as_ref().is_none_or(|pair| is_entry(prefix, pair)) {
         return Ok((oldest, revision));
     }
+
+    // The oldest key is unrelated, so search all keys for the oldest entry.
     let Some(entry) = entries(kv, prefix, revision).await?.into_iter().next() else {
         return Ok((None, revision));
     };
+
     let mut with_value = Range::key(&*entry.key);
     with_value.options.revision = Some(revision);
-    Ok((kv.range(&with_value).await?.reply.kvs.into_iter().next(), revision))
+    let response = kv.range(&with_value).await?;
+    Ok((response.reply.kvs.into_iter().next(), revision))
 }
 
 /// Returns all entries with this prefix, oldest first and without their values. The server cannot
@@ -288,10 +318,16 @@ async fn entries(kv: &AsyncKv, prefix: &[u8], revision: Revision) -> Result<Vec<
     let mut range = Range::prefix(prefix);
     range.options.keys_only = true;
     range.options.revision = Some(revision);
-    let (mut pairs, mut entries) = (kv.pairs(range), Vec::new());
+
+    let mut pairs = kv.pairs(range);
+    let mut entries = Vec::new();
     while let Some(pair) = pairs.recv().await {
-        entries.extend(Some(pair?).filter(|pair| is_entry(prefix, pair)));
+        let pair = pair?;
+        if is_entry(prefix, &pair) {
+            entries.push(pair);
+        }
     }
+
     entries.sort_by_key(|entry| entry.create_revision);
     Ok(entries)
 }
@@ -302,19 +338,24 @@ fn is_entry(prefix: &[u8], pair: &KeyValue) -> bool {
     let rest = pair.key.get(prefix.len()..).unwrap_or_default();
     let side = rest.strip_prefix(b"read/").or_else(|| rest.strip_prefix(b"write/"));
     let Ok(name) = str::from_utf8(side.unwrap_or(rest)) else { return false };
+    let as_hex = i128::from_str_radix(name, 16).ok();
+    let as_decimal = name.parse::<i128>().ok();
+
+    // A plain put detaches an entry from its lease. The holder still relies on the entry, so a key
+    // whose name looks like a lease ID has to keep blocking the others.
+    let is_overwritten = pair.version > 1 && as_hex.is_some() && (12..=16).contains(&name.len());
+    if is_overwritten {
+        return true;
+    }
+    let Some(lease) = pair.lease else { return false };
+
     // etcd's lease IDs are signed. Its clients print them in hexadecimal, and a few in decimal.
-    let ids = [16, 10].map(|radix| i128::from_str_radix(name, radix).ok());
-    let names = |lease: LeaseId| {
-        let (unsigned, signed) = (lease.get().into(), lease.get().cast_signed().into());
-        ids.contains(&Some(unsigned)) || ids.contains(&Some(signed))
-    };
+    let ids = [i128::from(lease.get()), i128::from(lease.get().cast_signed())];
+    let is_named_after_lease = ids.into_iter().any(|id| [as_hex, as_decimal].contains(&Some(id)));
+
     // The read-write lock of etcd's Go client names its keys after the time instead.
     let is_read_write = side.is_some() || prefix.ends_with(b"/write/");
-    // A plain put detaches an entry from its lease. The holder still relies on it, so it has to
-    // keep blocking the others.
-    let is_overwritten = pair.version > 1 && ids[0].is_some() && (12..=16).contains(&name.len());
-    is_overwritten
-        || pair.lease.is_some_and(|lease| names(lease) || is_read_write && ids[1].is_some())
+    is_named_after_lease || (is_read_write && as_decimal.is_some())
 }
 
 /// The comparison that holds as long as `key` was not deleted since this revision created it.
@@ -322,6 +363,7 @@ pub(super) fn still_there(key: &[u8], created: Revision) -> Compare<'_> {
     Compare::new(key, Operator::Equal, Target::CreateRevision(created))
 }
 
+/// Returns the error for a waiter or holder whose entry is gone.
 pub(super) fn ended(lease: &Lease) -> Error {
     Error::Server(kv_proto::Error::LeaseNotFound { lease: lease.id() })
 }
@@ -336,6 +378,8 @@ fn unexpected() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use kv_proto::LeaseId;
+
     use super::*;
 
     #[test]

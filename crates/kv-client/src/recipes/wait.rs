@@ -67,8 +67,15 @@ impl<'a> Wait<'a> {
 
 impl Limit for Wait<'_> {
     fn remaining(&self) -> Option<Duration> {
-        let left = self.deadline.map_or(Some(Duration::MAX), |deadline| deadline.remaining())?;
-        (!(self.is_cancelled)()).then_some(left.min(CANCEL_INTERVAL))
+        let left = match self.deadline {
+            Some(deadline) => deadline.remaining()?,
+            None => Duration::MAX,
+        };
+        if (self.is_cancelled)() {
+            return None;
+        }
+
+        Some(left.min(CANCEL_INTERVAL))
     }
 
     fn reporter(&self) -> Option<&dyn Fn(&KeyValue)> {

@@ -34,31 +34,33 @@ pub fn nobody() -> String {
     client.local_addr().expect("a bound socket").to_string()
 }
 
+/// What the server does with a request.
 pub enum Play {
     Reply(RpcReply),
     Fail(Error),
-    /// Sends no answer, and keeps the connection open.
+    /// Sends no response, and keeps the connection open.
     Hang,
+    /// Closes the connection.
     Drop,
     /// Sends these bytes unchanged.
     Raw(Vec<u8>),
-    /// An answer of any protocol version, at this revision of the store.
+    /// A response of any protocol version, at this revision of the store.
     At(Revision, RpcReply),
 }
 
 type Script = dyn Fn(&Rpc<'_>) -> Play + Send + Sync;
 
-/// Reaction to a watch: answers with the revision in their headers. Afterwards the connection is
-/// closed, unless the last answer is [`WatchReply::Progress`].
+/// Reaction to a watch: replies, each with the revision for its header. Afterwards the connection
+/// is closed, unless the last reply is [`WatchReply::Progress`].
 type WatchScript = dyn Fn(&Watch) -> Vec<(u64, WatchReply)> + Send + Sync;
 
 /// A running server, stopped on drop.
 pub struct Fake {
     pub address: String,
-    shared: Arc<Shared>,
+    shared: Arc<Server>,
 }
 
-struct Shared {
+struct Server {
     node_id: u64,
     script: Box<Script>,
     greeting: Greeting,
@@ -95,7 +97,7 @@ impl Fake {
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound socket").to_string();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(Server {
             node_id,
             script: Box::new(script),
             greeting,
@@ -110,12 +112,14 @@ impl Fake {
             ended_watches: AtomicUsize::new(0),
             is_stopped: AtomicBool::new(false),
         });
+
         let accepting = Arc::clone(&shared);
         thread::spawn(move || {
             for stream in listener.incoming() {
                 if accepting.is_stopped.load(Ordering::SeqCst) {
                     return;
                 }
+
                 let Ok(stream) = stream else { return };
                 let clone = stream.try_clone().expect("a second handle");
                 accepting.connections.lock().expect("no panic").push(clone);
@@ -123,6 +127,7 @@ impl Fake {
                 thread::spawn(move || serving.serve(&stream));
             }
         });
+
         Self { address, shared }
     }
 
@@ -135,13 +140,16 @@ impl Fake {
     /// Starts a cluster of one node with a real store: with revisions, history, transactions and
     /// watches.
     pub fn real_store() -> Self {
-        let folder = TempDir::new().expect("a directory");
-        let store = kv_store::Store::open(&folder.path().join("state"), &StoreOptions::default());
+        let dir = TempDir::new().expect("a directory");
+        let store = kv_store::Store::open(&dir.path().join("state"), &StoreOptions::default());
         let store = store.expect("a new file");
         let feed = store.feed().expect("it is on disk");
         let store = Mutex::new(store);
+
         let server = Self::single(move |call| {
-            let _ = &folder;
+            // The closure owns the directory, which has to outlive the store.
+            let _ = &dir;
+
             let mut store = store.lock().expect("no panic");
             let applied = match call {
                 Rpc::Write(bytes) => {
@@ -151,6 +159,7 @@ impl Fake {
                         Err(error) => return Play::Fail(error),
                     };
                     let index = store.position().index + 1;
+
                     // The node that proposes a lease chooses its id.
                     let mut bytes = bytes.to_vec();
                     if let KvWrite::Lease(LeaseCommand::Grant { id: id @ None, .. }) = &mut write {
@@ -158,6 +167,7 @@ impl Fake {
                         bytes.clear();
                         write.encode(&mut bytes).expect("it is short");
                     }
+
                     write.enclose(&bytes, &mut command).expect("it is short");
                     let applied = store.apply(Position { term: 1, index }, &command);
                     applied.expect("the disk is fine").result
@@ -165,16 +175,18 @@ impl Fake {
                 Rpc::Range(range) => store.range(range).map(RpcReply::Range),
                 _ => return Play::Drop,
             };
+
             match applied {
                 Ok(reply) => Play::At(store.revision(), reply),
                 Err(error) => Play::Fail(error.into()),
             }
         });
+
         assert!(server.shared.feed.set(feed).is_ok(), "it is set once");
         server
     }
 
-    /// Lets the server support identities of writes, with this time of the store.
+    /// Lets the server support write IDs, with this time of the store.
     #[must_use]
     pub fn with_time(self, millis: u64) -> Self {
         self.shared.time.set(millis).expect("it is set once");
@@ -188,7 +200,7 @@ impl Fake {
         self
     }
 
-    /// Returns the identities of the writes that have come since the last call.
+    /// Returns the IDs of the writes that have arrived since the last call.
     pub fn identities(&self) -> Vec<WriteId> {
         std::mem::take(&mut self.shared.identities.lock().expect("no panic"))
     }
@@ -202,7 +214,7 @@ impl Fake {
         self
     }
 
-    /// Starts a cluster of one node that answers status requests, and passes all others to
+    /// Starts a cluster of one node that handles status requests, and passes all others to
     /// `script`.
     pub fn single(script: impl Fn(&Rpc<'_>) -> Play + Send + Sync + 'static) -> Self {
         let address = Arc::new(OnceLock::new());
@@ -211,6 +223,7 @@ impl Fake {
             Rpc::Status => Play::Reply(status(1, Role::Leader, &[(1, own.get().cloned())])),
             _ => script(call),
         });
+
         address.set(server.address.clone()).expect("it is set once");
         server
     }
@@ -243,21 +256,23 @@ impl Fake {
 impl Drop for Fake {
     fn drop(&mut self) {
         self.shared.is_stopped.store(true, Ordering::SeqCst);
+        // A connection wakes the accepting thread, which then sees the flag.
         let _ = TcpStream::connect(&self.address);
         self.hang_up();
     }
 }
 
-impl Shared {
+impl Server {
     fn serve(&self, mut stream: &TcpStream) {
         let mut frames = FrameReader::new(MAX_HELLO_BYTES);
         let mut out = Vec::new();
         let mut greeted = false;
-        let mut running: Vec<Running> = Vec::new();
+        let mut running: Vec<RunningWatch> = Vec::new();
+
         loop {
             while let Ok(Some(body)) = frames.next_frame() {
                 let keep = if greeted {
-                    self.answer(body, &mut running, &mut out)
+                    self.respond(body, &mut running, &mut out)
                 } else {
                     greeted = true;
                     ClientHello::decode(body).is_ok() && self.greet(&mut out)
@@ -268,6 +283,7 @@ impl Shared {
                 }
                 out.clear();
             }
+
             if greeted {
                 frames.set_max_body_bytes(self.limits.max_request_bytes as usize);
             }
@@ -280,6 +296,7 @@ impl Shared {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 _ => return,
             }
+
             for watch in &mut running {
                 watch.report(self, &mut out);
             }
@@ -290,6 +307,7 @@ impl Shared {
         }
     }
 
+    /// Appends the server's hello to `out`. Returns whether the connection stays open.
     fn greet(&self, out: &mut Vec<u8>) -> bool {
         let hello = match &self.greeting {
             Greeting::Silence => return true,
@@ -309,9 +327,11 @@ impl Shared {
         hello.write(out).is_ok() && matches!(hello, ServerHello::Welcome(_))
     }
 
-    fn answer(&self, body: &[u8], running: &mut Vec<Running>, out: &mut Vec<u8>) -> bool {
+    /// Appends the response to one request to `out`. Returns whether the connection stays open.
+    fn respond(&self, body: &[u8], running: &mut Vec<RunningWatch>, out: &mut Vec<u8>) -> bool {
         let request = RpcRequest::decode(body).expect("the client sends requests");
         let id = request.id;
+
         let call = match request.call {
             call
             @ (Rpc::Write(_) | Rpc::Range(_) | Rpc::Status | Rpc::Backup(_) | Rpc::Digests) => call,
@@ -340,15 +360,13 @@ impl Shared {
             Rpc::Watch(watch) => match self.feed.get() {
                 None => return self.watch(id, &watch, out),
                 Some(feed) => {
-                    running.push(Running::start(self, id, watch, feed, out));
+                    running.push(RunningWatch::start(self, id, watch, feed, out));
                     return true;
                 }
             },
             Rpc::WatchProgress if self.feed.get().is_none() => {
-                let (header, reply) = (self.header(), WatchReply::Progress);
-                return RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) }
-                    .write(out)
-                    .is_ok();
+                let reply = RpcReply::Watch(WatchReply::Progress);
+                return RpcResponse::Done { id, header: self.header(), reply }.write(out).is_ok();
             }
             Rpc::WatchProgress => {
                 let asked = running.iter_mut().filter(|watch| watch.id == id);
@@ -365,6 +383,7 @@ impl Shared {
             Rpc::Admin(kv_proto::AdminCall::Timeline) => return true,
             call => panic!("no test expects {call:?}"),
         };
+
         let played = match &call {
             // By default, the state of a server does not differ from the others.
             Rpc::Digests => {
@@ -376,6 +395,7 @@ impl Shared {
             }
             call => (self.script)(call),
         };
+
         let response = match played {
             Play::Reply(reply) => RpcResponse::Done { id, header: self.header(), reply },
             Play::Fail(error) => RpcResponse::Failed { id, error: error.into() },
@@ -394,9 +414,9 @@ impl Shared {
     }
 
     fn watch(&self, id: u64, watch: &Watch, out: &mut Vec<u8>) -> bool {
-        let answers = self.watches.get().expect("the test expects watches")(watch);
+        let replies = self.watches.get().expect("the test expects watches")(watch);
         let mut goes_on = false;
-        for (revision, reply) in answers {
+        for (revision, reply) in replies {
             goes_on = reply == WatchReply::Progress;
             let header = Header { revision: Revision::new(revision), ..self.header() };
             RpcResponse::Done { id, header, reply: RpcReply::Watch(reply) }
@@ -420,7 +440,7 @@ impl Shared {
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A watch of a real store.
-struct Running {
+struct RunningWatch {
     id: u64,
     watch: Watch,
     feed: Feed,
@@ -429,8 +449,8 @@ struct Running {
     is_asked: bool,
 }
 
-impl Running {
-    fn start(server: &Shared, id: u64, watch: Watch, feed: &Feed, out: &mut Vec<u8>) -> Self {
+impl RunningWatch {
+    fn start(server: &Server, id: u64, watch: Watch, feed: &Feed, out: &mut Vec<u8>) -> Self {
         let before = |from: Revision| feed.after(Revision::new(from.get() - 1));
         let at = watch.options.from.map_or_else(|| Ok(feed.end()), before);
         let running = Self {
@@ -440,15 +460,16 @@ impl Running {
             at: at.expect("no test compacts"),
             is_asked: false,
         };
-        running.tell(server, feed.end().revision, WatchReply::Created, out);
+        running.send(server, feed.end().revision, WatchReply::Created, out);
         running
     }
 
     /// Appends the changes since the last call.
-    fn report(&mut self, server: &Shared, out: &mut Vec<u8>) {
+    fn report(&mut self, server: &Server, out: &mut Vec<u8>) {
         let changes = self.feed.read(self.at, 1 << 20).expect("no test compacts");
         let mut previous = self.feed.previous_pairs(true);
         let mut events = Vec::new();
+
         for change in changes.iter() {
             let options = &self.watch.options;
             let is_watched = self.watch.span().expect("it is valid").contains(change.key())
@@ -462,17 +483,18 @@ impl Running {
                 }));
             }
         }
+
         self.at = changes.end();
         if !events.is_empty() {
             let reply = WatchReply::Events { events, continues: false };
-            self.tell(server, self.at.revision, reply, out);
+            self.send(server, self.at.revision, reply, out);
         } else if self.is_asked && changes.is_empty() {
             self.is_asked = false;
-            self.tell(server, self.at.revision, WatchReply::Progress, out);
+            self.send(server, self.at.revision, WatchReply::Progress, out);
         }
     }
 
-    fn tell(&self, server: &Shared, revision: Revision, reply: WatchReply, out: &mut Vec<u8>) {
+    fn send(&self, server: &Server, revision: Revision, reply: WatchReply, out: &mut Vec<u8>) {
         let header = Header { revision, ..server.header() };
         RpcResponse::Done { id: self.id, header, reply: RpcReply::Watch(reply) }
             .write(out)
@@ -491,6 +513,7 @@ pub fn status(id: u64, role: Role, members: &[(u64, Option<String>)]) -> RpcRepl
         })
         .collect();
     let member = members.iter().find(|member| member.id == id).expect("it is a member").clone();
+
     RpcReply::Status(StatusReply {
         node: NodeStatus {
             member,
@@ -509,7 +532,7 @@ pub fn status(id: u64, role: Role, members: &[(u64, Option<String>)]) -> RpcRepl
     })
 }
 
-/// The revision in the header of every answer.
+/// The revision in the header of every response.
 pub const REVISION: u64 = 42;
 
 /// Keys in memory. The first put has the revision after [`REVISION`].
@@ -527,7 +550,7 @@ impl Default for Store {
 impl Store {
     pub fn call(&mut self, call: &Rpc<'_>) -> Play {
         match call {
-            // A real cluster records it, and carries it out later.
+            // A real cluster records the command, and executes it later.
             Rpc::Write(bytes)
                 if matches!(LogCommand::decode(bytes), Ok(LogCommand::Cluster(_))) =>
             {
@@ -547,6 +570,7 @@ impl Store {
     fn write(&mut self, command: Command<'_>) -> RpcReply {
         self.revision += 1;
         let revision = Revision::new(self.revision);
+
         match command {
             Command::Put(put) => {
                 let prev = self.keys.remove(put.key);
@@ -578,13 +602,14 @@ impl Store {
         }
     }
 
-    /// Returns two pairs per answer, so that a longer range needs several.
+    /// Returns two pairs per response, so that a longer range needs several.
     fn range(&self, range: &Range) -> RangeReply {
         let span = range.span().expect("validated");
         let limit = range.options.limit.unwrap_or(2).min(2) as usize;
         let mut found = self.keys.range::<[u8], _>(span.bounds()).map(|(_, kv)| kv);
         let kvs: Vec<KeyValue> = found.by_ref().take(limit).cloned().collect();
         let next_key = found.next().map(|kv| kv.key.clone());
+
         RangeReply {
             count: self.keys.range::<[u8], _>(span.bounds()).count() as u64,
             kvs,
