@@ -1,4 +1,11 @@
 //! [`ConnectArgs`]: the flags that name a cluster and the way to connect to it.
+//!
+//! The first of these sources that names a cluster is used:
+//!
+//! 1. `--cluster`, `--endpoints`, `--context` or `--credentials`, from a flag, a variable or a file
+//! 2. the context in use
+//! 3. `ETCDCTL_ENDPOINTS`
+//! 4. the default endpoint
 
 use std::env;
 use std::ffi::OsString;
@@ -64,9 +71,10 @@ pub struct ConnectArgs {
     pub endpoints_file: Option<PathBuf>,
 }
 
-/// What may complete options that name no cluster.
+/// The sources that may complete options which name no cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Fallbacks {
+    /// The saved context that is in use.
     pub current_context: bool,
     /// The variables `ETCDCTL_...`.
     pub etcdctl: bool,
@@ -92,10 +100,11 @@ impl ConnectArgs {
     pub fn weigh_origins(&mut self, found: &Configuration) {
         let naming = ["cluster", "endpoints", "context", "credentials"];
         self.named_by = naming.iter().find_map(|name| found.origin(name)).cloned();
+
         // `kv-cli lock` exports the credentials of its own cluster, which another one must not get.
         if found.origin("context") == Some(&Origin::Flag) {
             let is_inherited = |name| found.origin(name) != Some(&Origin::Flag);
-            let (tls, login) = (&mut self.tls, &mut self.login);
+            let Self { tls, login, .. } = self;
             login.user.take_if(|_| is_inherited("user"));
             login.password_file.take_if(|_| is_inherited("password-file"));
             tls.cacert.take_if(|_| is_inherited("cacert"));
@@ -105,27 +114,31 @@ impl ConnectArgs {
         }
     }
 
-    /// Returns the variable or the line of a file that names the cluster, if one does. It then
-    /// counts instead of the context in use.
+    /// Returns the variable or the line of a file that names the cluster, if one does. Such a
+    /// setting overrides the context in use.
     pub fn inherited_from(&self) -> Option<String> {
-        self.named_by.as_ref().filter(|it| **it != Origin::Flag).map(Origin::to_string)
+        self.named_by.as_ref().filter(|origin| **origin != Origin::Flag).map(Origin::to_string)
     }
 
     /// Returns a warning if commands do not go to the context in use, although no flag says so.
     pub fn overrides(&self, saved: &Saved) -> Option<String> {
-        let (origin, name) = (self.inherited_from()?, saved.current.as_ref()?);
+        let origin = self.inherited_from()?;
+        let name = saved.current.as_ref()?;
+
         let mut own = self.clone();
         own.open_credentials();
-        let place = match &self.context {
+        let urls = match &self.context {
             Some(other) => saved.contexts.get(other)?.endpoints.clone(),
             None => own.urls().ok()?,
         };
-        (saved.contexts.get(name)?.endpoints != place).then(|| {
-            format!(
-                "{origin} overrides the context {name:?}, so commands go to {place}: remove it, or \
-                 add --context"
-            )
-        })
+        if saved.contexts.get(name)?.endpoints == urls {
+            return None;
+        }
+
+        Some(format!(
+            "{origin} overrides the context {name:?}, so commands go to {urls}: remove it, or add \
+             --context"
+        ))
     }
 
     /// Returns what names the cluster, once the options are complete.
@@ -158,16 +171,18 @@ impl ConnectArgs {
         {
             log::warn!("warning: {warning}");
         }
+
         let is_named =
             self.cluster.is_some() || self.endpoints.is_some() || self.tls.credentials.is_some();
         let mut context = None;
         if !is_named && (fallbacks.current_context || self.context.is_some()) {
             (self.context, context) = context::find(self.context.as_deref())?.unzip();
         }
+
         if fallbacks.etcdctl {
             let is_typed = self.named_by == Some(Origin::Flag) && self.tls.credentials.is_none();
             let of_etcdctl = match &self.endpoints {
-                Some(endpoints) if is_typed => etcdctl::beside(endpoints),
+                Some(endpoints) if is_typed => etcdctl::for_endpoints(endpoints),
                 _ if is_named || context.is_some() => None,
                 _ => etcdctl::cluster(),
             };
@@ -175,8 +190,9 @@ impl ConnectArgs {
             context = context.or(of_etcdctl);
         }
         let Some(mut context) = context else { return Ok(()) };
-        // Its password belongs to its own user.
+
         if !fallbacks.user {
+            // The password file belongs to the context's user, so both are dropped.
             context.password_file = None;
             if let Some(user) = context.user.take() {
                 let name = user.split(':').next().unwrap_or_default();
@@ -185,26 +201,37 @@ impl ConnectArgs {
                 );
             }
         }
-        let (tls, login) = (&mut self.tls, &mut self.login);
-        self.endpoints = Some(context.endpoints);
-        tls.cacert = tls.cacert.take().or(context.cacert);
-        tls.insecure_skip_tls_verify |= context.insecure_skip_tls_verify;
-        // Another identity replaces both of its parts.
-        if tls.cert.is_none() {
-            (tls.cert, tls.cert_key) = (context.cert, context.key);
-        }
-        if login.user.is_none() {
-            let password_file = login.password_file.take().or(context.password_file);
-            (login.user, login.password_file) = (context.user, password_file);
-        }
+        self.fill_from(context);
+
         if is_named {
             return Ok(());
         }
-        let source = self
-            .context
-            .as_ref()
-            .map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
+
+        // The user has not typed these addresses, so an error has to say where they come from.
+        let source = match &self.context {
+            Some(name) => format!("the context {name:?}"),
+            None => "ETCDCTL_ENDPOINTS".into(),
+        };
         self.endpoints().map(drop).map_err(|why| format!("{why} (from {source})"))
+    }
+
+    /// Takes the endpoints of `context`, and those of its other options that are not set yet.
+    fn fill_from(&mut self, context: Context) {
+        self.endpoints = Some(context.endpoints);
+
+        let Self { tls, login, .. } = self;
+        tls.cacert = tls.cacert.take().or(context.cacert);
+        tls.insecure_skip_tls_verify |= context.insecure_skip_tls_verify;
+
+        // A certificate from the options must not get the context's key, nor a user its password.
+        if tls.cert.is_none() {
+            tls.cert = context.cert;
+            tls.cert_key = context.key;
+        }
+        if login.user.is_none() {
+            login.user = context.user;
+            login.password_file = login.password_file.take().or(context.password_file);
+        }
     }
 
     /// Returns the options of a saved context. No address or credential of `self` carries over.
@@ -250,7 +277,8 @@ impl ConnectArgs {
     pub fn urls(&self) -> Result<String, String> {
         let uses_tls = self.tls.is_used(self.address_list())?;
         let scheme = if uses_tls { "https://" } else { "" };
-        let list: Vec<_> = self.endpoints()?.iter().map(|it| format!("{scheme}{it}")).collect();
+        let list: Vec<_> =
+            self.endpoints()?.iter().map(|address| format!("{scheme}{address}")).collect();
         Ok(list.join(","))
     }
 
@@ -266,7 +294,7 @@ impl ConnectArgs {
 
     /// Returns the client addresses that the flags specify.
     pub fn endpoints(&self) -> Result<Vec<String>, String> {
-        // The scheme has its effect in `config`.
+        // The address parser rejects `https://`. That scheme enables TLS in `config` instead.
         let list = self.address_list().replace("https://", "http://");
         match (&self.cluster, &self.endpoints) {
             (Some(_), _) => endpoints::of_cluster(&list, self.client_port_offset),
@@ -291,6 +319,7 @@ impl ConnectArgs {
         if let Some(user) = &self.login.user {
             return self.login.given_or_asked(user).map(Some);
         }
+
         let tls = self.tls.is_used(self.address_list())?.then_some(&self.tls);
         Ok(logins::find(&self.endpoints()?, tls).map(Credentials::Token))
     }
@@ -298,18 +327,25 @@ impl ConnectArgs {
     /// Returns the variables that point a `kv-cli` in a child process to the same cluster, as the
     /// same user.
     pub fn environment(&self) -> Result<Environment, String> {
-        let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
+        let mut set = Vec::new();
+        let mut removed = Vec::new();
+
         // The two ways to name a cluster conflict, so only one may be left. Scripts may read an
         // inherited KV_CLUSTER themselves, so that stays.
-        let (cluster, removed) = if is_inherited {
-            (("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()), ENDPOINTS)
+        let is_inherited = self.cluster.is_some() && self.cluster == env::var(CLUSTER).ok();
+        if is_inherited {
+            set.push(("KV_CLIENT_PORT_OFFSET", self.client_port_offset.to_string().into()));
+            removed.push(ENDPOINTS);
         } else {
-            ((ENDPOINTS, self.urls()?.into()), CLUSTER)
-        };
-        let set = [vec![cluster], self.tls.variables(), self.login.variables()].concat();
+            set.push((ENDPOINTS, self.urls()?.into()));
+            removed.push(CLUSTER);
+        }
+        removed.push("KV_CONTEXT");
+
+        set.extend(self.tls.variables());
+        set.extend(self.login.variables());
 
         // Inherited credentials may belong to another cluster than the context's.
-        let mut removed = vec![removed, "KV_CONTEXT"];
         if self.context.is_some() && self.tls.credentials.is_none() {
             removed.extend(CREDENTIALS);
         }

@@ -27,12 +27,14 @@ pub struct Context {
 /// The file of all contexts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Saved {
+    /// The name of the context in use.
     pub current: Option<String>,
     pub contexts: BTreeMap<String, Context>,
 }
 
 impl Saved {
-    /// A damaged file is an error: without it, commands would go to another cluster.
+    /// Reads the file. A damaged one is an error: ignoring it would send commands to another
+    /// cluster.
     pub fn read() -> Result<Self, String> {
         let Some(path) = file() else { return Ok(Self::default()) };
         let read = match fs::read(&path) {
@@ -42,8 +44,8 @@ impl Saved {
             }
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
         };
-        let shown = path.display();
-        read.map_err(|why| format!("cannot read {shown}: {why}; fix or remove it"))
+
+        read.map_err(|why| format!("cannot read {}: {why}; fix or remove it", path.display()))
     }
 
     pub fn write(&self) -> Result<(), String> {
@@ -65,6 +67,8 @@ fn file() -> Option<PathBuf> {
 /// Returns the context with this name, or else the one in use.
 pub(crate) fn find(name: Option<&str>) -> Result<Option<(String, Context)>, String> {
     let saved = Saved::read()?;
-    let name = name.or(saved.current.as_deref());
-    name.map(|name| Ok((name.to_owned(), saved.get(name)?.clone()))).transpose()
+    let Some(name) = name.or(saved.current.as_deref()) else { return Ok(None) };
+
+    let context = saved.get(name)?.clone();
+    Ok(Some((name.to_owned(), context)))
 }

@@ -6,30 +6,33 @@ use addresses::Address;
 /// each port.
 pub(crate) fn of_cluster(list: &str, offset: u16) -> Result<Vec<String>, String> {
     let members = addresses::members(list).map_err(|error| format!("--cluster: {error}"))?;
-    let client_address = |(_, address): (u64, Address)| {
-        let client_address = address.with_offset(offset).ok_or_else(|| {
-            format!(
+
+    let mut endpoints = Vec::new();
+    for (_, address) in members {
+        let Some(client_address) = address.with_offset(offset) else {
+            return Err(format!(
                 "port {} of {address} plus the client port offset {offset} exceeds 65535: use a \
                  smaller --client-port-offset, or --endpoints",
                 address.port()
-            )
-        });
-        client_address.map(|address| address.to_string())
-    };
-    members.into_iter().map(client_address).collect()
+            ));
+        };
+        endpoints.push(client_address.to_string());
+    }
+    Ok(endpoints)
 }
 
 /// Parses a list of client addresses.
 pub(crate) fn of_endpoints(list: &str) -> Result<Vec<String>, String> {
-    let parts = list.split(',').filter(|part| !part.trim().is_empty());
-    let endpoints = parts.map(|part| part.parse().map(|address: Address| address.to_string()));
-    match endpoints.collect::<Result<Vec<_>, _>>() {
-        Ok(endpoints) if endpoints.is_empty() => {
-            Err("--endpoints is empty: specify at least one HOST:PORT".into())
-        }
-        Ok(endpoints) => Ok(endpoints),
-        Err(error) => Err(format!("--endpoints: {error}")),
+    let mut endpoints = Vec::new();
+    for part in list.split(',').filter(|part| !part.trim().is_empty()) {
+        let address: Address = part.parse().map_err(|error| format!("--endpoints: {error}"))?;
+        endpoints.push(address.to_string());
     }
+
+    if endpoints.is_empty() {
+        return Err("--endpoints is empty: specify at least one HOST:PORT".into());
+    }
+    Ok(endpoints)
 }
 
 #[cfg(test)]
@@ -61,6 +64,7 @@ mod tests {
             let error = of_cluster(list, 1000).expect_err(list);
             assert!(error.contains(part), "{list}: {error}");
         }
+
         for (list, part) in [("", "is empty"), ("a:1,b", "--endpoints: \"b\"")] {
             let error = of_endpoints(list).expect_err(list);
             assert!(error.contains(part), "{list}: {error}");

@@ -11,26 +11,30 @@ use crate::endpoints;
 
 /// Returns the cluster that the variables name, if they name one.
 pub(crate) fn cluster() -> Option<Context> {
-    let endpoints = text("ENDPOINTS")?;
+    let endpoints = variable("ENDPOINTS")?;
+    let user = user();
+    let insecure_skip_tls_verify = variable("INSECURE_SKIP_TLS_VERIFY").as_deref() == Some("true");
+
     // Like etcdctl, ignore the files for http:// addresses.
-    let has_files = !endpoints.contains("http://");
-    let insecure_skip_tls_verify = text("INSECURE_SKIP_TLS_VERIFY").is_some_and(|it| it == "true");
-    Some(Context { insecure_skip_tls_verify, ..credentials(endpoints, has_files) })
+    let files = if endpoints.contains("http://") { Context::default() } else { tls_files() };
+    Some(Context { endpoints, insecure_skip_tls_verify, user, ..files })
 }
 
 /// Returns the files for the addresses of `--endpoints`, unless they are of another cluster.
-pub(crate) fn beside(typed: &str) -> Option<Context> {
+pub(crate) fn for_endpoints(typed: &str) -> Option<Context> {
     let addresses = |list: &str| endpoints::of_endpoints(&list.replace("https://", "http://")).ok();
-    if let Some(own) = text("ENDPOINTS") {
+    if let Some(own) = variable("ENDPOINTS") {
         let own = addresses(&own)?;
-        if !addresses(typed)?.iter().all(|it| own.contains(it)) {
+        if !addresses(typed)?.iter().all(|address| own.contains(address)) {
             return None;
         }
     }
+
     // An address without a scheme means plaintext here, and a variable must not change that.
-    let context = credentials(typed.into(), typed.contains("https://"));
-    // The password could then travel in clear text, and would replace a saved login.
-    Some(Context { user: None, ..context })
+    let files = if typed.contains("https://") { tls_files() } else { Context::default() };
+
+    // The user is left out: its password could travel in plaintext, and would replace a login.
+    Some(Context { endpoints: typed.into(), user: None, ..files })
 }
 
 /// Returns the names of the variables with credentials that are set, but not in `used`.
@@ -42,20 +46,27 @@ pub(crate) fn ignored(used: Option<&Context>) -> Vec<String> {
         ("KEY", used.key.is_some()),
         ("USER", used.user.is_some()),
     ];
-    let ignored = variables.iter().filter(|(name, is_used)| !is_used && text(name).is_some());
+
+    let ignored = variables.iter().filter(|(name, is_used)| !is_used && variable(name).is_some());
     ignored.map(|(name, _)| format!("ETCDCTL_{name}")).collect()
 }
 
-fn credentials(endpoints: String, has_files: bool) -> Context {
-    let file = |name| text(name).filter(|_| has_files).map(PathBuf::from);
-    let user = text("USER").map(|user| match text("PASSWORD") {
-        Some(password) if !user.contains(':') => format!("{user}:{password}"),
-        _ => user,
-    });
-    let (cacert, cert, key) = (file("CACERT"), file("CERT"), file("KEY"));
-    Context { endpoints, cacert, cert, key, user, ..Context::default() }
+/// Returns a context that has only the files for TLS.
+fn tls_files() -> Context {
+    let file = |name| variable(name).map(PathBuf::from);
+    Context { cacert: file("CACERT"), cert: file("CERT"), key: file("KEY"), ..Context::default() }
 }
 
-fn text(name: &str) -> Option<String> {
-    env::var(format!("ETCDCTL_{name}")).ok().filter(|it| !it.is_empty())
+/// Returns the user, as `NAME` or `NAME:PASSWORD`.
+fn user() -> Option<String> {
+    let user = variable("USER")?;
+    match variable("PASSWORD") {
+        Some(password) if !user.contains(':') => Some(format!("{user}:{password}")),
+        _ => Some(user),
+    }
+}
+
+/// Returns the value of `ETCDCTL_{name}`, unless it is unset or empty.
+fn variable(name: &str) -> Option<String> {
+    env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty())
 }

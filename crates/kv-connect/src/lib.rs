@@ -4,7 +4,7 @@
 //! [`ConnectArgs`] has the flags. It completes them from a saved [`context`], the variables of
 //! `etcdctl` or a directory of credentials. [`password`] reads passwords, and [`logins`] keeps the
 //! tokens of `kv-cli login`. [`time`] parses the times that both tools accept. Every error is a
-//! sentence with its remedy.
+//! message that includes its remedy.
 //!
 //! This crate is internal: its API may change in any release.
 

@@ -43,14 +43,17 @@ impl Protection {
 /// Returns the token for a cluster that has all of these addresses. `tls` is `None` for plaintext.
 pub fn find(endpoints: &[String], tls: Option<&TlsArgs>) -> Option<Secret> {
     let mut logins = read(&path()?).into_iter();
-    let login = logins.find(|login| endpoints.iter().all(|it| login.endpoints.contains(it)))?;
-    // A certificate may name another user. With that of the login, it only opens the connection.
-    let is_other = |tls: &TlsArgs| {
-        tls.cert.is_some() && !login.certificate.as_deref().is_some_and(|it| tls.presents(it))
-    };
-    if tls.is_some_and(is_other) {
+    let login =
+        logins.find(|login| endpoints.iter().all(|address| login.endpoints.contains(address)))?;
+
+    // A certificate other than the login's may name another user, whom the token must not replace.
+    if let Some(tls) = tls
+        && tls.cert.is_some()
+        && !login.certificate.as_deref().is_some_and(|file| tls.presents(file))
+    {
         return None;
     }
+
     if Protection::of(tls) < login.protection {
         log::warn!(
             "the saved login is not used, because it was made with stricter TLS options: use \
@@ -69,13 +72,17 @@ pub fn replace(
 ) -> Result<(), String> {
     let path = path().ok_or("cannot save a login: set HOME or XDG_STATE_HOME")?;
     let mut logins = read(&path);
-    logins.retain(|login| !endpoints.iter().any(|it| login.endpoints.contains(it)));
-    logins.extend(token.map(|token| Login {
-        endpoints: endpoints.to_vec(),
-        token: token.clone(),
-        protection: Protection::of(tls),
-        certificate: tls.and_then(|it| path::absolute(it.cert.as_ref()?).ok()),
-    }));
+
+    logins.retain(|login| !endpoints.iter().any(|address| login.endpoints.contains(address)));
+    if let Some(token) = token {
+        logins.push(Login {
+            endpoints: endpoints.to_vec(),
+            token: token.clone(),
+            protection: Protection::of(tls),
+            certificate: tls.and_then(|tls| path::absolute(tls.cert.as_ref()?).ok()),
+        });
+    }
+
     state_file::write(&path, &logins).map_err(|why| why.to_string())
 }
 
@@ -84,6 +91,7 @@ pub fn renew(old: &Secret, new: &Secret) {
     let Some(path) = path() else { return };
     let mut logins = read(&path);
     let Some(login) = logins.iter_mut().find(|login| login.token == *old) else { return };
+
     login.token = new.clone();
     // The old token stays valid for a while, so the next command can try again.
     let _ = state_file::write(&path, &logins);

@@ -1,5 +1,5 @@
-//! Who to act as, and the password for that. None has to appear on a command line, where other
-//! users and the shell's history would see it.
+//! The user to act as, and the password. The password never has to appear on a command line, where
+//! other users and the shell's history would see it.
 
 use std::env;
 use std::ffi::OsString;
@@ -31,7 +31,7 @@ pub struct LoginArgs {
 impl LoginArgs {
     /// Returns the credentials of `user`, if an option or a variable has the password.
     pub fn given(&self, user: &str) -> Result<Option<Credentials>, String> {
-        let variable = env::var("KV_PASSWORD").ok().filter(|it| !it.is_empty());
+        let variable = env::var("KV_PASSWORD").ok().filter(|value| !value.is_empty());
         Ok(match (&self.password_file, user.split_once(':')) {
             (Some(file), _) => Some(Credentials::password(user, from_file(file)?)),
             // The form that etcdctl takes.
@@ -45,6 +45,7 @@ impl LoginArgs {
         if let Some(credentials) = self.given(user)? {
             return Ok(credentials);
         }
+
         let question = format!("Password for {}: ", user.escape_debug());
         Ok(Credentials::password(user, prompt(&question, "--password-file or KV_PASSWORD")?))
     }
@@ -52,13 +53,20 @@ impl LoginArgs {
     /// Returns these options as variables for a child process, which may change its directory.
     pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
         let Some(user) = &self.user else { return Vec::new() };
-        // A pipe has been read already.
-        let file = self.password_file.as_ref().filter(|it| it.is_file());
-        let file = file.and_then(|it| Some(("KV_PASSWORD_FILE", path::absolute(it).ok()?.into())));
-        [("KV_USER", user.into())].into_iter().chain(file).collect()
+        let mut variables = vec![("KV_USER", user.into())];
+
+        // Only a regular file can be read again by the child: a pipe is already drained.
+        if let Some(file) = &self.password_file
+            && file.is_file()
+            && let Ok(file) = path::absolute(file)
+        {
+            variables.push(("KV_PASSWORD_FILE", file.into()));
+        }
+        variables
     }
 }
 
+/// Asks for a password on the terminal. Without a terminal, the error recommends `instead`.
 pub fn prompt(text: &str, instead: &str) -> Result<String, String> {
     rpassword::prompt_password(text)
         .map_err(|why| format!("cannot ask for a password on a terminal ({why}): use {instead}"))
@@ -70,7 +78,7 @@ pub fn from_file(path: &Path) -> Result<String, String> {
         .map_err(|why| format!("cannot read a password from {}: {why}", path.display()))
 }
 
-/// Spaces belong to the password. What an editor adds does not: a byte order mark, the line's end.
+/// Reads a password. Spaces belong to it, but a byte order mark and the line ending do not.
 pub fn first_line(source: impl BufRead) -> io::Result<String> {
     let mut line = String::new();
     source.take(MAX_LINE_BYTES).read_line(&mut line)?;

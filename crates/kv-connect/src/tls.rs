@@ -43,9 +43,15 @@ impl TlsArgs {
     pub(crate) fn open_credentials(&mut self) -> Option<String> {
         let dir = self.credentials.as_ref()?;
         self.cacert.get_or_insert_with(|| dir.join(CA_FILE));
-        // A user with a password needs only the authority.
-        self.cert = self.cert.take().or(Some(dir.join(IDENTITY_FILE)).filter(|it| it.exists()));
-        Some(fs::read_to_string(dir.join(ENDPOINTS_FILE)).ok()?.trim().to_owned())
+
+        // The identity is optional, because a user with a password needs only the CA.
+        let identity = dir.join(IDENTITY_FILE);
+        if identity.exists() {
+            self.cert.get_or_insert(identity);
+        }
+
+        let endpoints = fs::read_to_string(dir.join(ENDPOINTS_FILE)).ok()?;
+        Some(endpoints.trim().to_owned())
     }
 
     /// Returns whether to use TLS with the addresses in `list`.
@@ -53,6 +59,7 @@ impl TlsArgs {
         let is_given =
             self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         let is_used = is_given || list.contains("https://");
+
         if is_used && list.contains("http://") {
             return Err(format!(
                 "{list} has an http:// address, but TLS is requested: write https://, or remove \
@@ -68,6 +75,7 @@ impl TlsArgs {
         self.cert.as_deref().is_some_and(|cert| real(cert) == real(file))
     }
 
+    /// Reads the files. Returns `None` if the addresses in `list` are used without TLS.
     pub fn load(&self, list: &str) -> Result<Option<ClientTls>, String> {
         if self.cert_key.is_some() && self.cert.is_none() {
             return Err("--key needs the certificate that belongs to it: add --cert".into());
@@ -75,11 +83,13 @@ impl TlsArgs {
         if !self.is_used(list)? {
             return Ok(None);
         }
+
         let mut options = Options::default();
         let key_files = |cert| KeyFiles::new(cert, self.cert_key.as_ref().unwrap_or(cert));
         options.identity = self.cert.as_ref().map(key_files);
         options.trusted_ca_file.clone_from(&self.cacert);
         options.insecure_skip_verify = self.insecure_skip_tls_verify;
+
         ClientTls::load(options).map(Some).map_err(|why| why.to_string())
     }
 
@@ -87,11 +97,18 @@ impl TlsArgs {
     pub(crate) fn variables(&self) -> Vec<(&'static str, OsString)> {
         let files =
             [("KV_CACERT", &self.cacert), ("KV_CERT", &self.cert), ("KV_CERT_KEY", &self.cert_key)];
-        let files = files
-            .into_iter()
-            .filter_map(|(name, file)| Some((name, path::absolute(file.as_ref()?).ok()?.into())));
-        let skips =
-            self.insecure_skip_tls_verify.then(|| ("KV_INSECURE_SKIP_TLS_VERIFY", "true".into()));
-        files.chain(skips).collect()
+
+        let mut variables = Vec::new();
+        for (name, file) in files {
+            if let Some(file) = file
+                && let Ok(file) = path::absolute(file)
+            {
+                variables.push((name, file.into()));
+            }
+        }
+        if self.insecure_skip_tls_verify {
+            variables.push(("KV_INSECURE_SKIP_TLS_VERIFY", "true".into()));
+        }
+        variables
     }
 }

@@ -81,7 +81,7 @@ struct Words {
 
 impl Words {
     fn add(&mut self, word: &str) -> Result<(), TimeError> {
-        if let Some((before, zone)) = word.strip_suffix(']').and_then(|it| it.split_once('[')) {
+        if let Some((before, zone)) = word.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
             self.add_zone(zone)?;
             return self.add(before);
         }
@@ -95,7 +95,7 @@ impl Words {
     }
 
     fn add_digits(&mut self, word: &str) -> Result<(), TimeError> {
-        let separator = word.chars().find(|it| !it.is_ascii_digit());
+        let separator = word.chars().find(|c| !c.is_ascii_digit());
         let leading_digits = word.bytes().take_while(u8::is_ascii_digit).count();
 
         match (leading_digits, separator) {
@@ -113,7 +113,7 @@ impl Words {
 
     /// Reads `9:05` or `09:05:30.5`, and a suffix such as `pm` or `+01:00`.
     fn add_time(&mut self, word: &str) -> Result<(), TimeError> {
-        let end = word.find(|it| !matches!(it, '0'..='9' | ':' | '.' | ','));
+        let end = word.find(|c| !matches!(c, '0'..='9' | ':' | '.' | ','));
         let (time, suffix) = word.split_at(end.unwrap_or(word.len()));
         let padding = if time.find(':') == Some(1) { "0" } else { "" };
 
@@ -134,7 +134,8 @@ impl Words {
 
     fn add_name(&mut self, word: &str) -> Result<(), TimeError> {
         let formats = ["%b", "%B", "%a", "%A", "%p"];
-        let named = formats.iter().find_map(|it| strtime::parse(it, word).ok()).unwrap_or_default();
+        let named =
+            formats.iter().find_map(|format| strtime::parse(format, word).ok()).unwrap_or_default();
 
         if let Some(month) = named.month() {
             set(&mut self.month, month)
@@ -153,7 +154,8 @@ impl Words {
 
     fn add_zone(&mut self, word: &str) -> Result<(), TimeError> {
         let is_utc = ["UTC", "GMT", "Z"].iter().any(|name| word.eq_ignore_ascii_case(name));
-        let is_abbreviation = word.len() <= 5 && word.bytes().all(|it| it.is_ascii_alphabetic());
+        let is_abbreviation =
+            word.len() <= 5 && word.bytes().all(|byte| byte.is_ascii_alphabetic());
 
         let zone = if is_utc {
             WrittenZone::Exact(TimeZone::UTC)
@@ -197,6 +199,10 @@ impl Words {
     }
 }
 
+/// Sets a field, which a text may specify only once.
 fn set<T>(field: &mut Option<T>, value: T) -> Result<(), TimeError> {
-    field.replace(value).map_or(Ok(()), |_| Err(TimeError::Syntax))
+    match field.replace(value) {
+        None => Ok(()),
+        Some(_) => Err(TimeError::Syntax),
+    }
 }

@@ -159,6 +159,6 @@ fn unix_time(seconds: &str) -> Option<Timestamp> {
 }
 
 fn timestamp(millis: u64) -> Timestamp {
-    let time = millis.try_into().ok().and_then(|it| Timestamp::from_millisecond(it).ok());
+    let time = millis.try_into().ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     time.unwrap_or(Timestamp::MAX)
 }
