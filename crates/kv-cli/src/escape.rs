@@ -9,6 +9,7 @@ pub(crate) fn shown(word: &[u8]) -> Cow<'_, [u8]> {
     if str::from_utf8(word).is_ok_and(is_plain) {
         return Cow::Borrowed(word);
     }
+
     let mut quoted = String::from('"');
     escape(word, &mut quoted, |char| match char {
         '"' => Some("\\\""),
@@ -26,13 +27,13 @@ pub(crate) fn cell(word: &[u8]) -> String {
     String::from_utf8_lossy(&shown(word)).into_owned()
 }
 
-/// Returns a key as a shell reads it.
+/// Quotes a word so that a shell reads it back unchanged.
 pub(crate) fn for_shell(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_.:=@%+,-".contains(byte);
     match str::from_utf8(word) {
         Ok(text) if !word.is_empty() && word.iter().all(is_plain) => text.to_owned(),
         Ok(text) if !text.contains(is_control) => format!("'{}'", text.replace('\'', r"'\''")),
-        // As bash, zsh and ksh read it.
+        // ANSI-C quoting, which bash, zsh and ksh support.
         _ => {
             let bytes = word.iter().map(|byte| format!("\\x{byte:02x}"));
             format!("$'{}'", bytes.collect::<String>())
@@ -65,6 +66,7 @@ pub(crate) fn visible(text: &[u8]) -> String {
 /// and bytes that are not UTF-8 become `\x` and two digits.
 fn escape(text: &[u8], out: &mut String, special: fn(char) -> Option<&'static str>) {
     let hex = |byte: &u8| format!("\\x{byte:02x}");
+
     for chunk in text.utf8_chunks() {
         for char in chunk.valid().chars() {
             match special(char) {

@@ -7,8 +7,10 @@ use kv_client::kv_proto::{ExitCode, RpcError};
 
 use crate::escape;
 
+/// Why a command has failed. The variant determines the exit code.
 #[derive(Debug)]
 pub(crate) enum Failure {
+    /// The key, lease or leader that the command asks for does not exist.
     NotFound,
     /// The command is invalid. Contains the problem and the remedy.
     Usage(String),
@@ -18,12 +20,12 @@ pub(crate) enum Failure {
     Write(kv_client::Error),
     /// A comparison did not hold, so nothing was changed. Contains what was found instead.
     Comparison(String),
-    /// A comparison did not hold, and the operations for this case were carried out.
-    Otherwise,
+    /// A comparison of a transaction did not hold, so its `else` operations were executed.
+    ElseBranchRan,
     /// A command has left some keys as they are, for these reasons.
     Incomplete(String),
-    /// A command did a part of its work. Contains how to do the rest.
-    Partial(Box<Failure>, String),
+    /// Another failure, followed by advice: usually how to finish work that was done in part.
+    WithAdvice(Box<Failure>, String),
     /// An alarm has rejected a write. Contains the cause of the alarm and its remedy.
     Alarm(Box<Failure>, String),
     /// A migration has failed after it started, so the cluster rejects other writes.
@@ -35,21 +37,30 @@ pub(crate) enum Failure {
     /// A program that the command ran has failed with this exit code, and has said why.
     Program(u8),
     /// A lock was lost before the work was done.
-    Lost,
-    /// The cluster works, but something should be mended. Contains a summary.
+    LockLost,
+    /// The cluster works, but has a problem that should be fixed. Contains a summary.
     Unhealthy(String),
+    /// A deferred signal has stopped the command.
     Interrupted,
-    /// The store to take over cannot be read, or does not fit. Contains the reason and the remedy.
+    /// The source of a migration is unreadable, or does not match the cluster. Contains the reason
+    /// and the remedy.
     Source(String),
     /// A backup was not saved. Contains the reason and the remedy. No partial file is left.
     Save(String),
     /// No node serves the web console. Contains the reason.
     Console(String),
+    /// Standard input cannot be read.
     Input(io::Error),
+    /// Standard output cannot be written.
     Output(io::Error),
 }
 
 impl Failure {
+    /// Appends advice to the message, and keeps the exit code.
+    pub(crate) fn with_advice(self, advice: impl Into<String>) -> Self {
+        Self::WithAdvice(Box::new(self), advice.into())
+    }
+
     /// Reports the failure on standard error and returns the exit code.
     pub(crate) fn report(&self) -> u8 {
         self.report_at("")
@@ -65,18 +76,19 @@ impl Failure {
             // The reader has closed the pipe after the first lines, as `head` does.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,
             Self::NotFound if place.is_empty() => {
-                say(&self.to_string());
+                print_error(&self.to_string());
                 ExitCode::NotFound.code()
             }
             Self::Program(code) => *code,
             _ => {
-                say(&format!("kv-cli: {place}{self}"));
+                print_error(&format!("kv-cli: {place}{self}"));
                 self.exit_code().code()
             }
         }
     }
 
-    /// Returns the exit code, unless it is that of a program.
+    /// Returns the exit code. For [`Self::Program`], [`report`](Self::report) returns the program's
+    /// own code instead.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::NotFound => ExitCode::NotFound,
@@ -84,17 +96,18 @@ impl Failure {
             // A read changes nothing, so its outcome is never unknown.
             Self::Client(error) if error.exit_code() == ExitCode::Unknown => ExitCode::Unavailable,
             Self::Client(error) | Self::Write(error) => error.exit_code(),
-            Self::Comparison(_) | Self::Otherwise | Self::Incomplete(_) | Self::Unhealthy(_) => {
-                ExitCode::ComparisonFailed
-            }
+            Self::Comparison(_)
+            | Self::ElseBranchRan
+            | Self::Incomplete(_)
+            | Self::Unhealthy(_) => ExitCode::ComparisonFailed,
             Self::Bench(_, code) => *code,
             Self::Save(_)
             | Self::Console(_)
             | Self::Source(_)
             | Self::NoQuorum
-            | Self::Lost
+            | Self::LockLost
             | Self::Interrupted => ExitCode::Unavailable,
-            Self::Partial(failure, _) | Self::Alarm(failure, _) | Self::Unfinished(failure) => {
+            Self::WithAdvice(failure, _) | Self::Alarm(failure, _) | Self::Unfinished(failure) => {
                 failure.exit_code()
             }
             // The command ran, but the caller cannot see its result.
@@ -109,8 +122,8 @@ pub(crate) fn is_lease_missing(error: &kv_client::Error) -> bool {
 }
 
 /// Writes to standard error. If that fails, the exit code still tells the result.
-fn say(sentence: &str) {
-    let _ = writeln!(io::stderr(), "{}", escape::visible(sentence.as_bytes()));
+fn print_error(message: &str) {
+    let _ = writeln!(io::stderr(), "{}", escape::visible(message.as_bytes()));
 }
 
 impl From<kv_client::Error> for Failure {
@@ -123,22 +136,23 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotFound => f.write_str("not found"),
-            Self::Usage(sentence)
-            | Self::Bench(sentence, _)
-            | Self::Save(sentence)
-            | Self::Source(sentence)
-            | Self::Unhealthy(sentence) => f.write_str(sentence),
+            Self::Usage(message)
+            | Self::Bench(message, _)
+            | Self::Save(message)
+            | Self::Source(message)
+            | Self::Unhealthy(message) => f.write_str(message),
             Self::Program(code) => write!(f, "the command exited with code {code}"),
-            Self::Lost => f.write_str(
+            Self::LockLost => f.write_str(
                 "the lock was lost: its lease was not renewed in time or was revoked, or its key \
                  was deleted; another process may hold it now",
             ),
             Self::Console(why) => write!(f, "cannot reach the console: {why}"),
-            Self::Otherwise => f.write_str("a comparison failed"),
+            Self::ElseBranchRan => f.write_str("a comparison failed"),
             Self::Incomplete(why) => f.write_str(why),
-            Self::Partial(failure, rest) => match &**failure {
-                Self::Comparison(found) => write!(f, "{found}; {rest}"),
-                _ => write!(f, "{failure}; {rest}"),
+            Self::WithAdvice(failure, advice) => match &**failure {
+                // Omits "nothing was changed", because an earlier step may have changed keys.
+                Self::Comparison(found) => write!(f, "{found}; {advice}"),
+                _ => write!(f, "{failure}; {advice}"),
             },
             Self::Alarm(failure, cause) => write!(f, "{failure}\nCause: {cause}"),
             Self::Unfinished(failure) => write!(
@@ -154,7 +168,7 @@ impl fmt::Display for Failure {
                  with 'kv-cli import --abort'"
             ),
             Self::Client(error) | Self::Write(error)
-                if error.rpc_error().is_some_and(|it| it.needs_login()) =>
+                if error.rpc_error().is_some_and(|error| error.needs_login()) =>
             {
                 write!(f, "{error}, with 'kv-cli login NAME' or --user")
             }

@@ -1,4 +1,7 @@
-//! Defers Ctrl-C, SIGTERM and SIGHUP while the program has to clean up before it exits.
+//! Defers Ctrl-C, SIGTERM and SIGHUP while the process has to clean up before it exits.
+//!
+//! A command calls [`defer`], and then polls [`is_pending`] or [`check`] where it can stop safely.
+//! Afterwards, `main` calls [`take`] and [`terminate_by`], and the prompt reads its next command.
 
 use std::io;
 use std::sync::Once;
@@ -8,16 +11,18 @@ use log::warn;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
-/// Whether the next signal ends the program at once.
-static ENDS_PROGRAM: AtomicBool = AtomicBool::new(true);
+use crate::failure::Failure;
 
-/// Whether SIGHUP terminates the program immediately.
-static HANGUP_ENDS_PROGRAM: AtomicBool = AtomicBool::new(true);
+/// Whether the next SIGINT or SIGTERM terminates the process immediately.
+static SIGNAL_TERMINATES: AtomicBool = AtomicBool::new(true);
+
+/// Whether SIGHUP terminates the process immediately.
+static HANGUP_TERMINATES: AtomicBool = AtomicBool::new(true);
 
 /// The deferred signal, or 0.
 static PENDING: AtomicUsize = AtomicUsize::new(0);
 
-/// While this guard exists, the first signal is only recorded. A second one ends the program.
+/// While this guard exists, the first signal is only recorded. A second one terminates the process.
 #[derive(Debug)]
 pub(crate) struct Deferral(());
 
@@ -31,8 +36,9 @@ pub(crate) fn defer() -> Deferral {
             );
         }
     });
+
     PENDING.store(0, Ordering::SeqCst);
-    ENDS_PROGRAM.store(false, Ordering::SeqCst);
+    SIGNAL_TERMINATES.store(false, Ordering::SeqCst);
     Deferral(())
 }
 
@@ -40,16 +46,18 @@ pub(crate) fn defer() -> Deferral {
 /// kernel and the shell send it.
 pub(crate) fn defer_with_hangup() -> Deferral {
     static REGISTERED: Once = Once::new();
+
     let deferral = defer();
     REGISTERED.call_once(|| {
         if termination_signals().contains(&SIGHUP)
-            && let Err(error) = flag::register_conditional_default(SIGHUP, &HANGUP_ENDS_PROGRAM)
+            && let Err(error) = flag::register_conditional_default(SIGHUP, &HANGUP_TERMINATES)
                 .and_then(|_| flag::register_usize(SIGHUP, &PENDING, SIGHUP as usize))
         {
             warn!("cannot install a handler for SIGHUP: {error}");
         }
     });
-    HANGUP_ENDS_PROGRAM.store(false, Ordering::SeqCst);
+
+    HANGUP_TERMINATES.store(false, Ordering::SeqCst);
     deferral
 }
 
@@ -61,16 +69,18 @@ pub(crate) fn termination_signals() -> Vec<i32> {
 
 impl Drop for Deferral {
     fn drop(&mut self) {
-        HANGUP_ENDS_PROGRAM.store(true, Ordering::SeqCst);
-        ENDS_PROGRAM.store(true, Ordering::SeqCst);
+        HANGUP_TERMINATES.store(true, Ordering::SeqCst);
+        SIGNAL_TERMINATES.store(true, Ordering::SeqCst);
     }
 }
 
+/// Installs the handlers for one signal.
+///
 /// The order matters: the conditional default action must see the flag as it was before this signal
 /// sets it.
 fn register(signal: i32) -> io::Result<()> {
-    flag::register_conditional_default(signal, &ENDS_PROGRAM)?;
-    flag::register(signal, &ENDS_PROGRAM)?;
+    flag::register_conditional_default(signal, &SIGNAL_TERMINATES)?;
+    flag::register(signal, &SIGNAL_TERMINATES)?;
     flag::register_usize(signal, &PENDING, signal.unsigned_abs() as usize)?;
     Ok(())
 }
@@ -80,18 +90,27 @@ pub(crate) fn is_pending() -> bool {
     PENDING.load(Ordering::Relaxed) != 0
 }
 
-pub(crate) fn take() -> Option<i32> {
-    i32::try_from(PENDING.swap(0, Ordering::SeqCst)).ok().filter(|signal| *signal != 0)
+/// Fails if a deferred signal is pending.
+pub(crate) fn check() -> Result<(), Failure> {
+    if is_pending() { Err(Failure::Interrupted) } else { Ok(()) }
 }
 
-/// Returns whether the signal asks the program to end, and not only the current command.
-pub(crate) fn is_final(signal: i32) -> bool {
+/// Removes the deferred signal, and returns its number.
+pub(crate) fn take() -> Option<i32> {
+    match PENDING.swap(0, Ordering::SeqCst) {
+        0 => None,
+        signal => i32::try_from(signal).ok(),
+    }
+}
+
+/// Returns whether the signal asks the process to exit. Ctrl-C stops only the current command.
+pub(crate) fn requests_exit(signal: i32) -> bool {
     signal != SIGINT
 }
 
-/// Ends the program with the default action of the signal, so that the parent process sees the
-/// cause.
-pub(crate) fn end_by(signal: i32) {
+/// Terminates the process with the default action of the signal, so that the parent process sees
+/// the cause.
+pub(crate) fn terminate_by(signal: i32) {
     // Fails only for an unknown signal.
     let _ = low_level::emulate_default_handler(signal);
 }

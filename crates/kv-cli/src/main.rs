@@ -43,8 +43,10 @@ use crate::shell::{prompt, script};
 fn main() -> process::ExitCode {
     start_logging();
     let code = config::load().and_then(run).unwrap_or_else(|failure| failure.report());
+
+    // The command has cleaned up, so a deferred signal can take effect.
     if let Some(signal) = interrupt::take() {
-        interrupt::end_by(signal);
+        interrupt::terminate_by(signal);
     }
     process::ExitCode::from(code)
 }
@@ -60,19 +62,21 @@ fn start_logging() {
     logger.format_timestamp(None).init();
 }
 
+/// Runs the command, the prompt or the script, and returns the exit code.
 fn run(args: Args) -> Result<u8, Failure> {
     if args.configuration.check_config {
         return config::check(&args);
     }
+
     let mut session = Session::new(&args)?;
     let code = match args.action {
-        Some(action) => session.run(action, Input::Free).unwrap_or_else(|it| it.report()),
+        Some(action) => session.run(action, Input::Free).unwrap_or_else(|failure| failure.report()),
         None if io::stdin().is_terminal() => prompt::run(&mut session)?,
         None => script::run(&mut session, io::stdin().lock()),
     };
     session.check_endpoints(code);
 
-    // Only now, because the variables may be meant for a real etcd.
+    // Ignored variables are mentioned only after a failure: they may be meant for a real etcd.
     if [ExitCode::Unavailable, ExitCode::NotPermitted].map(ExitCode::code).contains(&code)
         && let Some(ignored) = args.connect.ignored_variables()
     {

@@ -25,15 +25,18 @@ impl Contact {
     /// Records the result of a request. Returns `None` if it failed and is worth retrying.
     pub(crate) fn check<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         self.checked_at = Instant::now();
+
         match result {
             Ok(value) => {
-                if std::mem::take(&mut self.is_lost) {
+                if self.is_lost {
+                    self.is_lost = false;
                     warn!("regained contact with the cluster");
                 }
                 Ok(Some(value))
             }
             Err(error) if error.is_temporary() => {
-                if !std::mem::replace(&mut self.is_lost, true) {
+                if !self.is_lost {
+                    self.is_lost = true;
                     warn!("lost contact with the cluster, retrying: {}", cause(&error));
                 }
                 std::thread::sleep(RETRY_PAUSE);
@@ -41,6 +44,12 @@ impl Contact {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Records a failed request. Returns the error unless the request is worth retrying.
+    pub(crate) fn tolerate(&mut self, error: Error) -> Result<(), Error> {
+        self.check::<()>(Err(error))?;
+        Ok(())
     }
 
     /// Sends a read if one is due. A watch reconnects silently, so an outage looks the same to it

@@ -2,15 +2,12 @@
 //! program's help, the prompt's help, its completion and its suggestions.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, Subcommand};
 use flags::whole;
 use kv_client::kv_proto::{LeaseId, Revision, Setting};
-use kv_connect::{COMMON, duration};
 use kv_undo::Revisions;
 
 use crate::args::auth::{AuditArgs, AuthAction, RoleAction, UserAction};
@@ -19,9 +16,6 @@ use crate::args::context::ContextAction;
 use crate::args::import::ImportArgs;
 use crate::args::selection::{Selection, View, lease_id, node_id, time_to_live};
 use crate::args::since::Since;
-use crate::args::{groups, habits, hints};
-use crate::failure::Failure;
-use crate::output::Format;
 
 /// Commands of the program and of the prompt.
 #[derive(Debug, Subcommand)]
@@ -771,125 +765,4 @@ pub(crate) enum SnapshotAction {
         #[arg(long)]
         stale: bool,
     },
-}
-
-/// A line of the prompt or of standard input.
-#[derive(Debug, Parser)]
-#[command(name = "", no_binary_name = true)]
-struct Line {
-    #[command(flatten)]
-    overrides: Overrides,
-    #[command(subcommand)]
-    action: Action,
-}
-
-/// Global flags that a line can override.
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Overrides {
-    /// Request timeout for this command
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    #[arg(global = true, help_heading = COMMON)]
-    pub(crate) timeout: Option<Duration>,
-    /// Output format for this command
-    #[arg(short, long, value_enum, value_name = "FORMAT")]
-    #[arg(global = true, help_heading = COMMON)]
-    pub(crate) output: Option<Format>,
-}
-
-#[derive(Debug)]
-pub(crate) enum Parsed {
-    /// A command, and the flags that it overrides.
-    Action(Action, Overrides),
-    Help(String),
-}
-
-pub(crate) fn parse(words: Vec<Vec<u8>>) -> Result<Parsed, Failure> {
-    let words = habits::translate(words.into_iter().map(OsString::from_vec));
-    let words = habits::translate_switches(words, Line::command);
-    let words = habits::translate_revocation(words, Line::command);
-    match Line::try_parse_from(&words) {
-        Ok(line) => Ok(Parsed::Action(line.action, line.overrides)),
-        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
-            let line = groups::for_help(Line::command(), "", "Type 'help COMMAND' for details.");
-            Ok(Parsed::Help(line.try_get_matches_from(words).err().unwrap_or(error).to_string()))
-        }
-        Err(error) => Err(Failure::Usage(hints::sentence(&hints::add(error, &definition())))),
-    }
-}
-
-/// Returns the definition of a line, for completion.
-pub(crate) fn definition() -> clap::Command {
-    let mut line = Line::command();
-    // Adds the `help` command, which clap generates, and the global flags to each command.
-    line.build();
-    line
-}
-
-#[cfg(test)]
-pub(crate) fn names() -> Vec<String> {
-    let line = definition();
-    let shown = line.get_subcommands().filter(|command| !command.is_hide_set());
-    shown.map(|command| command.get_name().to_owned()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn words(line: &[&str]) -> Vec<Vec<u8>> {
-        line.iter().map(|word| word.as_bytes().to_vec()).collect()
-    }
-
-    fn failure(line: &[&str]) -> String {
-        parse(words(line)).expect_err("it is wrong").to_string()
-    }
-
-    #[test]
-    fn every_command_has_a_name_and_help() -> Result<(), Failure> {
-        let Parsed::Help(help) = parse(words(&["help"]))? else { panic!("help is help") };
-        for name in names() {
-            assert!(help.contains(&name), "{name}");
-        }
-        let some =
-            ["get", "put", "delete", "list", "status", "compact", "snapshot", "help", "quit"];
-        for name in some {
-            assert!(names().iter().any(|known| known == name), "{name}");
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn a_wrong_command_is_named_and_the_right_one_suggested() {
-        assert_eq!(failure(&["gett", "k"]), "unknown command \"gett\": did you mean get?");
-        assert!(failure(&["get\u{a0}k"]).ends_with("use regular spaces"));
-        assert_eq!(failure(&["xyzzy"]), "unknown command \"xyzzy\": type 'help' for a list");
-    }
-
-    #[test]
-    fn a_missing_word_is_named() {
-        assert_eq!(
-            failure(&["edit"]),
-            "the following required arguments were not provided: <KEY>; usage: edit <KEY>"
-        );
-    }
-
-    #[test]
-    fn missing_and_surplus_words_are_one_sentence() {
-        for line in [vec!["put"], vec!["get"], vec!["del", "a", "b"], vec!["status", "--x"]] {
-            let sentence = failure(&line);
-            assert!(!sentence.contains('\n') && sentence.len() > 20, "{sentence}");
-        }
-    }
-
-    #[test]
-    fn keys_and_values_need_not_be_text() -> Result<(), Failure> {
-        let line = vec![b"put".to_vec(), b"k\xff".to_vec(), b"\xfe".to_vec()];
-        let Parsed::Action(Action::Put(PutArgs { put, .. }), _) = parse(line)? else {
-            panic!("a put")
-        };
-        let PutChange { key, value, .. } = put;
-        assert_eq!(key.into_vec(), b"k\xff");
-        assert_eq!(value.map(OsString::into_vec), Some(b"\xfe".to_vec()));
-        Ok(())
-    }
 }

@@ -1,6 +1,7 @@
 //! Finds the options on the command line, in the variables `KV_...` and in a file.
 
 use std::env;
+use std::ffi::OsString;
 use std::io;
 use std::io::Write;
 use std::process;
@@ -10,9 +11,9 @@ use clap::error::ErrorKind;
 use flags::{Configuration, ConfigurationError, Origin};
 
 use crate::args::Args;
-use crate::args::commands::{self, Action, CertAction};
+use crate::args::commands::{Action, CertAction};
 use crate::args::invocation::Invocation;
-use crate::args::{groups, habits, hints};
+use crate::args::{etcdctl, groups, hints, line};
 use crate::failure::Failure;
 use crate::output;
 
@@ -21,54 +22,81 @@ const FILE_VARIABLE: &str = "KV_CLI_CONFIG";
 
 /// Finds the options. With `--print-config` or `--generate`, prints what they ask for and exits.
 pub(crate) fn load() -> Result<Args, Failure> {
-    let words = habits::translate_switches(habits::translate(env::args_os()), Args::command);
-    let words = habits::translate_revocation(words, Args::command);
-    let found = Configuration::load(Args::command(), FILE_VARIABLE, words.clone(), env::vars_os());
-    let found = found.and_then(|found| Ok((found.options::<Args>()?, found)));
-    let (mut args, found) = found.map_err(|error| match error {
-        ConfigurationError::Flags(error) if error.kind() == ErrorKind::DisplayHelp => {
-            let program = Args::command().override_usage("kv-cli [OPTIONS] [COMMAND]");
-            let before = "{about-with-newline}\n{usage-heading} {usage}\n\n";
-            let program = groups::for_help(program, before, "{all-args}{after-help}");
-            program.try_get_matches_from(&words).err().unwrap_or(error).exit()
+    let words = etcdctl::translate(env::args_os());
+    let words = etcdctl::translate_switches(words, Args::command);
+    let words = etcdctl::translate_revocation(words, Args::command);
+
+    let (mut args, configuration) = match parse(&words) {
+        Ok(parsed) => parsed,
+        Err(ConfigurationError::Flags(error)) if error.kind() == ErrorKind::DisplayHelp => {
+            exit_with_help(&words, error)
         }
-        ConfigurationError::Flags(error) => hints::refuse(error, &commands::definition()),
-        ConfigurationError::Elsewhere(why) => Failure::Usage(why),
-    })?;
-    for warning in &found.warnings {
+        Err(ConfigurationError::Flags(error)) => hints::exit_with(error, &line::definition()),
+        Err(ConfigurationError::Elsewhere(why)) => return Err(Failure::Usage(why)),
+    };
+    for warning in &configuration.warnings {
         log::warn!("{warning}");
     }
-    // A key from a variable or a file belongs to the client's own certificate.
+
+    // A key from a variable or a file belongs to the client's own certificate, so `cert check` must
+    // not match it against another one.
     if let Some(Action::Cert { action: CertAction::Check(check) }) = &args.action
-        && found.origin("cert-key") != Some(&Origin::Flag)
+        && configuration.origin("cert-key") != Some(&Origin::Flag)
         && !args.connect.tls.presents(&check.file)
     {
         args.connect.tls.cert_key = None;
     }
-    args.connect.weigh_origins(&found);
+    args.connect.weigh_origins(&configuration);
+
     if args.configuration.print_config {
-        write!(io::stdout(), "{found}").map_err(Failure::Output)?;
-        if args.connect.endpoints.is_none()
-            && args.open_context().is_ok()
-            && let Some(endpoints) = &args.connect.endpoints
-        {
-            let source = args
-                .connect
-                .context
-                .map_or("ETCDCTL_ENDPOINTS".into(), |it| format!("the context {it:?}"));
-            writeln!(io::stdout(), "# {source} names the endpoints {endpoints:?}")
-                .map_err(Failure::Output)?;
-        }
+        print_config(&mut args, &configuration).map_err(Failure::Output)?;
         process::exit(0);
     }
     if let Some(kind) = args.configuration.generate {
-        found.generate(kind, &mut io::stdout()).map_err(Failure::Output)?;
+        configuration.generate(kind, &mut io::stdout()).map_err(Failure::Output)?;
         process::exit(0);
     }
+
     args.open_context()?;
     args.connect.open_credentials();
-    args.invocation = Invocation::new(&args.connect, args.configuration.config.as_deref(), &found);
+    let config_file = args.configuration.config.as_deref();
+    args.invocation = Invocation::new(&args.connect, config_file, &configuration);
     Ok(args)
+}
+
+/// Returns the options, and the record of where each one comes from.
+fn parse(words: &[OsString]) -> Result<(Args, Configuration), ConfigurationError> {
+    let configuration =
+        Configuration::load(Args::command(), FILE_VARIABLE, words.to_vec(), env::vars_os())?;
+    let args = configuration.options()?;
+    Ok((args, configuration))
+}
+
+/// Prints the help that `words` ask for, with the commands in groups.
+fn exit_with_help(words: &[OsString], ungrouped_help: clap::Error) -> ! {
+    let program = Args::command().override_usage("kv-cli [OPTIONS] [COMMAND]");
+    let before = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+    let program = groups::for_help(program, before, "{all-args}{after-help}");
+
+    let help = program.try_get_matches_from(words).err().unwrap_or(ungrouped_help);
+    help.exit()
+}
+
+/// Prints the options, and a comment if the endpoints come from somewhere else.
+fn print_config(args: &mut Args, configuration: &Configuration) -> io::Result<()> {
+    write!(io::stdout(), "{configuration}")?;
+
+    if args.connect.endpoints.is_none()
+        && args.open_context().is_ok()
+        && let Some(endpoints) = &args.connect.endpoints
+    {
+        let source = match &args.connect.context {
+            Some(name) => format!("the context {name:?}"),
+            None => "ETCDCTL_ENDPOINTS".into(),
+        };
+        writeln!(io::stdout(), "# {source} names the endpoints {endpoints:?}")?;
+    }
+    Ok(())
 }
 
 /// Checks what the options mean together. Each value has been checked already.

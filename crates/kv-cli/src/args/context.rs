@@ -51,7 +51,8 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut saved = Saved::read().map_err(Failure::Usage)?;
-    let done = match action {
+
+    let message = match action {
         ContextAction::List => {
             warn_if_overridden(given, &saved);
             return list(&saved, format, out);
@@ -64,39 +65,45 @@ pub(crate) fn run(
                            use --password-file, or 'kv-cli login'";
                 return Err(Failure::Usage(why.into()));
             }
+
+            // The paths must be absolute, because later commands run in other directories.
             let Context { cacert, cert, key, password_file, .. } = &mut context;
-            // Later commands run in other directories.
             for file in [cacert, cert, key, password_file].into_iter().flatten() {
                 *file = path::absolute(&file).map_err(Failure::Input)?;
             }
-            let done = format!("saved {name:?} for {}", context.endpoints);
+
+            let message = format!("saved {name:?} for {}", context.endpoints);
             saved.contexts.insert(name, context);
-            done
+            message
         }
         ContextAction::Use { name } => {
-            let context =
-                name.as_deref().map(|name| saved.get(name)).transpose().map_err(Failure::Usage)?;
-            let place = context.map_or("no context", |it| &it.endpoints);
-            let done = match given.inherited_from() {
-                None => format!("kv-cli now uses {place}"),
-                Some(origin) => format!("kv-cli uses {place} only where {origin} is not set"),
+            let target = match &name {
+                Some(name) => saved.get(name).map_err(Failure::Usage)?.endpoints.as_str(),
+                None => "no context",
             };
+            let message = match given.inherited_from() {
+                None => format!("kv-cli now uses {target}"),
+                Some(origin) => format!("kv-cli uses {target} only where {origin} is not set"),
+            };
+
             saved.current = name;
             warn_if_overridden(given, &saved);
-            done
+            message
         }
         ContextAction::Remove { name } => {
+            // An unknown name is an error.
             saved.get(&name).map_err(Failure::Usage)?;
             saved.contexts.remove(&name);
             saved.current.take_if(|current| *current == name);
             format!("removed {name:?}")
         }
     };
+
     saved.write().map_err(Failure::Usage)?;
     match format {
         Format::Json => list(&saved, format, out),
         Format::Text | Format::Table => {
-            written(writeln!(out, "{}", escape::visible(done.as_bytes())))
+            written(writeln!(out, "{}", escape::visible(message.as_bytes())))
         }
     }
 }
@@ -109,8 +116,8 @@ fn warn_if_overridden(given: &ConnectArgs, saved: &Saved) {
 
 fn show(given: &ConnectArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let Context { endpoints, user, .. } = given.to_context().map_err(Failure::Usage)?;
-    // The name may come with a password.
-    let user = user.as_deref().and_then(|it| it.split(':').next());
+    // `--user` may have the form NAME:PASSWORD, and the password must not be printed.
+    let user = user.as_deref().and_then(|user| user.split(':').next());
     let source = given.source();
     let fields = [
         ("context", given.context.as_deref()),
@@ -118,22 +125,26 @@ fn show(given: &ConnectArgs, format: Format, out: &mut impl Write) -> Result<(),
         ("source", Some(&*source)),
         ("user", user),
     ];
+
     if format == Format::Json {
         return written(output::json(out, &BTreeMap::from(fields)));
     }
-    let row =
-        |(name, value): (&str, Option<&str>)| Some([name.into(), escape::cell(value?.as_bytes())]);
-    written(output::rows(out, format, ["field", "value"], fields.into_iter().filter_map(row)))
+
+    let rows = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some([name.into(), escape::cell(value?.as_bytes())]));
+    written(output::rows(out, format, ["field", "value"], rows))
 }
 
 fn list(saved: &Saved, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if format == Format::Json {
         return written(output::json(out, &json!(saved)));
     }
+
     let rows = saved.contexts.iter().map(|(name, context)| {
         let mark = if saved.current.as_ref() == Some(name) { "*" } else { "" };
         let user = context.user.as_deref().unwrap_or_default();
-        [mark, name, &context.endpoints, user].map(|it| escape::cell(it.as_bytes()))
+        [mark, name, &context.endpoints, user].map(|text| escape::cell(text.as_bytes()))
     });
     written(output::rows(out, format, ["", "context", "endpoints", "user"], rows))
 }

@@ -30,14 +30,16 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Returns `program` with a help that has the groups between the templates `before` and `after`.
-/// It is only fit to print help: manuals and completions would omit the commands.
+/// Use the result only to print help: man pages and completions would omit the commands.
 pub(super) fn for_help(mut program: Command, before: &str, after: &str) -> Command {
     // Adds the `help` command.
     program.build();
+
+    // Clap renders each group as if it were the list of commands of a separate program.
     let mut template = before.to_owned();
     for (heading, names) in GROUPS {
         let shown = names.iter().filter_map(|name| {
-            let command = program.find_subcommand(name).filter(|it| !it.is_hide_set())?;
+            let command = program.find_subcommand(name).filter(|command| !command.is_hide_set())?;
             Some(Command::new(name).about(command.get_about()?.clone()))
         });
         let mut group = Command::new("")
@@ -49,6 +51,8 @@ pub(super) fn for_help(mut program: Command, before: &str, after: &str) -> Comma
             .disable_help_subcommand(true);
         let _ = writeln!(template, "{}", group.render_help().ansi());
     }
+
+    // Hides clap's own list, because the template already has every command.
     program.mut_subcommands(|command| command.hide(true)).help_template(template + after)
 }
 
@@ -58,9 +62,10 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group() {
-        let line = crate::args::commands::definition();
+        let line = crate::args::line::definition();
         let grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).collect();
-        for name in crate::args::commands::names() {
+
+        for name in crate::args::line::names() {
             let count = grouped.iter().filter(|it| ***it == name).count();
             assert_eq!(count, 1, "add {name} to one of the GROUPS");
         }

@@ -10,7 +10,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::escape;
 
 /// Names that other programs use for our commands and subcommands.
-const OTHER_NAMES: [(&str, &[&str]); 15] = [
+const SYNONYMS: [(&str, &[&str]); 15] = [
     ("put", &["add", "create", "insert", "set", "store", "update", "write"]),
     ("get", &["cat", "fetch", "print", "read", "show"]),
     ("delete", &["drop", "erase", "remove", "unset"]),
@@ -34,7 +34,7 @@ const FOR_RESTORE: &str = "restore a backup with 'kv-server restore'; 'undo' rev
 
 /// Commands and flags of `etcdctl` and other programs that have no direct equivalent, with what to
 /// do instead. A subcommand follows its command.
-const OF_OTHERS: [(&str, &str); 27] = [
+const ALTERNATIVES: [(&str, &str); 27] = [
     ("clear", "press Ctrl-L to clear the screen"),
     ("restore", FOR_RESTORE),
     ("snapshot restore", FOR_RESTORE),
@@ -68,89 +68,113 @@ const OF_OTHERS: [(&str, &str); 27] = [
     ("-w", "use -w or -o with json, table or simple"),
 ];
 
-/// Adds suggestions to an error of clap, and removes those that would lead astray. `program` has
+/// Adds suggestions to an error of clap, and removes those that would mislead. `program` has
 /// the commands.
 pub(crate) fn add(mut error: clap::Error, program: &Command) -> clap::Error {
-    let [subcommand, argument, usage] =
-        [ContextKind::InvalidSubcommand, ContextKind::InvalidArg, ContextKind::Usage]
-            .map(|it| text(error.get(it)));
-    // Only the usage tells which command has rejected the word.
-    let path: Vec<_> = usage
-        .split_whitespace()
-        .scan(program, |command, word| {
-            let found = command.find_subcommand(word);
-            *command = found.unwrap_or(command);
-            Some(found)
-        })
-        .flatten()
-        .collect();
-    let names = path.iter().map(|it| it.get_name());
-    let typed = names.chain([&*subcommand]).collect::<Vec<_>>().join(" ");
-    let is_unknown = |word: &str| match error.kind() {
-        ErrorKind::InvalidSubcommand => word == typed,
-        ErrorKind::UnknownArgument => word == argument,
-        _ => false,
+    let subcommand = text(error.get(ContextKind::InvalidSubcommand));
+    let argument = text(error.get(ContextKind::InvalidArg));
+    let usage = text(error.get(ContextKind::Usage));
+    let path = command_path(&usage, program);
+
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            let mut words: Vec<_> = path.iter().map(|command| command.get_name()).collect();
+            words.push(&subcommand);
+            alternative_to(&words.join(" "))
+        }
+        ErrorKind::UnknownArgument => alternative_to(&argument),
+        _ => None,
     };
-    if let Some((_, tip)) = OF_OTHERS.iter().find(|(word, _)| is_unknown(word)) {
-        return with_only(error, tip);
+    if let Some(tip) = tip {
+        return with_only_tip(error, tip);
     }
+
     match (error.kind(), argument.as_str()) {
         (ErrorKind::InvalidSubcommand, _) => {
             // Clap would suggest `exit` for `set`.
             error.remove(ContextKind::SuggestedSubcommand);
             error.remove(ContextKind::Suggested);
+
             let siblings = path.last().unwrap_or(&program).get_subcommands();
-            let shown = siblings.filter(|it| !it.is_hide_set()).map(|it| it.get_name().to_owned());
-            let meant = meant(&subcommand, &shown.collect::<Vec<_>>());
+            let shown = siblings
+                .filter(|command| !command.is_hide_set())
+                .map(|command| command.get_name().to_owned());
+            let meant = similar_commands(&subcommand, &shown.collect::<Vec<_>>());
             if !meant.is_empty() {
                 error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
             }
         }
         (ErrorKind::TooManyValues, "--prefix") => {
-            return with_only(error, "--prefix takes no value: write the prefix as an argument");
+            return with_only_tip(
+                error,
+                "--prefix takes no value: write the prefix as an argument",
+            );
         }
         (ErrorKind::TooManyValues, flag) if flag.starts_with("--") && !flag.contains(' ') => {
-            return with_only(
+            return with_only_tip(
                 error,
                 &format!("{flag} takes no value: omit it, or write it alone to turn it on"),
             );
         }
         (ErrorKind::UnknownArgument, "--prefix") if !path.is_empty() => {
-            return with_only(error, "this command does not work on a range of keys");
+            return with_only_tip(error, "this command does not work on a range of keys");
         }
         (ErrorKind::UnknownArgument, flag) if flag.starts_with("--") => {
             // Nobody should give up verification because of a similar spelling.
             let similar = text(error.get(ContextKind::SuggestedArg));
             if similar.contains("skip-tls") && !flag.contains("skip") {
-                return with_only(error, FOR_TLS);
+                return with_only_tip(error, FOR_TLS);
             }
-            // Clap's advice to put -- before it would make a key of a wrong flag. Only a value is
-            // likely to look like one.
+
+            // Clap's advice to put -- before the word would turn a mistyped flag into a key. Only a
+            // value or a command to run is likely to look like a flag.
             if !path.is_empty() && !usage.contains("VALUE") && !usage.contains("CMD") {
                 error.remove(ContextKind::Suggested);
             }
         }
         (ErrorKind::UnknownArgument, word) if !word.starts_with('-') => {
-            let tip = StyledStr::from(if usage.contains("<CMD>") {
-                "put -- before the command to run"
-            } else if usage.contains("watch ") {
-                "for a range, write --to END; to run a command, write --exec CMD"
-            } else if usage.contains("delete ") {
-                // A forgotten quote must not delete a range.
-                "for a range, write --to END; quote a key that contains spaces"
-            } else {
-                "quote an argument that contains spaces, as in 'two words'"
-            });
-            let tips = ContextValue::StyledStrs(vec![tip]);
-            error.insert(ContextKind::Suggested, tips);
+            let tip = StyledStr::from(tip_for_extra_word(&usage));
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
         }
         _ => {}
     }
     error
 }
 
+/// Returns the commands that a usage line names, outermost first. No other part of an error says
+/// which command has rejected a word.
+fn command_path<'a>(usage: &str, program: &'a Command) -> Vec<&'a Command> {
+    let mut path = Vec::new();
+    let mut parent = program;
+    for word in usage.split_whitespace() {
+        if let Some(command) = parent.find_subcommand(word) {
+            path.push(command);
+            parent = command;
+        }
+    }
+    path
+}
+
+fn alternative_to(typed: &str) -> Option<&'static str> {
+    ALTERNATIVES.iter().find(|(words, _)| *words == typed).map(|(_, tip)| *tip)
+}
+
+/// Guesses why the command with this usage line was given one word too many.
+fn tip_for_extra_word(usage: &str) -> &'static str {
+    if usage.contains("<CMD>") {
+        "put -- before the command to run"
+    } else if usage.contains("watch ") {
+        "for a range, write --to END; to run a command, write --exec CMD"
+    } else if usage.contains("delete ") {
+        // Unlike `get`, `delete` takes no second key: a forgotten quote must not delete a range.
+        "for a range, write --to END; quote a key that contains spaces"
+    } else {
+        "quote an argument that contains spaces, as in 'two words'"
+    }
+}
+
 /// Replaces clap's suggestions by a tip.
-fn with_only(mut error: clap::Error, tip: &str) -> clap::Error {
+fn with_only_tip(mut error: clap::Error, tip: &str) -> clap::Error {
     error.remove(ContextKind::SuggestedSubcommand);
     // The usage repeats the suggested flag.
     if error.remove(ContextKind::SuggestedArg).is_some() {
@@ -161,36 +185,25 @@ fn with_only(mut error: clap::Error, tip: &str) -> clap::Error {
 }
 
 /// Prints the error, or the help that the user asked for, and exits.
-pub(crate) fn refuse(error: clap::Error, program: &Command) -> ! {
+pub(crate) fn exit_with(error: clap::Error, program: &Command) -> ! {
     let error = add(error, program);
     let plain = error.to_string();
     let visible = escape::visible(plain.as_bytes());
     if visible == plain {
         error.exit();
     }
-    // Without clap's colours: the arguments in the message could contain control sequences too.
+
+    // The quoted arguments contain control characters, so the message is escaped and uncoloured.
     let _ = write!(io::stderr(), "{visible}");
     process::exit(error.exit_code());
 }
 
-/// Shortens clap's paragraph to one sentence.
-pub(crate) fn sentence(error: &clap::Error) -> String {
+/// Shortens clap's paragraphs to one line.
+pub(crate) fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::InvalidSubcommand {
-        let word = text(error.get(ContextKind::InvalidSubcommand));
-        // Text copied from a web page often contains no-break spaces.
-        if let Some(blank) = word.chars().find(|char| char.is_whitespace() && !char.is_ascii()) {
-            return format!("{blank:?} in {word:?} does not separate words: use regular spaces");
-        }
-        if let Some(ContextValue::StyledStrs(tips)) = error.get(ContextKind::Suggested)
-            && let [tip] = &**tips
-        {
-            return format!("unknown command {word:?}: {tip}");
-        }
-        return match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
-            "" => format!("unknown command {word:?}: type 'help' for a list"),
-            meant => format!("unknown command {word:?}: did you mean {meant}?"),
-        };
+        return unknown_command(error);
     }
+
     let rendered = error.to_string();
     let parts = rendered.split("\n\n").map(|part| {
         let part = part.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -200,13 +213,35 @@ pub(crate) fn sentence(error: &clap::Error) -> String {
     parts.filter(|part| !part.starts_with("For more")).collect::<Vec<_>>().join("; ")
 }
 
+fn unknown_command(error: &clap::Error) -> String {
+    let word = text(error.get(ContextKind::InvalidSubcommand));
+    // Text copied from a web page often contains no-break spaces.
+    if let Some(blank) = word.chars().find(|char| char.is_whitespace() && !char.is_ascii()) {
+        return format!("{blank:?} in {word:?} does not separate words: use regular spaces");
+    }
+
+    if let Some(ContextValue::StyledStrs(tips)) = error.get(ContextKind::Suggested)
+        && let [tip] = &**tips
+    {
+        return format!("unknown command {word:?}: {tip}");
+    }
+
+    match text(error.get(ContextKind::SuggestedSubcommand)).as_str() {
+        "" => format!("unknown command {word:?}: type 'help' for a list"),
+        meant => format!("unknown command {word:?}: did you mean {meant}?"),
+    }
+}
+
 /// Returns the commands that `word` may mean: synonyms from other programs, or else commands that
 /// differ by one typo.
-fn meant(word: &str, commands: &[String]) -> Vec<String> {
+fn similar_commands(word: &str, commands: &[String]) -> Vec<String> {
     let word = word.to_lowercase();
-    let mut known = OTHER_NAMES.iter().filter(|(name, _)| commands.iter().any(|it| it == name));
-    let called = known.find(|(_, others)| others.contains(&word.as_str()));
-    match called {
+    let synonym = SYNONYMS
+        .iter()
+        .filter(|(name, _)| commands.iter().any(|command| command == name))
+        .find(|(_, synonyms)| synonyms.contains(&word.as_str()));
+
+    match synonym {
         Some((name, _)) => vec![(*name).to_owned()],
         None => commands.iter().filter(|name| is_one_typo(name, &word)).cloned().collect(),
     }
@@ -215,17 +250,23 @@ fn meant(word: &str, commands: &[String]) -> Vec<String> {
 /// Returns whether one typo separates the words: a letter added, missing or replaced, or two
 /// letters swapped. The beginning of a long word counts as well.
 fn is_one_typo(name: &str, word: &str) -> bool {
-    let (mut a, mut b) = (name.as_bytes(), word.as_bytes());
+    let mut a = name.as_bytes();
+    let mut b = word.as_bytes();
+
+    // Strips the common prefix and the common suffix, which leaves the typo.
     while let ([first, rest @ ..], [other, others @ ..]) = (a, b)
         && first == other
     {
-        (a, b) = (rest, others);
+        a = rest;
+        b = others;
     }
     while let ([rest @ .., last], [others @ .., other]) = (a, b)
         && last == other
     {
-        (a, b) = (rest, others);
+        a = rest;
+        b = others;
     }
+
     match (a, b) {
         ([] | [_], [] | [_]) => true,
         ([first, second], [third, fourth]) => first == fourth && second == third,
@@ -233,6 +274,7 @@ fn is_one_typo(name: &str, word: &str) -> bool {
     }
 }
 
+/// Returns a part of an error as text, which is empty if the error lacks that part.
 fn text(value: Option<&ContextValue>) -> String {
     match value {
         Some(ContextValue::String(text)) => text.clone(),
@@ -248,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_command_is_suggested_for_a_typo_or_another_name_and_none_for_anything_else() {
-        let commands = crate::args::commands::names();
+        let commands = crate::args::line::names();
         for (word, expected) in [
             ("set", &["put"][..]),
             ("SET", &["put"]),
@@ -264,7 +306,7 @@ mod tests {
             ("g", &[]),
             ("", &[]),
         ] {
-            assert_eq!(meant(word, &commands), expected, "{word}");
+            assert_eq!(similar_commands(word, &commands), expected, "{word}");
         }
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct ImportArgs {
     #[arg(value_parser = whole(0..=u64::MAX))]
     pub(crate) skip: u64,
     #[command(flatten)]
-    pub(crate) takeover: TakeoverArgs,
+    pub(crate) migration: MigrationArgs,
 }
 
 /// The formats of files. The variants have no doc comments, which would lengthen the help.
@@ -79,7 +79,7 @@ pub(crate) enum NullAction {
 /// Arguments of `import` that take over the content of an etcd.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Migrating from etcd")]
-pub(crate) struct TakeoverArgs {
+pub(crate) struct MigrationArgs {
     /// Copy a running etcd cluster, including revisions, leases and users, into a new cluster. The
     /// cluster mirrors etcd and rejects other writes until you press Enter
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["file", "skip", "from_snapshot"])]

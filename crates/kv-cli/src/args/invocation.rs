@@ -11,23 +11,45 @@ use crate::escape;
 
 /// `kv-cli` with flags that name the cluster, however it was chosen. With other variables or
 /// another context in use, a suggested command would otherwise go to a cluster where the same
-/// revisions are other changes. The default is for the prompt.
+/// revisions are other changes. The default is empty, which suits the prompt.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invocation(String);
 
 impl Invocation {
-    /// Takes the options once they are complete.
-    pub(super) fn new(connect: &ConnectArgs, file: Option<&Path>, found: &Configuration) -> Self {
+    /// Builds the invocation from options that a context or credentials have already completed.
+    pub(super) fn new(
+        connect: &ConnectArgs,
+        config_file: Option<&Path>,
+        configuration: &Configuration,
+    ) -> Self {
         let ConnectArgs { tls, login, .. } = connect;
-        // A password must not appear in the output.
-        let user = login.user.as_ref().and_then(|it| it.split(':').next()).map(str::to_owned);
-        // Beside any other name of a cluster, a context is only left over from a variable.
-        let is_context =
-            ["cluster", "endpoints", "credentials"].iter().all(|it| found.origin(it).is_none());
-        let place = match connect.context.clone().filter(|_| is_context) {
-            Some(name) => ("context", name),
-            None => ("endpoints", connect.urls().unwrap_or_default()),
+
+        // If another option names the cluster, a context is only left over from a variable.
+        let is_named_otherwise = ["cluster", "endpoints", "credentials"]
+            .iter()
+            .any(|name| configuration.origin(name).is_some());
+        let context = connect.context.as_ref().filter(|_| !is_named_otherwise);
+        let cluster = match context {
+            Some(name) => flag("context", name.as_bytes()),
+            None => flag("endpoints", connect.urls().unwrap_or_default().as_bytes()),
         };
+        let mut words = vec!["kv-cli".to_owned(), cluster];
+
+        // Variables and files also apply to the suggested command, except beside `--context`.
+        let must_repeat = |name: &str| match configuration.origin(name) {
+            Some(origin) => *origin == Origin::Flag || context.is_some(),
+            // ETCDCTL_USER is ignored beside `--endpoints`.
+            None => name == "user" && context.is_none(),
+        };
+
+        // The password in NAME:PASSWORD must not appear in the output.
+        let user = login.user.as_ref().and_then(|user| user.split(':').next());
+        if let Some(user) = user
+            && must_repeat("user")
+        {
+            words.push(flag("user", user.as_bytes()));
+        }
+
         let files = [
             ("password-file", &login.password_file),
             ("credentials", &tls.credentials),
@@ -35,19 +57,16 @@ impl Invocation {
             ("cert", &tls.cert),
             ("cert-key", &tls.cert_key),
         ];
-        let files = files.map(|(name, it)| (name, it.as_ref().map(|it| it.as_os_str().as_bytes())));
-        // Variables and files still count later, except beside `--context`.
-        let is_needed = |name: &str| match found.origin(name) {
-            Some(origin) => *origin == Origin::Flag || place.0 == "context",
-            // ETCDCTL_USER does not count beside `--endpoints`.
-            None => name == "user" && place.0 == "endpoints",
-        };
-        let user = ("user", user.as_ref().map(String::as_bytes));
-        let typed = [user].into_iter().chain(files).filter(|(name, _)| is_needed(name));
-        let mut words =
-            vec![format!("kv-cli --{} {}", place.0, escape::for_shell(place.1.as_bytes()))];
-        for (name, value) in typed.chain([("config", file.map(|it| it.as_os_str().as_bytes()))]) {
-            words.extend(value.map(|value| format!("--{name} {}", escape::for_shell(value))));
+        for (name, path) in files {
+            if let Some(path) = path
+                && must_repeat(name)
+            {
+                words.push(flag(name, path.as_os_str().as_bytes()));
+            }
+        }
+
+        if let Some(path) = config_file {
+            words.push(flag("config", path.as_os_str().as_bytes()));
         }
         if tls.insecure_skip_tls_verify {
             words.push("--insecure-skip-tls-verify".into());
@@ -55,9 +74,13 @@ impl Invocation {
         Self(words.join(" ") + " ")
     }
 
+    fn is_for_prompt(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the invocation after a session has switched to a context.
     pub(crate) fn switched_to(&self, context: &str) -> Self {
-        if self.0.is_empty() {
+        if self.is_for_prompt() {
             return Self::default();
         }
         Self(format!("kv-cli --context {} ", escape::for_shell(context.as_bytes())))
@@ -66,8 +89,8 @@ impl Invocation {
     /// Returns a key as one word of a command.
     pub(crate) fn quote(&self, key: &[u8]) -> String {
         let word = escape::for_shell(key);
-        // The prompt has escapes of its own.
-        if self.0.is_empty() && word.starts_with('$') { escape::cell(key) } else { word }
+        // The prompt does not read a shell's `$'...'`, and has escapes of its own.
+        if self.is_for_prompt() && word.starts_with('$') { escape::cell(key) } else { word }
     }
 
     /// Returns the command that reverts these revisions under a prefix.
@@ -76,4 +99,9 @@ impl Invocation {
         let dashes = if prefix.starts_with(b"-") { "-- " } else { "" };
         format!("{}undo --prefix --revision {revisions} {dashes}{word}", self.0)
     }
+}
+
+/// Returns `--NAME VALUE`, quoted for a shell.
+fn flag(name: &str, value: &[u8]) -> String {
+    format!("--{name} {}", escape::for_shell(value))
 }

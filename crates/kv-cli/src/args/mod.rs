@@ -5,11 +5,12 @@ pub(crate) mod bench;
 pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod context;
+pub(crate) mod etcdctl;
 mod groups;
-pub(crate) mod habits;
 pub(crate) mod hints;
 pub(crate) mod import;
 pub(crate) mod invocation;
+pub(crate) mod line;
 pub(crate) mod selection;
 pub(crate) mod since;
 pub(crate) mod top;
@@ -71,9 +72,14 @@ pub(crate) struct Args {
 impl Args {
     /// Completes the options from a context or etcdctl's variables, unless they name a cluster.
     fn open_context(&mut self) -> Result<(), Failure> {
-        let (current_context, etcdctl) = match &self.action {
-            Some(Action::Context { action: ContextAction::Add { .. } }) => (false, true),
-            Some(Action::Context { action: ContextAction::Show }) => (true, true),
+        let user = !matches!(self.action, Some(Action::Login { .. } | Action::Logout));
+        let all = Fallbacks { current_context: true, etcdctl: true, user };
+
+        let fallbacks = match &self.action {
+            Some(Action::Context { action: ContextAction::Add { .. } }) => {
+                Fallbacks { current_context: false, ..all }
+            }
+            Some(Action::Context { action: ContextAction::Show }) => all,
             // `context` must be able to repair a context, and `cert check` has files of its own.
             // The helpers of `lock` do not connect.
             Some(
@@ -81,13 +87,13 @@ impl Args {
                 | Action::Cert { action: CertAction::Check(_) }
                 | Action::Supervise { .. }
                 | Action::RunWithParent { .. },
-            ) => (false, false),
-            // Those variables name the source.
-            Some(Action::Import(import)) if import.takeover.from_etcd.is_some() => (true, false),
-            _ => (true, true),
+            ) => Fallbacks { current_context: false, etcdctl: false, ..all },
+            // In a migration, etcdctl's variables name the source and not this cluster.
+            Some(Action::Import(import)) if import.migration.from_etcd.is_some() => {
+                Fallbacks { etcdctl: false, ..all }
+            }
+            _ => all,
         };
-        let user = !matches!(self.action, Some(Action::Login { .. } | Action::Logout));
-        let fallbacks = Fallbacks { current_context, etcdctl, user };
         self.connect.open_context(fallbacks).map_err(Failure::Usage)
     }
 }

@@ -81,7 +81,7 @@ enum Freshness {
 
 impl Selection {
     /// Returns whether the flags can select more than one key.
-    pub(crate) fn is_of_many(&self) -> bool {
+    pub(crate) fn is_range(&self) -> bool {
         self.prefix || self.to.is_some() || self.from_key
     }
 
@@ -89,6 +89,7 @@ impl Selection {
     pub(crate) fn range(&self, key: &[u8]) -> Result<Range, Failure> {
         // `\0` is the smallest key. An empty key is an error.
         let start = if key.is_empty() { b"\0" } else { key };
+
         match &self.to {
             _ if self.prefix => Ok(Range::prefix(key)),
             None if self.from_key => Ok(Range::new(start.to_vec(), b"\0".to_vec())),
@@ -96,7 +97,8 @@ impl Selection {
             // Sent as it is, an empty end would select a single key, and a zero byte everything to
             // the end of the key space.
             Some(end) if end.as_bytes() <= key => {
-                let [key, end] = [key, end.as_bytes()].map(String::from_utf8_lossy);
+                let key = String::from_utf8_lossy(key);
+                let end = String::from_utf8_lossy(end.as_bytes());
                 Err(Failure::Usage(format!(
                     "the range from {key:?} to {end:?} is empty: END must sort after KEY"
                 )))
@@ -112,6 +114,7 @@ impl View {
         range.options.revision = self.revision.map(Revision::new);
         range.options.limit = self.limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
         range.options.count_only = self.count_only;
+
         range.options.sort_by = match self.sort {
             None | Some(SortField::Key) => SortBy::Key,
             Some(SortField::Value) => SortBy::Value,
@@ -122,6 +125,7 @@ impl View {
         if self.descending {
             range.options.direction = Direction::Descending;
         }
+
         range.options.consistency = match self.consistency {
             None | Some(Freshness::Linearizable) => Consistency::Linearizable,
             Some(Freshness::Lease) => Consistency::Lease,
@@ -133,21 +137,24 @@ impl View {
 /// Parses the id of a lease: a hexadecimal number, as all commands print it.
 pub(crate) fn lease_id(text: &str) -> Result<LeaseId, String> {
     let digits = text.trim_start_matches("0x");
-    let id = u64::from_str_radix(digits, 16).ok().filter(|id| *id > 0 && !digits.starts_with('+'));
-    id.map(LeaseId::new).ok_or_else(|| {
-        "expected a hexadecimal lease ID as printed by 'lease grant', such as 7c3f".into()
-    })
+    match u64::from_str_radix(digits, 16) {
+        Ok(id @ 1..) if !digits.starts_with('+') => Ok(LeaseId::new(id)),
+        _ => {
+            Err("expected a hexadecimal lease ID as printed by 'lease grant', such as 7c3f".into())
+        }
+    }
 }
 
-/// Parses the id of a node. One that was taken over from etcd may be hexadecimal, as etcdctl prints
-/// it. Shorter words are more likely typing errors.
+/// Parses a node ID. An ID that comes from etcd may be hexadecimal, as etcdctl prints it. A
+/// hexadecimal number of up to 32 bits is rejected, because it is more likely a typo.
 pub(crate) fn node_id(text: &str) -> Result<u64, String> {
-    flags::whole(1..=u64::MAX)(text).or_else(|why| {
-        u64::from_str_radix(text, 16).ok().filter(|id| *id > u32::MAX.into()).ok_or(why)
+    whole(1..=u64::MAX)(text).or_else(|why| match u64::from_str_radix(text, 16) {
+        Ok(id) if id > u64::from(u32::MAX) => Ok(id),
+        _ => Err(why),
     })
 }
 
-/// Parses the time to live of a lease. A bare number is seconds, as in etcd's programs.
+/// Parses a lease TTL. A bare number means seconds, as in etcdctl.
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().map(Duration::from_secs);
     match seconds.or_else(|_| flags::duration(text))? {
@@ -173,10 +180,8 @@ mod tests {
 
     #[test]
     fn only_a_long_node_id_may_be_hexadecimal() {
-        assert_eq!(
-            (node_id("10"), node_id("441b723db3e53414")),
-            (Ok(10), Ok(0x441b_723d_b3e5_3414))
-        );
+        assert_eq!(node_id("10"), Ok(10));
+        assert_eq!(node_id("441b723db3e53414"), Ok(0x441b_723d_b3e5_3414));
         assert!(node_id("b").is_err() && node_id("0").is_err());
     }
 }

@@ -7,10 +7,11 @@ use kv_connect::time::{Zone, now_millis};
 
 use crate::output;
 
+/// A moment in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Since {
     Ago(Duration),
-    /// A duration in the form `01:30:00`. Version 0.2.0 accepts it, so it is no time of day.
+    /// A duration in the form `01:30:00`. It looks like a time of day, but 0.2.0 reads it this way.
     AgoWithColons(Duration),
     At {
         unix_millis: u64,
@@ -18,11 +19,12 @@ pub(crate) enum Since {
 }
 
 impl Since {
-    /// A bare number means milliseconds.
+    /// Parses a duration, or else a time in the local zone. A bare number means milliseconds.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match duration(text) {
             Ok(ago) if text.contains(':') => return Ok(Self::AgoWithColons(ago)),
             Ok(ago) => return Ok(Self::Ago(ago)),
+            // A duration of zero is rejected as such, and not tried as a time.
             Err(why) if flags::duration(text).is_ok() => return Err(why),
             Err(_) => {}
         }
@@ -36,7 +38,7 @@ impl Since {
         Ok(Self::At { unix_millis })
     }
 
-    /// For commands that also take revisions, where a bare number is more likely one of those.
+    /// As [`parse`](Self::parse), but rejects a bare number, which is more likely a revision.
     pub(crate) fn parse_with_unit(text: &str) -> Result<Self, String> {
         if text.parse::<u64>().is_ok() {
             return Err("expected a duration with its unit, such as 10m, or a time".into());

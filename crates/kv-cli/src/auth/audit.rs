@@ -29,13 +29,16 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let pages = ask_all(&filter(args)?, args.limit, client)?;
     let mut records = merge(&pages);
-    let records = records.split_off(records.len().saturating_sub(args.limit as usize));
+    let older_count = records.len().saturating_sub(args.limit as usize);
+    let records = records.split_off(older_count);
+
     if pages.iter().all(|page| page.oldest_index.is_none()) {
         eprintln!(
             "The audit log is empty. It begins with the first user or role, unless the setting \
              audit-size is 0."
         );
     }
+
     written(match format {
         Format::Json => output::json(out, &records),
         _ => output::rows(out, format, COLUMNS, records.iter().map(row)),
@@ -46,48 +49,70 @@ pub(crate) fn run(
 pub(crate) fn authors(key: &[u8], changes: &[Event], client: &Client) -> HashMap<u64, Author> {
     let Some(first) = changes.first() else { return HashMap::new() };
     let filter = AuditFilter::Writers { key: key.into(), since: first.kv.mod_revision };
+
     // The history is of use without its authors, so no failure ends the command.
     let endpoints = client.endpoints();
-    let others = endpoints.all().iter().map(String::as_str).filter(|it| *it != endpoints.current());
+    let others = endpoints
+        .all()
+        .iter()
+        .map(String::as_str)
+        .filter(|address| *address != endpoints.current());
     let mut addresses = [endpoints.current()].into_iter().chain(others);
     let page = addresses.find_map(|address| client.audit(address, &filter, u32::MAX).ok());
-    let author = |record: AuditRecord<'_>| {
-        let author = Author { user: record.user.map(Into::into), time: record.time.into() };
-        Some((record.revision?, author))
-    };
-    page.iter().flat_map(records).filter_map(author).collect()
+    let Some(page) = page else { return HashMap::new() };
+
+    let mut authors = HashMap::new();
+    for record in records(&page) {
+        if let Some(revision) = record.revision {
+            let author = Author { user: record.user.map(Into::into), time: record.time.into() };
+            authors.insert(revision, author);
+        }
+    }
+    authors
 }
 
 fn filter(args: &AuditArgs) -> Result<AuditFilter, Failure> {
-    let key = args.key.as_deref().map(OsStrExt::as_bytes);
-    let key = key.or_else(|| args.selection.is_of_many().then_some(b""));
-    let range = key.map(|key| args.selection.range(key)).transpose()?;
-    let since = args.since.inspect(|since| since.warn_if_misleading());
+    let range = match &args.key {
+        Some(key) => Some(args.selection.range(key.as_bytes())?),
+        None if args.selection.is_range() => Some(args.selection.range(b"")?),
+        None => None,
+    };
+    if let Some(since) = args.since {
+        since.warn_if_misleading();
+    }
+
     Ok(AuditFilter::Records {
         keys: range.map(|range| (range.key, range.range_end)),
         user: args.by.clone(),
-        since_unix_millis: since.map_or(0, Since::unix_millis),
+        since_unix_millis: args.since.map_or(0, Since::unix_millis),
     })
 }
 
-/// Fails only if no node responds.
+/// Returns one page from each node that responds. Fails only if none does.
 fn ask_all(
     filter: &AuditFilter,
     limit: u32,
     client: &mut Client,
 ) -> Result<Vec<AuditPage>, Failure> {
-    let (mut pages, mut missing, mut error) = (Vec::new(), Vec::new(), None);
+    let mut pages = Vec::new();
+    let mut missing = Vec::new();
+    let mut first_error = None;
+
     for node in client.cluster_status()?.nodes {
         let address = node.member.client_address.filter(|_| node.status.is_ok());
         match address.map(|address| client.audit(&address, filter, limit)) {
             Some(Ok(page)) => pages.push(page),
-            other => {
-                error = error.or(other.and_then(Result::err));
+            Some(Err(error)) => {
+                first_error.get_or_insert(error);
                 missing.push(node.member.id);
             }
+            None => missing.push(node.member.id),
         }
     }
-    if let (Some(error), []) = (error, &*pages) {
+
+    if pages.is_empty()
+        && let Some(error) = first_error
+    {
         return Err(error.into());
     }
     for id in missing {
@@ -103,31 +128,60 @@ fn records(page: &AuditPage) -> impl Iterator<Item = AuditRecord<'_>> {
 
 /// Returns the indexes that are missing, if the record marks a gap.
 fn gap(record: &AuditRecord<'_>) -> Option<RangeInclusive<u64>> {
-    let more = record.count.filter(|_| record.action == AuditRecord::GAP)?.saturating_sub(1);
-    Some(record.index.saturating_sub(more)..=record.index)
+    if record.action != AuditRecord::GAP {
+        return None;
+    }
+
+    let earlier_count = record.count?.saturating_sub(1);
+    Some(record.index.saturating_sub(earlier_count)..=record.index)
+}
+
+/// The log indexes for which one node has records.
+struct Coverage<'a> {
+    page: &'a AuditPage,
+    gaps: Vec<RangeInclusive<u64>>,
+}
+
+impl<'a> Coverage<'a> {
+    fn of(page: &'a AuditPage) -> Self {
+        let mut gaps = Vec::new();
+        for record in records(page) {
+            if let Some(gap) = gap(&record) {
+                gaps.push(gap);
+            } else if record.dropped.is_some() {
+                // A node that has dropped records may lack any of the earlier ones.
+                gaps.push(0..=record.index);
+            }
+        }
+        Self { page, gaps }
+    }
+
+    /// Returns whether this node has the records that are `missing` on another one.
+    fn fills(&self, missing: &RangeInclusive<u64>) -> bool {
+        let Self { page, gaps } = self;
+        let first = *missing.start();
+        let last = *missing.end();
+
+        // If the page ends at its limit, the node may have older records.
+        let reaches_back =
+            page.next.is_some() || page.oldest_index.is_some_and(|oldest| oldest <= last);
+        let has_own_gap = gaps.iter().any(|gap| first <= *gap.end() && *gap.start() <= last);
+
+        reaches_back && last <= page.recorded_index && !has_own_gap
+    }
 }
 
 /// Returns each record once, oldest first, and only the gaps that no other node fills.
 fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
-    // A node that has dropped records may lack any of those before.
-    let lacks = |it: AuditRecord<'_>| gap(&it).or(it.dropped.map(|_| 0..=it.index));
-    let gaps: Vec<Vec<_>> =
-        pages.iter().map(|page| records(page).filter_map(lacks).collect()).collect();
-    let is_filled = |missing: RangeInclusive<u64>| {
-        let (first, last) = missing.into_inner();
-        pages.iter().zip(&gaps).any(|(page, gaps)| {
-            // A page that ends at its limit may have more.
-            (page.next.is_some() || page.oldest_index.is_some_and(|oldest| oldest <= last))
-                && last <= page.recorded_index
-                && gaps.iter().all(|other| *other.end() < first || last < *other.start())
-        })
-    };
+    let coverage: Vec<_> = pages.iter().map(Coverage::of).collect();
+
     let mut seen = HashSet::new();
     let mut all: Vec<_> = pages.iter().flat_map(records).collect();
     all.retain(|record| match (gap(record), record.node) {
-        (Some(missing), _) => !is_filled(missing),
+        (Some(missing), _) => !coverage.iter().any(|node| node.fills(&missing)),
+        // A local event, such as a login, is only in the log of its node.
         (None, Some(_)) => true,
-        // Not by time: each node dates the cluster's own changes by itself.
+        // Duplicates may differ in their time: each node dates the cluster's own changes by itself.
         (None, None) => seen.insert((
             record.index,
             record.revision,
@@ -135,30 +189,34 @@ fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
             record.key_digest.clone(),
         )),
     });
+
     // A local event follows the entry with its index.
-    all.sort_by_cached_key(|it| (it.index, it.node.map(|_| it.time.clone())));
+    all.sort_by_cached_key(|record| (record.index, record.node.map(|_| record.time.clone())));
     all
 }
 
 fn row(record: &AuditRecord<'_>) -> [String; 7] {
     let cell = |text: &str| escape::cell(text.as_bytes());
     let optional = |text: &Option<_>| text.as_deref().map(cell).unwrap_or_default();
+
     let mut key = optional(&record.key);
     if let Some(last) = &record.last_key {
         key = format!("{} keys from {key} to {}", record.count.unwrap_or_default(), cell(last));
     }
+
     let notes = [
         record.detail.as_deref().map(cell),
         record.key_encoding.as_deref().map(|encoding| format!("key in {}", cell(encoding))),
         record.key_digest.as_ref().map(|_| "key cut at 512 bytes".into()),
         record.node.map(|node| format!("on node {node}")),
     ];
+
     [
         cell(&record.time),
         optional(&record.user),
         optional(&record.address),
         cell(&record.action),
-        record.revision.map(|it| it.to_string()).unwrap_or_default(),
+        record.revision.map(|revision| revision.to_string()).unwrap_or_default(),
         key,
         notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
     ]
@@ -173,7 +231,8 @@ mod tests {
     fn page(records: &[Value]) -> AuditPage {
         let mut page = AuditPage::default();
         page.lines = records.iter().rev().map(Value::to_string).collect();
-        (page.oldest_index, page.recorded_index) = (records[0]["index"].as_u64(), 9);
+        page.oldest_index = records[0]["index"].as_u64();
+        page.recorded_index = 9;
         page
     }
 
@@ -186,6 +245,7 @@ mod tests {
             page(&[put(1), gap(1, 3, 2), put(4), gap(1, 6, 1)]),
             page(&[put(1), put(2), login, put(3), put(4), gap(2, 7, 2)]),
         ];
+
         let merged = merge(&pages);
         let merged: Vec<_> = merged.iter().map(|it| format!("{}{}", it.action, it.index)).collect();
         assert_eq!(merged, ["put1", "put2", "login2", "put3", "put4", "gap6", "gap7"]);
@@ -197,6 +257,7 @@ mod tests {
         let missed = json!({"time": "", "index": 2, "node": 2, "action": "gap", "count": 1});
         let put = json!({"time": "", "index": 1, "action": "put"});
         let pages = [page(&[put.clone(), dropped]), page(&[put, missed])];
+
         assert_eq!(merge(&pages).iter().map(|it| it.index).collect::<Vec<_>>(), [1, 2, 5]);
     }
 }

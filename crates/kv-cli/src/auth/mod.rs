@@ -1,4 +1,5 @@
-//! `auth`, `user`, `role`, `audit`, `login` and `logout`.
+//! Authentication commands. `auth`, `login` and `logout` are here, and [`users`], [`roles`] and
+//! [`audit`] have modules of their own.
 
 pub(crate) mod audit;
 pub(crate) mod password;
@@ -24,27 +25,32 @@ use crate::output::{self, Format, written};
 /// Logs in, and saves the token for later commands. `client` acts as the user from now on.
 pub(crate) fn login(
     user: &str,
-    (args, tls): (&LoginArgs, &TlsArgs),
+    args: &LoginArgs,
+    tls: &TlsArgs,
     client: &mut Client,
-    (format, input): (Format, Input),
+    format: Format,
+    input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut config = client.config();
     config.credentials = Some(password::for_user(user, args, input)?);
     let tls = config.tls.is_some().then_some(tls);
+
     let mut logged_in = Client::with_config(client.endpoints().all(), config)?;
     let token = logged_in.token()?;
     let user = logged_in.auth_status()?.user.unwrap_or_default();
+
     // By now the client knows every node, so that the login counts whichever of them is named.
     logins::replace(logged_in.endpoints().all(), Some(&token), tls).map_err(Failure::Usage)?;
     *client = logged_in;
-    report(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
+
+    output::result(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
 }
 
 /// Saves the successor of a saved token, so that a login lasts as long as it is used.
 pub(crate) fn save_renewed(config: &Config) {
-    if let (Some(Credentials::Token(old)), Some(new)) =
-        (&config.credentials, config.renewed_token())
+    if let Some(Credentials::Token(old)) = &config.credentials
+        && let Some(new) = config.renewed_token()
     {
         logins::renew(old, &new);
     }
@@ -57,12 +63,15 @@ pub(crate) fn logout(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     logins::replace(client.endpoints().all(), None, None).map_err(Failure::Usage)?;
+
     let mut config = client.config();
     config.credentials = None;
     *client = Client::with_config(client.endpoints().all(), config)?;
-    report(out, format, "logged out", &json!({ "user": null }))
+
+    output::result(out, format, "logged out", &json!({ "user": null }))
 }
 
+/// Runs `auth`.
 pub(crate) fn run(
     action: &AuthAction,
     client: &mut Client,
@@ -71,23 +80,14 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match action {
         AuthAction::Enable => {
-            let mut enabled = client.change_auth(AuthCommand::Enable);
-            // As etcdctl does: there is no other way to go on.
-            if enabled.as_ref().is_err_and(|error| is(error, AuthError::RootWithoutRole)) {
-                // The role works without this, but etcd's tools expect to find it.
-                let _ = client.change_auth(AuthCommand::AddRole { name: ROOT.into() });
-                let grant = AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() };
-                enabled =
-                    client.change_auth(grant).and_then(|_| client.change_auth(AuthCommand::Enable));
-            }
-            enabled.map_err(Failure::Write)?;
+            enable(client).map_err(Failure::Write)?;
             let text = "authentication is enabled; log in with 'kv-cli login root'";
-            report(out, format, text, &json!({ "enabled": true }))
+            output::result(out, format, text, &json!({ "enabled": true }))
         }
         AuthAction::Disable => {
             client.change_auth(AuthCommand::Disable).map_err(Failure::Write)?;
             let text = "authentication is disabled: every client has full access";
-            report(out, format, text, &json!({ "enabled": false }))
+            output::result(out, format, text, &json!({ "enabled": false }))
         }
         AuthAction::Status => {
             let status = client.auth_status()?;
@@ -96,14 +96,32 @@ pub(crate) fn run(
                 (true, None) => "authentication is enabled; you are not logged in".to_owned(),
                 (true, Some(user)) => format!("authentication is enabled; you are {}", shown(user)),
             };
-            let (enabled, revision, user) = (status.is_enabled, status.revision, status.user);
-            let value = json!({ "enabled": enabled, "auth_revision": revision, "user": user });
-            report(out, format, &text, &value)
+
+            let value = json!({
+                "enabled": status.is_enabled,
+                "auth_revision": status.revision,
+                "user": status.user,
+            });
+            output::result(out, format, &text, &value)
         }
     }
 }
 
-fn is(error: &kv_client::Error, expected: AuthError) -> bool {
+/// Enables authentication. Like etcdctl, this gives the user root the role root if necessary.
+fn enable(client: &mut Client) -> Result<(), kv_client::Error> {
+    let Err(error) = client.change_auth(AuthCommand::Enable) else { return Ok(()) };
+    if !is_auth_error(&error, AuthError::RootWithoutRole) {
+        return Err(error);
+    }
+
+    // The role works without being added, but etcd's tools expect to find it.
+    let _ = client.change_auth(AuthCommand::AddRole { name: ROOT.into() });
+    client.change_auth(AuthCommand::GrantRole { user: ROOT.into(), role: ROOT.into() })?;
+    client.change_auth(AuthCommand::Enable)?;
+    Ok(())
+}
+
+fn is_auth_error(error: &kv_client::Error, expected: AuthError) -> bool {
     error.rpc_error() == Some(RpcError::Auth(expected))
 }
 
@@ -112,16 +130,8 @@ fn shown(name: &str) -> String {
     escape::cell(name.as_bytes())
 }
 
-fn report(
-    out: &mut impl Write,
-    format: Format,
-    text: &str,
-    value: &serde_json::Value,
-) -> Result<(), Failure> {
-    written(if format == Format::Json { output::json(out, value) } else { writeln!(out, "{text}") })
-}
-
-fn names(
+/// Prints a list of names. `kind` is the header of the table.
+fn print_names(
     out: &mut impl Write,
     format: Format,
     kind: &str,

@@ -17,9 +17,11 @@ use crate::output;
 
 /// Returns the credentials of a user who wants to log in.
 pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Credentials, Failure> {
+    // Standard input supplies the password only if it is redirected, and holds no script.
     if input == Input::Taken || io::stdin().is_terminal() {
         return args.given_or_asked(user).map_err(Failure::Usage);
     }
+
     match args.given(user).map_err(Failure::Usage)? {
         Some(credentials) => Ok(credentials),
         None => Ok(Credentials::password(user, from_standard_input()?)),
@@ -28,7 +30,7 @@ pub(super) fn for_user(user: &str, args: &LoginArgs, input: Input) -> Result<Cre
 
 /// Returns the name and the password for `import --etcd-user`.
 pub(crate) fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure> {
-    let variable = env::var("ETCDCTL_PASSWORD").ok().filter(|it| !it.is_empty());
+    let variable = env::var("ETCDCTL_PASSWORD").ok().filter(|password| !password.is_empty());
     let password = match (file, variable, user.split_once(':')) {
         (Some(file), ..) => from_file(file)?,
         (None, _, Some((user, password))) => return Ok((user.into(), password.into())),
@@ -49,7 +51,8 @@ pub(super) fn for_new_user(
 ) -> Result<Secret, Failure> {
     let Some((_, after_colon)) = name.split_once(':') else { return new(name, args, input) };
 
-    let password = supplied(args, input)?.filter(|it| !it.is_empty() && it != after_colon);
+    let password =
+        supplied(args, input)?.filter(|password| !password.is_empty() && password != after_colon);
     let Some(password) = password else {
         let why = "give only the name, not NAME:PASSWORD, and type the password when you are \
                    asked; if the colon belongs to the name, put a different password in \
@@ -64,6 +67,7 @@ pub(super) fn for_new_user(
     checked(password)
 }
 
+/// Reads a new password from a file or a pipe, or else asks for it twice.
 pub(super) fn new(user: &str, args: &NewPassword, input: Input) -> Result<Secret, Failure> {
     const INSTEAD: &str = "--new-password-file";
     if let Some(password) = supplied(args, input)? {

@@ -10,7 +10,7 @@ use kv_client::kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use kv_client::kv_proto::{Range, prefix_end};
 use serde_json::{Map, Value, json};
 
-use super::{names, report, shown};
+use super::{print_names, shown};
 use crate::args::auth::{Access, RoleAction};
 use crate::escape::for_shell;
 use crate::failure::Failure;
@@ -22,8 +22,8 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let (change, name, text) = match action {
-        RoleAction::List => return names(out, format, "role", &client.roles()?),
+    let (change, name, outcome) = match action {
+        RoleAction::List => return print_names(out, format, "role", &client.roles()?),
         RoleAction::Get { name } => return list(&client.permissions_of(&name)?, format, out),
         RoleAction::Add { name } => {
             (AuthCommand::AddRole { name: name.clone() }, name, "was added".to_owned())
@@ -41,38 +41,53 @@ pub(crate) fn run(
                 Access::Write => (Right::Write, "write"),
                 Access::Readwrite => (Right::ReadWrite, "read and write"),
             };
-            let text = format!("may {verb} {}", keys(&key, &range_end));
+
+            let text = format!("may {verb} {}", describe_keys(&key, &range_end));
             let permission = Permission::new(right, key, range_end);
             (AuthCommand::GrantPermission { role: name.clone(), permission }, name, text)
         }
         RoleAction::Revoke { name, key, selection } => {
             let Range { key, range_end, .. } = selection.range(key.as_bytes())?;
-            let text = format!("has lost its permission for {}", keys(&key, &range_end));
+            let text = format!("has lost its permission for {}", describe_keys(&key, &range_end));
             (AuthCommand::RevokePermission { role: name.clone(), key, range_end }, name, text)
         }
     };
+
     client.change_auth(change).map_err(Failure::Write)?;
-    report(out, format, &format!("role {} {text}", shown(&name)), &json!({ "role": name }))
+
+    let text = format!("role {} {outcome}", shown(&name));
+    output::result(out, format, &text, &json!({ "role": name }))
 }
 
 fn list(permissions: &[Permission], format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let access = |permission: &Permission| match permission.right {
-        Right::Read => "read",
-        Right::Write => "write",
-        Right::ReadWrite => "readwrite",
-    };
     if format == Format::Json {
-        let object = |it: &Permission| {
-            let access = ("access".to_owned(), access(it).into());
-            Map::from_iter([access, field("key", &it.key), field("range_end", &it.range_end)])
-        };
-        return written(output::json(out, &permissions.iter().map(object).collect::<Vec<_>>()));
+        let objects: Vec<_> = permissions.iter().map(to_json).collect();
+        return written(output::json(out, &objects));
     }
-    let rows = permissions.iter().map(|it| [access(it).to_owned(), keys(&it.key, &it.range_end)]);
+
+    let rows = permissions.iter().map(|permission| {
+        [access(permission).to_owned(), describe_keys(&permission.key, &permission.range_end)]
+    });
     written(output::rows(out, format, ["access", "keys"], rows))
 }
 
-/// As in all other output, bytes that are not UTF-8 get a field of their own.
+fn access(permission: &Permission) -> &'static str {
+    match permission.right {
+        Right::Read => "read",
+        Right::Write => "write",
+        Right::ReadWrite => "readwrite",
+    }
+}
+
+fn to_json(permission: &Permission) -> Map<String, Value> {
+    Map::from_iter([
+        ("access".to_owned(), access(permission).into()),
+        field("key", &permission.key),
+        field("range_end", &permission.range_end),
+    ])
+}
+
+/// Returns the JSON field `NAME`, or `NAME_base64` for bytes that are not UTF-8.
 fn field(name: &str, bytes: &[u8]) -> (String, Value) {
     match str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), text.into()),
@@ -81,7 +96,7 @@ fn field(name: &str, bytes: &[u8]) -> (String, Value) {
 }
 
 /// Describes the keys that a key and a range end select.
-fn keys(key: &[u8], range_end: &[u8]) -> String {
+fn describe_keys(key: &[u8], range_end: &[u8]) -> String {
     match (key, range_end) {
         (_, b"") => format!("the key {}", for_shell(key)),
         (b"" | b"\0", b"\0") => "all keys".to_owned(),

@@ -6,7 +6,7 @@ use kv_client::Client;
 use kv_client::kv_proto::auth::{AuthCommand, AuthError, ROOT};
 use serde_json::json;
 
-use super::{is, names, password, report, shown};
+use super::{is_auth_error, password, print_names, shown};
 use crate::args::auth::UserAction;
 use crate::failure::Failure;
 use crate::input::Input;
@@ -15,29 +15,28 @@ use crate::output::{self, Format, written};
 pub(crate) fn run(
     action: UserAction,
     client: &mut Client,
-    (format, input): (Format, Input),
+    format: Format,
+    input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut change = |change| client.change_auth(change).map_err(Failure::Write);
-    let (name, text) = match action {
+
+    let (name, outcome) = match action {
         UserAction::List => return list(client, format, out),
-        UserAction::Get { name } => return names(out, format, "role", &client.roles_of(&name)?),
+        UserAction::Get { name } => {
+            return print_names(out, format, "role", &client.roles_of(&name)?);
+        }
         UserAction::Add { name, roles, no_password, password } => {
-            // Before the prompt, and so that a mistyped role leaves no half-made user behind.
-            let known = client.roles()?;
-            if let Some(role) = roles.iter().find(|role| *role != ROOT && !known.contains(role)) {
-                let why = format!("the role {} does not exist: add it first", shown(role));
-                return Err(Failure::Usage(why));
-            }
-            let password = (!no_password).then(|| password::for_new_user(&name, &password, input));
-            client.add_user(&name, password.transpose()?).map_err(Failure::Write)?;
-            for role in roles {
-                let grant = AuthCommand::GrantRole { user: name.clone(), role };
-                client.change_auth(grant).map_err(|error| {
-                    let rest = "the user was added; give it its roles with 'kv-cli user grant'";
-                    Failure::Partial(Box::new(Failure::Client(error)), rest.into())
-                })?;
-            }
+            // A mistyped role fails before the prompt, and leaves no half-made user behind.
+            expect_roles_exist(&roles, client)?;
+
+            let password = if no_password {
+                None
+            } else {
+                Some(password::for_new_user(&name, &password, input)?)
+            };
+            client.add_user(&name, password).map_err(Failure::Write)?;
+            grant_initial_roles(&name, roles, client)?;
             (name, "was added".to_owned())
         }
         UserAction::Passwd { name, password } => {
@@ -58,24 +57,48 @@ pub(crate) fn run(
             (name, format!("no longer has the role {}", shown(&role)))
         }
     };
-    report(out, format, &format!("user {} {text}", shown(&name)), &json!({ "user": name }))
+
+    let text = format!("user {} {outcome}", shown(&name));
+    output::result(out, format, &text, &json!({ "user": name }))
+}
+
+fn expect_roles_exist(roles: &[String], client: &mut Client) -> Result<(), Failure> {
+    let known = client.roles()?;
+    if let Some(role) = roles.iter().find(|role| *role != ROOT && !known.contains(role)) {
+        let why = format!("the role {} does not exist: add it first", shown(role));
+        return Err(Failure::Usage(why));
+    }
+    Ok(())
+}
+
+fn grant_initial_roles(user: &str, roles: Vec<String>, client: &mut Client) -> Result<(), Failure> {
+    for role in roles {
+        if let Err(error) = client.change_auth(AuthCommand::GrantRole { user: user.into(), role }) {
+            let advice = "the user was added; give it its roles with 'kv-cli user grant'";
+            return Err(Failure::Client(error).with_advice(advice));
+        }
+    }
+    Ok(())
 }
 
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let mut users = Vec::new();
     for name in client.users()? {
         match client.roles_of(&name) {
-            // It was deleted in the meantime.
-            Err(error) if is(&error, AuthError::UserNotFound) => {}
+            // The user was deleted after the list was read.
+            Err(error) if is_auth_error(&error, AuthError::UserNotFound) => {}
             roles => users.push((name, roles?)),
         }
     }
+
     if format == Format::Json {
         let users = users.iter().map(|(user, roles)| json!({ "user": user, "roles": roles }));
         return written(output::json(out, &users.collect::<Vec<_>>()));
     }
-    let row = |(name, roles): &(String, Vec<String>)| {
-        [shown(name), roles.iter().map(|role| shown(role)).collect::<Vec<_>>().join(", ")]
-    };
-    written(output::rows(out, format, ["user", "roles"], users.iter().map(row)))
+
+    let rows = users.iter().map(|(name, roles)| {
+        let roles: Vec<_> = roles.iter().map(|role| shown(role)).collect();
+        [shown(name), roles.join(", ")]
+    });
+    written(output::rows(out, format, ["user", "roles"], rows))
 }

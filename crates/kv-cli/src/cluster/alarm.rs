@@ -17,9 +17,9 @@ pub(crate) fn explain(failure: Failure, client: &mut Client) -> Failure {
         return failure;
     }
 
-    let Ok(seen) = health::observe(client) else { return failure };
-    let findings = Verdict::of(&seen).findings;
-    let Some(cause) = findings.iter().find(|it| it.effect == State::RejectsWrites) else {
+    let Ok(observation) = health::observe(client) else { return failure };
+    let findings = Verdict::of(&observation).findings;
+    let Some(cause) = findings.iter().find(|finding| finding.effect == State::RejectsWrites) else {
         return failure;
     };
 

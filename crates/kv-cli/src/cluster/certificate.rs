@@ -5,12 +5,12 @@ use std::io::{self, Write};
 
 use kv_client::Client;
 use kv_client::tls::{self, Inspection};
+use kv_connect::tls::TlsArgs;
 use serde_json::json;
 
 use super::keyring;
-use kv_connect::tls::TlsArgs;
-
 use crate::args::commands::{CertAction, CertCheckArgs, CertUse};
+use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
@@ -23,7 +23,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let report = match action {
         CertAction::Check(args) => return check(args, files, format, out),
-        CertAction::Client { name, out } => keyring::client(name, out.as_deref(), client),
+        CertAction::Client { name, out } => keyring::issue(name, out.as_deref(), client),
         CertAction::List => return keyring::list(client, format, out),
         CertAction::Revoke { certificate: Some(which), .. } => keyring::revoke(which, client),
         CertAction::Revoke { holder, .. } => {
@@ -43,47 +43,57 @@ fn check(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let (key, authorities) = (files.cert_key.as_deref(), files.cacert.as_deref());
-    let found = tls::inspect(file, key, authorities, host.as_deref());
-    let found = found.map_err(|why| Failure::Usage(why.to_string()))?;
-    written(print(&found, format, out))?;
-    let (is_server, is_client) = (found.server_problem.is_none(), found.client_problem.is_none());
-    let (is_fit, what) = match usage.or(host.is_some().then_some(CertUse::Server)) {
+    let key = files.cert_key.as_deref();
+    let ca_file = files.cacert.as_deref();
+    let inspection = tls::inspect(file, key, ca_file, host.as_deref())
+        .map_err(|why| Failure::Usage(why.to_string()))?;
+    written(print(&inspection, format, out))?;
+
+    let is_server = inspection.server_problem.is_none();
+    let is_client = inspection.client_problem.is_none();
+    let implied_usage = host.is_some().then_some(CertUse::Server);
+    let (is_fit, what) = match usage.or(implied_usage) {
         Some(CertUse::Server) => (is_server, "a server"),
         Some(CertUse::Client) => (is_client, "a client"),
         Some(CertUse::Peer) => (is_server && is_client, "a node, which is both server and client"),
         None => (is_server || is_client, "a server or a client"),
     };
-    let unfit = || Failure::Unhealthy(format!("{} cannot be used by {what}", file.display()));
-    if is_fit { Ok(()) } else { Err(unfit()) }
+
+    if !is_fit {
+        return Err(Failure::Unhealthy(format!("{} cannot be used by {what}", file.display())));
+    }
+    Ok(())
 }
 
-fn print(found: &Inspection, format: Format, out: &mut impl Write) -> io::Result<()> {
-    let Inspection { common_name, issuer, hosts, not_after, is_authority, .. } = found;
+fn print(inspection: &Inspection, format: Format, out: &mut impl Write) -> io::Result<()> {
+    let Inspection { common_name, issuer, hosts, not_after, is_authority, .. } = inspection;
     if format == Format::Json {
         let report = json!({
             "common_name": common_name,
             "issuer": issuer,
-            "serial": found.serial,
+            "serial": inspection.serial,
             "hosts": hosts,
             "not_after": not_after,
             "is_authority": is_authority,
-            "server_problem": found.server_problem,
-            "client_problem": found.client_problem,
+            "server_problem": inspection.server_problem,
+            "client_problem": inspection.client_problem,
         });
         return output::json(out, &report);
     }
-    let hosts = Some(hosts.join(", ")).filter(|hosts| !hosts.is_empty());
-    for (name, value, otherwise) in [
-        ("common name", common_name, "none"),
-        ("issuer", issuer, "no common name"),
-        ("serial", &Some(found.serial.clone()), ""),
-        ("hosts", &hosts, "none"),
-        ("valid until", &Some(not_after.clone()), ""),
-        ("as a server", &found.server_problem, "ok"),
-        ("as a client", &found.client_problem, "ok"),
-    ] {
-        let value = crate::escape::visible(value.as_deref().unwrap_or(otherwise).as_bytes());
+
+    let hosts = hosts.join(", ");
+    let lines = [
+        ("common name", common_name.as_deref().unwrap_or("none")),
+        ("issuer", issuer.as_deref().unwrap_or("no common name")),
+        ("serial", &inspection.serial),
+        ("hosts", if hosts.is_empty() { "none" } else { &hosts }),
+        ("valid until", not_after),
+        ("as a server", inspection.server_problem.as_deref().unwrap_or("ok")),
+        ("as a client", inspection.client_problem.as_deref().unwrap_or("ok")),
+    ];
+
+    for (name, value) in lines {
+        let value = escape::visible(value.as_bytes());
         writeln!(out, "{:13}{value}", format!("{name}:"))?;
     }
     Ok(())

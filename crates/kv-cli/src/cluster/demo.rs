@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::failure::Failure;
 use crate::output::written;
 
-/// The variable in which the demo gives its prompt `ADDRESS SECRET`.
+/// The environment variable in which the demo passes `ADDRESS SECRET` to its prompt.
 const VARIABLE: &str = "QUORATE_DEMO";
 
 #[derive(Deserialize)]
@@ -25,14 +25,20 @@ pub(crate) fn run(words: &[String], out: &mut impl Write) -> Result<(), Failure>
     let (address, secret) = variable.split_once(' ').ok_or_else(|| {
         Failure::Usage("this command works only at the prompt of 'kv-server demo'".into())
     })?;
-    let send = || -> io::Result<Response> {
-        let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
-        stream.write_all(format!("{secret} {}\n", words.join(" ")).as_bytes())?;
-        stream.read_to_end(&mut response)?;
-        Ok(serde_json::from_slice(&response)?)
-    };
-    match send().map_err(|why| Failure::Usage(format!("the demo does not respond: {why}")))? {
-        Response { error: Some(why), .. } => Err(Failure::Usage(why)),
-        Response { message, .. } => written(writeln!(out, "{message}")),
+
+    match send(address, secret, words) {
+        Ok(Response { error: Some(why), .. }) => Err(Failure::Usage(why)),
+        Ok(Response { message, .. }) => written(writeln!(out, "{message}")),
+        Err(why) => Err(Failure::Usage(format!("the demo does not respond: {why}"))),
     }
+}
+
+/// Sends one line, and reads JSON until the demo closes the connection.
+fn send(address: &str, secret: &str, words: &[String]) -> io::Result<Response> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.write_all(format!("{secret} {}\n", words.join(" ")).as_bytes())?;
+
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(serde_json::from_slice(&response)?)
 }

@@ -1,4 +1,4 @@
-//! `doctor`: prints the verdict's findings, and the risks that `kv-doctor` finds beyond them.
+//! `doctor`: prints the cluster's problems and risks, each with a remedy. `kv-doctor` finds them.
 
 use std::io::Write;
 
@@ -17,12 +17,15 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let mut seen = health::observe(client)?;
-    health::add_configuration(client, &mut seen);
-    let (health, findings) = (Verdict::of(&seen).state, &diagnose(&seen));
-    let nodes = seen.cluster.nodes.len();
-    let warnings = &warnings(&seen.details);
+    let mut observation = health::observe(client)?;
+    health::add_configuration(client, &mut observation);
+
+    let health = Verdict::of(&observation).state;
+    let findings = &diagnose(&observation);
+    let nodes = observation.cluster.nodes.len();
+    let warnings = &warnings(&observation.details);
     print(&Report { nodes, health, findings, warnings }, format, out)?;
+
     match findings.len() {
         0 => Ok(()),
         _ if health == State::Unavailable => Err(Failure::NoQuorum),
@@ -35,10 +38,12 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
     if format == Format::Json {
         return written(output::json(out, report));
     }
+
     let Report { nodes, findings, warnings, .. } = *report;
     if findings.is_empty() {
         written(writeln!(out, "all {nodes} nodes are healthy"))?;
     }
+
     let mut rows = findings.iter().chain(warnings).map(|finding| {
         [&finding.place(), &finding.problem, &finding.remedy]
             .map(|text| escape::visible(text.as_bytes()))
@@ -56,7 +61,9 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
 struct Report<'a> {
     nodes: usize,
     health: State,
+    /// Problems, which fail the command.
     findings: &'a [Finding],
+    /// Risks, which do not affect the exit code.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [Finding],
 }

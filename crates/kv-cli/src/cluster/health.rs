@@ -14,64 +14,91 @@ use wire::transport::Transport;
 /// How long to wait for each response of a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Far more than the metrics of a node take.
+/// The maximum size of a node's metrics, which is far above the usual size.
 const MAX_METRICS_BYTES: u64 = 4 << 20;
 
-/// Collects what the verdict needs.
+/// Asks the nodes for everything that a verdict on the cluster's health needs.
 pub(super) fn observe(client: &mut Client) -> Result<Observation, Error> {
-    let mut seen = ask_nodes(client)?.recheck_stall(|pause| {
+    // A slow disk and a stalled one look the same at any one moment, so this may ask twice.
+    let mut observation = ask_nodes(client)?.recheck_stall(|pause| {
         thread::sleep(pause);
         ask_nodes(client)
     })?;
-    if seen.needs_read() && serves_reads(client) {
+
+    // If the nodes' reports leave it open whether there is a quorum, a read decides.
+    if observation.needs_read() && serves_reads(client) {
         // The read may have waited for an election, so the reports may name a former leader.
-        seen = ask_nodes(client)?;
-        seen.has_read = true;
+        observation = ask_nodes(client)?;
+        observation.has_read = true;
     }
-    if seen.needs_settings() {
-        add_configuration(client, &mut seen);
+
+    if observation.needs_settings() {
+        add_configuration(client, &mut observation);
     }
-    Ok(seen)
+    Ok(observation)
 }
 
 /// Adds the settings of every node.
-pub(super) fn add_configuration(client: &Client, seen: &mut Observation) {
+pub(super) fn add_configuration(client: &Client, observation: &mut Observation) {
     let config = client.config().with_timeout(NODE_TIMEOUT);
-    let has_quorum = seen.leader().is_some();
-    for (id, address) in running(&seen.cluster) {
-        let Some(details) = seen.details.iter_mut().find(|it| it.id == id) else { continue };
-        details.settings = has_quorum.then(|| settings_of(id, address, &config)).flatten();
+    let has_quorum = observation.leader().is_some();
+
+    for (id, address) in running(&observation.cluster) {
+        let Some(details) = observation.details.iter_mut().find(|node| node.id == id) else {
+            continue;
+        };
+        details.settings = if has_quorum { settings_of(id, address, &config) } else { None };
     }
 }
 
+/// Returns whether the cluster completes a linearizable read, which needs a quorum.
 fn serves_reads(client: &mut Client) -> bool {
-    let error = client.range(&Range::key(b"\0")).err();
-    // A denial takes a quorum too.
-    error.is_none_or(|it| it.rpc_error().is_some_and(|it| it.is_denial()))
+    match client.range(&Range::key(b"\0")) {
+        Ok(_) => true,
+        // Denying the read needs a quorum too.
+        Err(error) => error.rpc_error().is_some_and(|error| error.is_denial()),
+    }
 }
 
+/// Collects the status, the health and the metrics of all nodes.
 fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
     let cluster = client.cluster_status()?;
     let config = &client.config();
-    // What a node does not report is not checked: its status says whether it is up.
-    let ask = |(id, address)| {
-        let metrics = fetch_metrics(address, config, &Deadline::after(NODE_TIMEOUT)).ok();
-        let clock = metrics.as_ref().and_then(|it| it.clock_offset(SystemTime::now()));
-        Details { id, metrics, clock, ..Details::default() }
-    };
+
     let (survey, details) = thread::scope(|scope| {
-        let askers: Vec<_> = running(&cluster).map(|it| scope.spawn(move || ask(it))).collect();
+        let threads: Vec<_> = running(&cluster)
+            .map(|(id, address)| scope.spawn(move || details_of(id, address, config)))
+            .collect();
         let survey = survey(client, &cluster);
-        (survey, askers.into_iter().filter_map(|asker| asker.join().ok()).collect())
+        let details = threads.into_iter().filter_map(|thread| thread.join().ok()).collect();
+        (survey, details)
     });
-    let is_complete = cluster.nodes.iter().all(|row| row.status.is_ok());
-    let learners = running(&cluster).filter(|_| !is_complete).find_map(|(_, address)| {
-        let mut client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
-        Some(client.membership().ok()?.reply.learners)
-    });
-    let mut seen = Observation::new(cluster, survey, details);
-    seen.learners = learners.unwrap_or_default();
-    Ok(seen)
+
+    // A node that is down cannot report its role, so another one must name the learners.
+    let is_any_down = cluster.nodes.iter().any(|row| row.status.is_err());
+    let learners = if is_any_down {
+        running(&cluster).find_map(|(_, address)| learners_known_to(address, config))
+    } else {
+        None
+    };
+
+    let mut observation = Observation::new(cluster, survey, details);
+    observation.learners = learners.unwrap_or_default();
+    Ok(observation)
+}
+
+/// Returns a node's metrics and clock offset. If the request fails, they are simply not checked:
+/// the node's status already says whether it is up.
+fn details_of(id: u64, address: &str, config: &Config) -> Details {
+    let metrics = fetch_metrics(address, config, &Deadline::after(NODE_TIMEOUT)).ok();
+    let clock = metrics.as_ref().and_then(|metrics| metrics.clock_offset(SystemTime::now()));
+    Details { id, metrics, clock, ..Details::default() }
+}
+
+fn learners_known_to(address: &str, config: &Config) -> Option<Vec<u64>> {
+    let mut client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
+    let membership = client.membership().ok()?.reply;
+    Some(membership.learners)
 }
 
 /// Returns the ids and client addresses of the nodes that have responded.
@@ -85,34 +112,53 @@ fn running(cluster: &ClusterStatus) -> impl Iterator<Item = (u64, &str)> {
 fn survey(client: &Client, cluster: &ClusterStatus) -> Survey {
     let down = cluster.nodes.iter().filter(|row| row.status.is_err() && !row.is_of_other_cluster());
     let down: Vec<_> = down.filter_map(|row| row.member.client_address.as_ref()).collect();
-    let addresses = client.endpoints().all().iter().filter(|it| !down.contains(it));
-    let config = &client.config();
-    let ask_all = || {
-        let mut survey = Survey { cluster_id: cluster.cluster_id, ..Survey::default() };
-        thread::scope(|scope| {
-            let askers = addresses.clone().map(|it| scope.spawn(move || (it, ask(it, config))));
-            let askers: Vec<_> = askers.collect();
-            for (address, result) in askers.into_iter().filter_map(|asker| asker.join().ok()) {
-                match result {
-                    Ok(endpoint) => survey.endpoints.push(endpoint),
-                    Err(error) => {
-                        let reason = error.waiting_reason();
-                        survey.waiting.extend(reason.map(|it| (address.clone(), it.to_owned())));
+    let addresses: Vec<_> =
+        client.endpoints().all().iter().filter(|address| !down.contains(address)).collect();
+    let config = client.config();
+
+    let survey = ask_endpoints(&addresses, cluster.cluster_id, &config);
+    if survey.has_two_leaders() {
+        // The responses may be from before and after a leader change.
+        return ask_endpoints(&addresses, cluster.cluster_id, &config);
+    }
+    survey
+}
+
+/// Asks the endpoints concurrently.
+fn ask_endpoints(addresses: &[&String], cluster_id: u64, config: &Config) -> Survey {
+    let mut survey = Survey { cluster_id, ..Survey::default() };
+
+    thread::scope(|scope| {
+        let threads: Vec<_> = addresses
+            .iter()
+            .map(|&address| scope.spawn(move || (address, ask_endpoint(address, config))))
+            .collect();
+
+        for (address, result) in threads.into_iter().filter_map(|thread| thread.join().ok()) {
+            match result {
+                Ok(endpoint) => survey.endpoints.push(endpoint),
+                Err(error) => {
+                    if let Some(reason) = error.waiting_reason() {
+                        survey.waiting.push((address.clone(), reason.to_owned()));
                     }
                 }
             }
-        });
-        survey
-    };
-    let survey = ask_all();
-    if survey.has_two_leaders() { ask_all() } else { survey }
+        }
+    });
+    survey
 }
 
-fn ask(address: &str, config: &Config) -> Result<Endpoint, Error> {
+fn ask_endpoint(address: &str, config: &Config) -> Result<Endpoint, Error> {
     let client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT))?;
-    let (status, health) = (client.status(address)?, client.health(address)?.reply);
-    let (cluster_id, status) = (status.header.cluster_id, status.reply.node);
-    Ok(Endpoint { address: address.to_owned(), cluster_id, status, health })
+    let status = client.status(address)?;
+    let health = client.health(address)?.reply;
+
+    Ok(Endpoint {
+        address: address.to_owned(),
+        cluster_id: status.header.cluster_id,
+        status: status.reply.node,
+        health,
+    })
 }
 
 /// Fetches the metrics of the node at this client address.
@@ -122,23 +168,29 @@ fn fetch_metrics(address: &str, config: &Config, deadline: &Deadline) -> io::Res
     let connect = |to| TcpStream::connect_timeout(&to, deadline.remaining()?).ok();
     let socket = address.to_socket_addrs()?.find_map(connect);
     let socket = Arc::new(socket.ok_or(io::ErrorKind::NotConnected)?);
+
     let connection: Arc<dyn Transport> = match &config.tls {
         Some(tls) => tls.connect(socket, address, left()?)?,
         None => socket,
     };
+
     let mut stream = &*connection;
     stream.socket().set_read_timeout(Some(left()?))?;
     stream.socket().set_write_timeout(Some(left()?))?;
+
     // With this version of HTTP, the response is not chunked and ends with the connection.
     write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.take(MAX_METRICS_BYTES).read_to_string(&mut answer)?;
-    Ok(Metrics::parse(&answer))
+    let mut response = String::new();
+    stream.take(MAX_METRICS_BYTES).read_to_string(&mut response)?;
+    Ok(Metrics::parse(&response))
 }
 
+/// Returns the settings that are in force on node `id`.
 fn settings_of(id: u64, address: &str, config: &Config) -> Option<ClusterSettings> {
-    let answer = Client::with_config([address], config.clone()).ok()?.settings().ok()?;
-    let [_, in_force] = answer.reply;
-    // The client may have gone on to another node.
-    (answer.header.node_id == id).then_some(in_force)
+    let mut client = Client::with_config([address], config.clone()).ok()?;
+    let response = client.settings().ok()?;
+    let [_, in_force] = response.reply;
+
+    // The client may have failed over to another node.
+    (response.header.node_id == id).then_some(in_force)
 }

@@ -22,30 +22,28 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// The pause between two looks at a rotation.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The interval between two checks of a CA rotation's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A result as text and as JSON.
-pub(crate) struct Report(String, Value);
+pub(crate) struct Report {
+    text: String,
+    json: Value,
+}
 
 impl Report {
     pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-        let Self(text, value) = self;
-        written(if format == Format::Json {
-            output::json(out, value)
-        } else {
-            writeln!(out, "{text}")
-        })
+        output::result(out, format, &self.text, &self.json)
     }
 }
 
-/// Creates a token. It is all of the output, so that a script can pass it on.
+/// Creates a join token. The output is only the token, so that a script can pass it on.
 pub(crate) fn join_token(client: &mut Client) -> Result<Report, Failure> {
     let token = client.join_token().map_err(|error| explain_denial(error.into()))?;
-    Ok(Report(token.expose().into(), json!({ "token": token.expose() })))
+    Ok(Report { text: token.expose().into(), json: json!({ "token": token.expose() }) })
 }
 
-/// Adds the reason for a denial, which surprises in a cluster without authentication.
+/// Adds the reason for a denial, which users do not expect in a cluster without authentication.
 pub(super) fn explain_denial(failure: Failure) -> Failure {
     match &failure {
         Failure::Client(error) | Failure::Write(error)
@@ -53,14 +51,14 @@ pub(super) fn explain_denial(failure: Failure) -> Failure {
         {
             let remedy = "this needs the role root, even while authentication is disabled: use \
                           --credentials with the directory credentials of a node";
-            Failure::Partial(Box::new(failure), remedy.into())
+            failure.with_advice(remedy)
         }
         _ => failure,
     }
 }
 
 /// Issues a certificate, and writes a directory for `--credentials`.
-pub(super) fn client(
+pub(super) fn issue(
     user: &str,
     dir: Option<&Path>,
     client: &mut Client,
@@ -69,28 +67,9 @@ pub(super) fn client(
     let dir = dir.or(is_plain.then_some(Path::new(user))).ok_or_else(|| {
         Failure::Usage(format!("{user:?} is no name for a directory: specify one with --out"))
     })?;
-    let issued = client.issue_certificate(user)?;
-    // Its own addresses come first: they work from here, and the advertised ones may not.
-    let mut addresses = client.endpoints().all().to_vec();
-    let members = members(client)?;
-    if members.len() == 1 {
-        let file = dir.join(ENDPOINTS_FILE);
-        output::note(&format!("when more nodes join, add their addresses to {}", file.display()));
-    }
-    for advertised in members.into_iter().filter_map(|it| it.client_address) {
-        if !addresses.contains(&advertised) {
-            addresses.push(advertised);
-        }
-    }
 
-    // The client's own list can have a wildcard too, because the client adds what nodes advertise.
-    let is_anywhere = |it: &String| it.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
-    let (unknown, addresses): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_anywhere);
-    if !unknown.is_empty() {
-        let file = dir.join(ENDPOINTS_FILE);
-        output::warn(&format!("a node does not know its address: add it to {}", file.display()));
-    }
-    let endpoints: Vec<_> = addresses.iter().map(|it| format!("https://{it}")).collect();
+    let issued = client.issue_certificate(user)?;
+    let endpoints = endpoints_for(&dir.join(ENDPOINTS_FILE), client)?;
     let files = [
         (ENDPOINTS_FILE, &*(endpoints.join(",") + "\n")),
         (CA_FILE, &issued.authorities),
@@ -106,9 +85,38 @@ pub(super) fn client(
         ));
     }
 
-    let (serial, dir) = (serial_text(issued.serial), dir.display().to_string());
+    let serial = serial_text(issued.serial);
+    let dir = dir.display().to_string();
     let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {dir}");
-    Ok(Report(text, json!({ "user": user, "serial": serial, "directory": dir })))
+    Ok(Report { text, json: json!({ "user": user, "serial": serial, "directory": dir }) })
+}
+
+/// Returns the URLs to list in `file`, and tells the user if that list needs additions.
+fn endpoints_for(file: &Path, client: &Client) -> Result<Vec<String>, Failure> {
+    let members = members(client)?;
+    if members.len() == 1 {
+        output::note(&format!("when more nodes join, add their addresses to {}", file.display()));
+    }
+
+    // The client's addresses come first: they work from here, and the advertised ones may not.
+    let mut addresses = client.endpoints().all().to_vec();
+    for advertised in members.into_iter().filter_map(|member| member.client_address) {
+        if !addresses.contains(&advertised) {
+            addresses.push(advertised);
+        }
+    }
+
+    // The client's own list can have a wildcard too, because the client adds what nodes advertise.
+    if addresses.iter().any(|address| is_wildcard(address)) {
+        output::warn(&format!("a node does not know its address: add it to {}", file.display()));
+        addresses.retain(|address| !is_wildcard(address));
+    }
+
+    Ok(addresses.iter().map(|address| format!("https://{address}")).collect())
+}
+
+fn is_wildcard(address: &str) -> bool {
+    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }
 
 /// Replaces each file in one step, because a running client may be reloading it. Root gives the
@@ -128,44 +136,63 @@ fn write_private(dir: &Path, files: &[(&str, &str)]) -> io::Result<()> {
 
 /// Revokes the certificate that is in a file or a directory, or has a serial number.
 pub(super) fn revoke(which: &Path, client: &mut Client) -> Result<Report, Failure> {
-    let serial = if which.exists() {
-        let file = if which.is_dir() { which.join(IDENTITY_FILE) } else { which.into() };
-        let found = inspect(&file)?;
-        let ids = client.keyring_status()?.authorities;
-        if ids.is_empty() {
-            let why = "this cluster has no authority of its own: list the certificate in the \
-                       nodes' --client-crl-file";
-            return Err(Failure::Usage(why.into()));
-        }
-        if !ids.iter().any(|id| is_issued_by(&found, id)) || !found.hosts.is_empty() {
-            let why = "is not a certificate that a current authority has issued to a user";
-            return Err(Failure::Usage(format!("{} {why}", file.display())));
-        }
-        found.serial
+    let digits = if which.exists() {
+        read_revocable_serial(which, client)?
     } else {
         which.to_string_lossy().replace(':', "")
     };
-    let number = u64::from_str_radix(&serial, 16).ok().filter(|_| serial.len() == 16);
-    let serial = number.ok_or_else(|| {
-        let why = "is neither a file nor a serial number of 16 hexadecimal digits";
-        Failure::Usage(format!("{} {why}", which.display()))
-    })?;
+    let serial = match u64::from_str_radix(&digits, 16) {
+        Ok(serial) if digits.len() == 16 => serial,
+        _ => {
+            let why = "is neither a file nor a serial number of 16 hexadecimal digits";
+            return Err(Failure::Usage(format!("{} {why}", which.display())));
+        }
+    };
+
     client.change_keyring(KeyringCommand::Revoke { serial }).map_err(Failure::Write)?;
-    // Not an error, because some certificates are never listed.
-    let lacks = |list: CertificateList| list.certificates.iter().all(|it| it.serial != serial);
-    if !which.exists() && client.certificates().is_ok_and(lacks) {
+
+    // An unknown serial number is only a warning, because some certificates are never listed.
+    if !which.exists()
+        && let Ok(CertificateList { certificates, .. }) = client.certificates()
+        && certificates.iter().all(|listed| listed.serial != serial)
+    {
         output::warn("no listed certificate has this serial number: check it for a typing error");
     }
+
     let serial = serial_text(serial);
-    Ok(Report(format!("revoked the certificate {serial}"), json!({ "revoked": serial })))
+    let text = format!("revoked the certificate {serial}");
+    Ok(Report { text, json: json!({ "revoked": serial }) })
+}
+
+/// Returns the serial number of the certificate in a file or a directory of credentials. Fails
+/// unless a current CA of the cluster has issued it to a user.
+fn read_revocable_serial(path: &Path, client: &mut Client) -> Result<String, Failure> {
+    let file = if path.is_dir() { path.join(IDENTITY_FILE) } else { path.into() };
+    let certificate = inspect(&file)?;
+
+    let ca_ids = client.keyring_status()?.authorities;
+    if ca_ids.is_empty() {
+        let why = "this cluster has no authority of its own: list the certificate in the \
+                   nodes' --client-crl-file";
+        return Err(Failure::Usage(why.into()));
+    }
+
+    let is_from_current_ca = ca_ids.iter().any(|id| is_issued_by(&certificate, id));
+    let is_for_user = certificate.hosts.is_empty();
+    if !is_from_current_ca || !is_for_user {
+        let why = "is not a certificate that a current authority has issued to a user";
+        return Err(Failure::Usage(format!("{} {why}", file.display())));
+    }
+    Ok(certificate.serial)
 }
 
 pub(super) fn revoke_all_of(user: &str, client: &mut Client) -> Result<Report, Failure> {
     client
         .change_keyring(KeyringCommand::RevokeUser { name: user.into() })
         .map_err(Failure::Write)?;
+
     let text = format!("revoked all certificates of {}", escape::visible(user.as_bytes()));
-    Ok(Report(text, json!({ "revoked_user": user })))
+    Ok(Report { text, json: json!({ "revoked_user": user }) })
 }
 
 /// A line of `cert list`.
@@ -186,39 +213,48 @@ pub(super) fn list(
     if !list.is_recording {
         output::warn("no certificate is recorded until every member is upgraded");
     }
+
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let state = |it: &ListedCertificate| match it.expires_at.saturating_sub(now) {
-        _ if it.is_revoked => "revoked",
-        0 => "expired",
-        _ if it.is_renewed => "renewed",
-        1..RENEWAL_WARNING_SECONDS => "expiring",
-        _ => "valid",
-    };
-    let rows = list.certificates.iter().map(|it| Row {
-        serial: serial_text(it.serial),
-        user: &it.user,
-        expires: flags::time_text(it.expires_at),
-        state: state(it),
+    let rows = list.certificates.iter().map(|certificate| Row {
+        serial: serial_text(certificate.serial),
+        user: &certificate.user,
+        expires: flags::time_text(certificate.expires_at),
+        state: validity(certificate, now),
     });
+
     written(if format == Format::Json {
         output::json(out, &rows.collect::<Vec<_>>())
     } else {
-        let rows = rows
-            .map(|it| [it.serial, escape::cell(it.user.as_bytes()), it.expires, it.state.into()]);
+        let rows = rows.map(|row| {
+            [row.serial, escape::cell(row.user.as_bytes()), row.expires, row.state.into()]
+        });
         output::rows(out, format, ["serial", "user", "expires", "state"], rows)
     })
 }
 
-/// Begins a rotation, and waits until every member trusts the new authority.
+fn validity(certificate: &ListedCertificate, now_unix_seconds: u64) -> &'static str {
+    let seconds_left = certificate.expires_at.saturating_sub(now_unix_seconds);
+    match seconds_left {
+        _ if certificate.is_revoked => "revoked",
+        0 => "expired",
+        _ if certificate.is_renewed => "renewed",
+        1..RENEWAL_WARNING_SECONDS => "expiring",
+        _ => "valid",
+    }
+}
+
+/// Begins a rotation, and waits until every member trusts the new CA.
 pub(super) fn rotate(client: &mut Client) -> Result<Report, Failure> {
     client.change_keyring(KeyringCommand::Rotate).map_err(Failure::Write)?;
     wait_for(Stage::Trusted, client)
 }
 
-/// Finishes a rotation, and waits until the old authority is dropped.
+/// Finishes a rotation, and waits until the old CA is dropped.
 pub(super) fn finish_rotation(files: &TlsArgs, client: &mut Client) -> Result<Report, Failure> {
     let KeyringStatus { stage, authorities, .. } = client.keyring_status()?;
-    if let (Stage::Trusted, Some(newest), Some(own)) = (stage, authorities.last(), &files.cert)
+    if stage == Stage::Trusted
+        && let Some(newest) = authorities.last()
+        && let Some(own) = &files.cert
         && !is_issued_by(&inspect(own)?, newest)
     {
         return Err(Failure::Usage(format!(
@@ -227,6 +263,7 @@ pub(super) fn finish_rotation(files: &TlsArgs, client: &mut Client) -> Result<Re
             own.display()
         )));
     }
+
     client.change_keyring(KeyringCommand::FinishRotation).map_err(Failure::Write)?;
     wait_for(Stage::Settled, client)
 }
@@ -239,6 +276,7 @@ fn wait_for(stage: Stage, client: &mut Client) -> Result<Report, Failure> {
         if status.stage == stage && waiting.is_empty() {
             return Ok(describe(&status, &waiting));
         }
+
         if began.elapsed() > client.config().timeout {
             return Err(Failure::Unhealthy(format!(
                 "the rotation is waiting for {}, and continues when all members are running or \
@@ -246,21 +284,25 @@ fn wait_for(stage: Stage, client: &mut Client) -> Result<Report, Failure> {
                 if waiting.is_empty() { "the cluster".into() } else { nodes(&waiting) }
             )));
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Says what the cluster is doing with its authorities, and what the operator does next.
+/// Says what the cluster is doing with its CAs, and what the operator does next.
 pub(super) fn status(client: &mut Client) -> Result<Report, Failure> {
-    progress(client).map(|(status, waiting)| describe(&status, &waiting))
+    let (status, waiting) = progress(client)?;
+    Ok(describe(&status, &waiting))
 }
 
 /// Returns the status, and the members that have not confirmed its stage.
 fn progress(client: &mut Client) -> Result<(KeyringStatus, Vec<u64>), Failure> {
     let status = client.keyring_status()?;
     let members = if status.stage == Stage::Unused { Vec::new() } else { members(client)? };
-    let waiting = members.iter().map(|it| it.id).filter(|id| !status.confirmed.contains(id));
-    let waiting = waiting.collect();
+    let waiting = members
+        .iter()
+        .map(|member| member.id)
+        .filter(|id| !status.confirmed.contains(id))
+        .collect();
     Ok((status, waiting))
 }
 
@@ -278,6 +320,7 @@ fn describe(status: &KeyringStatus, waiting: &[u64]) -> Report {
         Stage::Settled => ("ready", "all certificates come from one authority"),
         _ => ("unknown", "upgrade kv-cli"),
     };
+
     let revoked: Vec<_> = status.revoked.iter().copied().map(serial_text).collect();
     let lines = [
         (stage, meaning.into()),
@@ -287,13 +330,14 @@ fn describe(status: &KeyringStatus, waiting: &[u64]) -> Report {
     ];
     let lines = lines.iter().filter(|(_, text)| !text.is_empty());
     let lines: Vec<_> = lines.map(|(name, text)| format!("{name}: {text}")).collect();
+
     let value = json!({
         "stage": stage,
         "authorities": status.authorities,
         "waiting_for": waiting,
         "revoked": revoked,
     });
-    Report(lines.join("\n"), value)
+    Report { text: lines.join("\n"), json: value }
 }
 
 fn nodes(ids: &[u64]) -> String {

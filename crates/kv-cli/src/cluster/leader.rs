@@ -24,13 +24,14 @@ pub(crate) fn run(
     client.transfer_leadership(to)?;
     let leader = match to {
         Some(to) => Some(to),
-        // The leader chose.
+        // The previous leader has chosen its successor.
         None => status::leader(&client.cluster_status()?).map(|(id, _)| id),
     };
+
     written(match (format, leader) {
         (Format::Json, leader) => output::json(out, &Transferred { leader }),
         (_, Some(leader)) => writeln!(out, "node {leader} leads"),
-        // It is gone already.
+        // The new leader has already stepped down, or does not respond.
         (_, None) => writeln!(out, "another node leads"),
     })
 }

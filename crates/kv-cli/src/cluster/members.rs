@@ -13,8 +13,18 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// `kv-server --join` looks for the client port of an earlier release this far above a Raft port.
+/// `kv-server --join` looks for the client port of a node before 0.1.2 this far above its Raft
+/// port.
 const USUAL_PORT_OFFSET: u16 = 1000;
+
+/// Where a member accepts a joining node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JoinPort {
+    /// The normal case. With TLS, no other port admits a node.
+    Raft,
+    /// For members that run a release before 0.1.2.
+    Client,
+}
 
 pub(crate) fn run(
     action: &MemberAction,
@@ -26,21 +36,25 @@ pub(crate) fn run(
         MemberAction::List => return list(client, format, out),
         MemberAction::Add { learner } => {
             let role = if learner { " --learner" } else { "" };
-            return advise(client, None, role, format, out);
+            return print_join_command(client, None, role, format, out);
         }
         MemberAction::Replace { old } => {
-            return advise(client, Some(old), &format!(" --replace {old}"), format, out);
+            return print_join_command(
+                client,
+                Some(old),
+                &format!(" --replace {old}"),
+                format,
+                out,
+            );
         }
         MemberAction::Promote { id } => {
             (id, MemberCommand::Promote { id }, "will become a voter once it has caught up")
         }
         MemberAction::Remove { id } => (id, MemberCommand::Remove { id }, "was removed"),
     };
+
     client.change_members(command).map_err(Failure::Write)?;
-    written(match format {
-        Format::Text | Format::Table => writeln!(out, "node {id} {done}"),
-        Format::Json => output::json(out, &json!({ "id": id })),
-    })
+    output::result(out, format, &format!("node {id} {done}"), &json!({ "id": id }))
 }
 
 #[derive(Serialize)]
@@ -51,14 +65,15 @@ struct Row {
     role: &'static str,
 }
 
-/// Prints the members as the best informed node knows them. Needs no majority.
+/// Prints the members as the best informed node knows them. Needs no quorum.
 fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let voters = match client.membership() {
-        Ok(answer) => Some(answer.reply.voters),
-        // In a release that does not know the question, all members vote.
+        Ok(response) => Some(response.reply.voters),
+        // Release 0.1.0 does not support this request, and all its members vote.
         Err(kv_client::Error::Server(_)) => None,
         Err(error) => return Err(error.into()),
     };
+
     let status = client.status(client.endpoints().current())?.reply;
     // A follower that has been removed gets no further entries, so only the others know of it.
     let members = if status.node.role == Role::Leader {
@@ -66,6 +81,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
     } else {
         client.cluster_status()?.nodes.into_iter().map(|row| row.member).collect()
     };
+
     let rows = members.into_iter().map(|Member { id, raft_address, client_address }| {
         let is_voter = voters.as_ref().is_none_or(|voters| voters.contains(&id));
         Row { id, raft_address, client_address, role: if is_voter { "voter" } else { "learner" } }
@@ -73,6 +89,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
     if format == Format::Json {
         return written(output::json(out, &rows.collect::<Vec<_>>()));
     }
+
     let cells = rows.map(|row| {
         let clients = escape::cell(row.client_address.as_deref().unwrap_or("-").as_bytes());
         [row.id.to_string(), escape::cell(row.raft_address.as_bytes()), clients, row.role.into()]
@@ -81,7 +98,7 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
 }
 
 /// Prints the command for a new machine, which may replace node `old`.
-fn advise(
+fn print_join_command(
     client: &mut Client,
     old: Option<u64>,
     flags: &str,
@@ -92,33 +109,48 @@ fn advise(
     if let Some(old) = old.filter(|old| nodes.iter().all(|row| row.member.id != *old)) {
         return Err(Failure::Usage(format!("node {old} is not a member")));
     }
-    // The new node must ask one that runs, and should ask one that stays.
+
+    // The new node must contact a member that is up, and preferably not the one that it replaces.
     let best = nodes.iter().min_by_key(|row| (row.status.is_err(), Some(row.member.id) == old));
-    let health = best.and_then(|row| client.health(row.member.client_address.as_ref()?).ok());
-    let is_earlier_release = health.is_some_and(|it| it.reply.is_none());
-    let contact = best.map_or("HOST:PORT", |row| contact(&row.member, is_earlier_release));
+    let contact = match best {
+        Some(row) => contact(&row.member, join_port(&row.member, client)),
+        None => "HOST:PORT",
+    };
     let contact = escape::for_shell(contact.as_bytes());
+
     let is_secure = client.config().tls.is_some()
-        && client.keyring_status().is_ok_and(|it| !it.authorities.is_empty());
-    let token = is_secure.then(|| client.join_token()).transpose()?;
-    let token = token.map(|it| format!(" --join-token {}", it.expose())).unwrap_or_default();
+        && client.keyring_status().is_ok_and(|status| !status.authorities.is_empty());
+    let token = if is_secure {
+        format!(" --join-token {}", client.join_token()?.expose())
+    } else {
+        String::new()
+    };
+
     let command =
         format!("kv-server --join {contact}{token}{flags} --data-dir DIR --bind HOST:PORT");
-    written(match format {
-        Format::Text | Format::Table => writeln!(out, "{command}"),
-        Format::Json => output::json(out, &json!({ "command": command })),
-    })
+    output::result(out, format, &command, &json!({ "command": command }))
+}
+
+fn join_port(member: &Member, client: &Client) -> JoinPort {
+    let Some(address) = &member.client_address else { return JoinPort::Raft };
+    match client.health(address) {
+        // Releases before 0.1.2 report no health.
+        Ok(response) if response.reply.is_none() => JoinPort::Client,
+        _ => JoinPort::Raft,
+    }
 }
 
 /// Returns the address with which `--join` finds a member.
-fn contact(member: &Member, is_earlier_release: bool) -> &str {
-    // With TLS, only the Raft port admits a node. An earlier release has only its client port.
-    if !is_earlier_release {
+fn contact(member: &Member, port: JoinPort) -> &str {
+    if port == JoinPort::Raft {
         return &member.raft_address;
     }
+
+    // `--join` derives the usual client address from the Raft address by itself.
     let raft = member.raft_address.parse::<Address>().ok();
-    let usual = raft.and_then(|raft| raft.with_offset(USUAL_PORT_OFFSET)).map(|it| it.to_string());
-    let unusual = member.client_address.as_ref().filter(|it| Some(*it) != usual.as_ref());
+    let usual =
+        raft.and_then(|raft| raft.with_offset(USUAL_PORT_OFFSET)).map(|usual| usual.to_string());
+    let unusual = member.client_address.as_ref().filter(|address| Some(*address) != usual.as_ref());
     unusual.unwrap_or(&member.raft_address)
 }
 
@@ -133,8 +165,9 @@ mod tests {
             raft_address: "a:8080".into(),
             client_address: Some(format!("a:{port}")),
         };
-        assert_eq!(contact(&member(2379), false), "a:8080");
-        assert_eq!(contact(&member(2379), true), "a:2379");
-        assert_eq!(contact(&member(9080), true), "a:8080");
+
+        assert_eq!(contact(&member(2379), JoinPort::Raft), "a:8080");
+        assert_eq!(contact(&member(2379), JoinPort::Client), "a:2379");
+        assert_eq!(contact(&member(9080), JoinPort::Client), "a:8080");
     }
 }

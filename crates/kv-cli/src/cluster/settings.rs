@@ -20,14 +20,15 @@ const DEFAULT: &str = "default";
 struct Row {
     name: &'static str,
     value: String,
-    /// `cluster` if that stores the value; otherwise the answering node's `flag`, or the `default`.
+    /// `cluster` for a cluster setting; otherwise the responding node's `flag`, or the `default`.
     origin: &'static str,
 }
 
 impl Row {
-    fn new(setting: Setting, value: String, is_set: bool) -> Self {
+    /// Describes a setting. `stored` is the value that is set for the cluster, if there is one.
+    fn new(setting: Setting, value: String, stored: Option<u64>) -> Self {
         let origin = match setting.default_value() {
-            _ if is_set => "cluster",
+            _ if stored.is_some() => "cluster",
             Some(_) => DEFAULT,
             None => "flag",
         };
@@ -42,55 +43,58 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     match action {
-        ConfigAction::List => {
-            let [set, in_force] = client.settings()?.reply;
-            let rows: Vec<_> = Setting::ALL.iter().map(|it| row(*it, &set, &in_force)).collect();
-            written(match format {
-                Format::Json => output::json(out, &rows),
-                Format::Text | Format::Table => {
-                    let cells = |row: Row| [row.name.into(), row.value, row.origin.into()];
-                    output::rows(
-                        out,
-                        format,
-                        ["setting", "value", "origin"],
-                        rows.into_iter().map(cells),
-                    )
-                }
-            })
-        }
+        ConfigAction::List => list(client, format, out),
         ConfigAction::Get { name } => {
-            let [set, in_force] = client.settings()?.reply;
-            let row = row(*name, &set, &in_force);
-            written(match format {
-                Format::Json => output::json(out, &row),
-                _ => output::line(out, row.value.as_bytes()),
-            })
+            let [stored, in_force] = client.settings()?.reply;
+            let row = row(*name, &stored, &in_force);
+            output::result(out, format, &row.value, &row)
         }
-        ConfigAction::Set { name, value } => {
-            let number = match &**value {
-                DEFAULT => None,
-                value => Some(read(*name, value)?),
-            };
-            let change: SettingsChange = [(*name, number)].into_iter().collect();
-            // An older server would store any value.
-            change.check().map_err(Failure::Usage)?;
-            client.change_settings(change).map_err(Failure::Write)?;
-            let value =
-                number.map_or_else(|| DEFAULT.to_owned(), |value| setting_text(*name, value));
-            written(match format {
-                Format::Json => output::json(out, &Row::new(*name, value, number.is_some())),
-                _ => writeln!(out, "{name} is {value}"),
-            })
-        }
+        ConfigAction::Set { name, value } => set(*name, value, client, format, out),
     }
 }
 
-fn row(setting: Setting, set: &ClusterSettings, in_force: &ClusterSettings) -> Row {
-    Row::new(setting, setting_text(setting, in_force.limit(setting)), set.get(setting).is_some())
+fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+    let [stored, in_force] = client.settings()?.reply;
+    let rows = Setting::ALL.iter().map(|setting| row(*setting, &stored, &in_force));
+
+    written(match format {
+        Format::Json => output::json(out, &rows.collect::<Vec<_>>()),
+        Format::Text | Format::Table => {
+            let cells = rows.map(|row| [row.name.into(), row.value, row.origin.into()]);
+            output::rows(out, format, ["setting", "value", "origin"], cells)
+        }
+    })
 }
 
-/// Reads a value as the flag of `kv-server` does.
-fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
+fn set(
+    setting: Setting,
+    typed: &str,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let number = match typed {
+        DEFAULT => None,
+        _ => Some(parse_value(setting, typed)?),
+    };
+
+    let change: SettingsChange = [(setting, number)].into_iter().collect();
+    // The client checks the range too, because an older server would store any value.
+    change.check().map_err(Failure::Usage)?;
+    client.change_settings(change).map_err(Failure::Write)?;
+
+    let value = number.map_or_else(|| DEFAULT.to_owned(), |number| setting_text(setting, number));
+    let text = format!("{setting} is {value}");
+    output::result(out, format, &text, &Row::new(setting, value, number))
+}
+
+fn row(setting: Setting, stored: &ClusterSettings, in_force: &ClusterSettings) -> Row {
+    let value = setting_text(setting, in_force.limit(setting));
+    Row::new(setting, value, stored.get(setting))
+}
+
+/// Parses a value as the corresponding flag of `kv-server` does.
+fn parse_value(setting: Setting, text: &str) -> Result<u64, Failure> {
     let (value, warning) = match setting.unit() {
         _ if text == UNLIMITED => (Ok(u64::MAX), None),
         Unit::Millis => (
@@ -103,6 +107,7 @@ fn read(setting: Setting, text: &str) -> Result<u64, Failure> {
         // The cluster checks the range, which differs from setting to setting.
         _ => (text.parse().map_err(|_| "expected a whole number".to_owned()), None),
     };
+
     if let Some(warning) = warning {
         log::warn!("{warning}");
     }
@@ -121,11 +126,10 @@ mod tests {
             (Setting::KeepRevisions, "10000"),
             (Setting::MaxLeases, "unlimited"),
         ] {
-            assert_eq!(
-                read(setting, text).map(|value| setting_text(setting, value)).ok().as_deref(),
-                Some(text)
-            );
-            let said = read(setting, "much").expect_err("it is no value").to_string();
+            let value = parse_value(setting, text).expect("it is valid");
+            assert_eq!(setting_text(setting, value), text);
+
+            let said = parse_value(setting, "much").expect_err("it is no value").to_string();
             assert!(said.contains(setting.name()) && said.contains("expected"), "{said}");
         }
     }

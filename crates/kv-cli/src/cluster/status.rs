@@ -26,9 +26,10 @@ pub(crate) fn check(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    // The client is about to learn the addresses of all members.
+    // Copies the endpoints first, because the client is about to add those of all members.
     let named = client.endpoints().all().to_vec();
     run(client, format, out)?;
+
     let addresses = match required {
         None => return Ok(()),
         Some(Required::Endpoints) => &named,
@@ -47,18 +48,23 @@ pub(crate) fn run(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let seen = health::observe(client)?;
-    let (Observation { cluster, survey, .. }, verdict) = (&seen, Verdict::of(&seen));
+    let observation = health::observe(client)?;
+    let Observation { cluster, survey, .. } = &observation;
+    let verdict = Verdict::of(&observation);
+
     written(match format {
         Format::Text | Format::Table => {
             let table = table(cluster, output::terminal_columns());
-            let lines = [table.to_string(), summary(&seen, &verdict)].into_iter();
-            let lines = lines.chain(content(cluster, survey)).chain(warnings(cluster, &verdict));
-            let text = lines.collect::<Vec<_>>().join("\n");
-            output::line(out, escape::visible(text.as_bytes()).as_bytes())
+            let mut lines = vec![table.to_string(), summary(&observation, &verdict)];
+            lines.extend(data_summary(cluster, survey));
+            lines.extend(warnings(cluster, &verdict));
+
+            let text = escape::visible(lines.join("\n").as_bytes());
+            output::line(out, text.as_bytes())
         }
         Format::Json => output::json(out, &JsonStatus::new(cluster, survey, &verdict)),
     })?;
+
     match (verdict.state, verdict.findings.first()) {
         (State::Unavailable, _) => Err(Failure::NoQuorum),
         (State::RejectsWrites | State::Split, Some(worst)) => {
@@ -87,9 +93,10 @@ fn cells(row: &NodeRow) -> [String; 9] {
         status.map_or_else(|| NOTHING.to_owned(), |status| of(status).to_string())
     };
     let leader = status.and_then(|status| status.leader);
+
     [
         row.member.id.to_string(),
-        row.waiting_reason().map_or(role(row), |_| "waiting").into(),
+        if row.waiting_reason().is_some() { "waiting".into() } else { role(row).into() },
         number(|status| status.term),
         leader.map_or_else(|| NOTHING.into(), |leader| leader.to_string()),
         number(|status| status.commit_index),
@@ -104,17 +111,20 @@ fn role(row: &NodeRow) -> &'static str {
     row.status.as_ref().map_or("down", |status| status.role.name())
 }
 
-fn summary(seen: &Observation, verdict: &Verdict) -> String {
-    let (cluster, needed) = (&seen.cluster, seen.majority());
+/// Says how many nodes are up and which one leads, and why any node is not ready.
+fn summary(observation: &Observation, verdict: &Verdict) -> String {
+    let cluster = &observation.cluster;
+    let needed = observation.majority();
     let up = cluster.nodes.iter().filter(|row| row.status.is_ok()).count();
     let all = cluster.nodes.len();
     let leads = match verdict.leader {
         Some(Leader { id, term }) => format!("node {id} leads in term {term}"),
-        None if seen.voters().count() < needed => {
+        None if observation.voters().count() < needed => {
             format!("no quorum: reads and writes are unavailable until {needed} nodes are up")
         }
         None => "no leader: reads and writes wait for an election".into(),
     };
+
     let mut lines = vec![format!("{up} of {all} nodes up; {leads}")];
     for row in &cluster.nodes {
         if let Some(reason) = row.waiting_reason() {
@@ -123,18 +133,22 @@ fn summary(seen: &Observation, verdict: &Verdict) -> String {
             lines.push(format!("node {} is down: {reason}", row.member.id));
         }
         for sending in row.status.iter().flat_map(|node| &node.sending) {
-            lines.push(on_its_way(row.member.id, sending));
+            lines.push(describe_transfer(row.member.id, sending));
         }
     }
     lines.join("\n")
 }
 
-/// Returns a line about the data and the releases, unless all nodes run an earlier one.
-fn content(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
+/// Returns a line about the data and the versions. Releases before 0.1.2 do not report the figures.
+fn data_summary(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
     let Health { revision, keys, size_in_use, .. } = survey.reference()?;
-    let versions = cluster.nodes.iter().filter_map(|row| Some(&*row.status.as_ref().ok()?.version));
-    let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>()).join(" and ");
-    let (size, plural) = (output::size(*size_in_use), if *keys == 1 { "" } else { "s" });
+    let size = output::size(*size_in_use);
+    let plural = if *keys == 1 { "" } else { "s" };
+
+    let statuses = cluster.nodes.iter().filter_map(|row| row.status.as_ref().ok());
+    let versions: BTreeSet<_> = statuses.map(|status| status.version.as_str()).collect();
+    let versions = Vec::from_iter(versions).join(" and ");
+
     Some(format!(
         "revision {revision}, {keys} key{plural}, {size} with history; version {versions}"
     ))
@@ -143,16 +157,20 @@ fn content(cluster: &ClusterStatus, survey: &Survey) -> Option<String> {
 /// Returns a line for each finding, except for the nodes that the summary lists as down.
 fn warnings(cluster: &ClusterStatus, verdict: &Verdict) -> impl Iterator<Item = String> {
     let is_down = |id| cluster.nodes.iter().any(|row| row.member.id == id && row.status.is_err());
-    let findings = verdict.findings.iter().filter(move |it| !it.node.is_some_and(is_down));
-    findings.map(|it| format!("WARNING: {}: {}; {}", it.place(), it.problem, it.remedy))
+    let findings =
+        verdict.findings.iter().filter(move |finding| !finding.node.is_some_and(is_down));
+    findings.map(|finding| {
+        format!("WARNING: {}: {}; {}", finding.place(), finding.problem, finding.remedy)
+    })
 }
 
 /// Describes a snapshot transfer, which tells an operator when the receiving node will be up to
 /// date.
-fn on_its_way(from: u64, sending: &Sending) -> String {
+fn describe_transfer(from: u64, sending: &Sending) -> String {
     let Sending { to, bytes, done, total, .. } = *sending;
     let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
     let sent = output::size(bytes);
+
     format!(
         "node {from} is sending a snapshot to node {to}, which is too far behind for the log: \
          {sent} so far, {percent}%"
@@ -229,11 +247,11 @@ impl<'a> JsonStatus<'a> {
             cluster_id: format!("{:016x}", cluster.cluster_id),
             health: verdict.state,
             nodes: cluster.nodes.iter().map(JsonNode::from).collect(),
-            timeline: health.and_then(|it| it.timeline).map(|id| format!("{id:016x}")),
-            feature_level: health.map(|it| it.feature_level),
-            revision: health.map(|it| it.revision.get()),
-            keys: health.map(|it| it.keys),
-            size_in_use: health.map(|it| it.size_in_use),
+            timeline: health.and_then(|health| health.timeline).map(|id| format!("{id:016x}")),
+            feature_level: health.map(|health| health.feature_level),
+            revision: health.map(|health| health.revision.get()),
+            keys: health.map(|health| health.keys),
+            size_in_use: health.map(|health| health.size_in_use),
             findings: &verdict.findings,
         }
     }
@@ -293,7 +311,7 @@ mod tests {
         ClusterStatus { cluster_id: 1, nodes: [1, 2, 3].map(node).to_vec() }
     }
 
-    /// On a terminal with the usual 80 columns, each row of the table once wrapped into two lines.
+    /// With its borders, each row would wrap on a terminal with the usual 80 columns.
     #[test]
     fn the_table_fits_a_narrow_terminal() {
         let status = three_nodes();
@@ -301,8 +319,10 @@ mod tests {
             let table = table(&status, terminal);
             table.lines().map(|line| line.chars().count()).max().expect("it has lines")
         };
+
         assert_eq!(columns(None), columns(Some(120)));
         assert!(columns(None) > 80 && columns(Some(80)) <= 80);
+
         let narrow = table(&status, Some(80)).to_string();
         assert!(narrow.contains("candidate 12   2      1000000"), "{narrow}");
     }

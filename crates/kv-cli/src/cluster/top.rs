@@ -41,17 +41,15 @@ fn print_once(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let mut nodes = client.cluster_status()?.nodes;
-    nodes.sort_by_key(|it| {
-        !it.status.as_ref().is_ok_and(|status| status.leader == Some(it.member.id))
-    });
-    let (config, seconds) = (&client.config(), if args.hour { 3600 } else { 60 });
-    let asked: Vec<_> = thread::scope(|scope| {
-        let askers: Vec<_> =
-            nodes.iter().map(|it| scope.spawn(move || ask(it, config, seconds))).collect();
-        askers.into_iter().map(|it| it.join().unwrap_or_else(|_| Err("a panic".into()))).collect()
-    });
-    let (mut reports, mut missing) = (Vec::new(), Vec::new());
-    for (node, report) in nodes.iter().map(|it| it.member.id).zip(asked) {
+    // `Ranking` expects the leader's report first.
+    nodes.sort_by_key(|node| !is_leader(node));
+
+    let seconds = if args.hour { 3600 } else { 60 };
+    let results = ask_all(&nodes, &client.config(), seconds);
+
+    let mut reports = Vec::new();
+    let mut missing = Vec::new();
+    for (node, report) in nodes.iter().map(|node| node.member.id).zip(results) {
         match report {
             Ok(report) => reports.push(report),
             Err(why) => {
@@ -63,6 +61,7 @@ fn print_once(
     if reports.is_empty() {
         return Err(Failure::Unhealthy("no node has reported its activity".into()));
     }
+
     let ranking = Ranking::new(&reports, args.prefix.as_bytes(), args.by.into(), args.limit);
     written(match format {
         Format::Json => output::json(out, &to_json(&ranking, &missing)),
@@ -70,18 +69,39 @@ fn print_once(
     })
 }
 
+fn is_leader(node: &NodeRow) -> bool {
+    node.status.as_ref().is_ok_and(|status| status.leader == Some(node.member.id))
+}
+
+/// Asks the nodes concurrently, and returns their results in the same order.
+fn ask_all(nodes: &[NodeRow], config: &Config, seconds: u32) -> Vec<Result<Report, String>> {
+    thread::scope(|scope| {
+        let threads: Vec<_> =
+            nodes.iter().map(|node| scope.spawn(move || ask(node, config, seconds))).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|_| Err("a panic".into())))
+            .collect()
+    })
+}
+
+/// Returns a node's activity in the last `seconds`, or a reason to show to the user.
 fn ask(node: &NodeRow, config: &Config, seconds: u32) -> Result<Report, String> {
-    node.status.as_ref().map_err(String::clone)?;
+    if let Err(why_down) = &node.status {
+        return Err(why_down.clone());
+    }
     let address = node.member.client_address.as_ref().ok_or("its client address is unknown")?;
+
     let deadline = Deadline::after(NODE_TIMEOUT);
     let mut connection =
         Connection::open_with(address, config, &deadline).map_err(|why| why.to_string())?;
     if connection.welcome().version < ACTIVITY_SINCE_VERSION {
         return Err("it runs an earlier release".into());
     }
+
     let call = Rpc::Admin(AdminCall::Report(ReportTopic::Activity { seconds }));
-    if let RpcReply::Admin(reply) =
-        connection.call(call, &deadline).map_err(|why| why.to_string())?.reply
+    let response = connection.call(call, &deadline).map_err(|why| why.to_string())?;
+    if let RpcReply::Admin(reply) = response.reply
         && let AdminReply::Report { text, .. } = *reply
     {
         return serde_json::from_str(&text).map_err(|why| why.to_string());
@@ -90,46 +110,46 @@ fn ask(node: &NodeRow, config: &Config, seconds: u32) -> Result<Report, String> 
 }
 
 fn to_json(ranking: &Ranking, missing: &[u64]) -> Value {
-    let with_counts = |mut row: Value, counts: &Counts| {
-        row["reads"] = rounded(counts.reads).into();
-        row["writes"] = rounded(counts.writes).into();
-        row["bytes"] = rounded(counts.bytes).into();
-        row["watches"] = rounded(counts.watches).into();
-        row
-    };
-    let client = |it: &ClientRank| {
-        with_counts(json!({ "user": it.user, "host": it.host, "port": it.port }), &it.counts)
-    };
-    let key = |KeysRank { key, counts }: &KeysRank| {
-        let (key, encoding) = json_text(key);
-        let mut row = json!({
-            "key": key,
-            "changes": rounded(counts.changes),
-            "grown_keys": rounded(counts.grown_keys.significant()),
-            "grown_bytes": rounded(counts.grown_bytes.significant()),
-        });
-        if let Some(encoding) = encoding {
-            row["key_encoding"] = encoding.into();
-        }
-        with_counts(row, counts)
-    };
     json!({
         "millis": ranking.millis,
         "is_estimate": ranking.is_estimate,
         "missing_nodes": missing,
         "total": with_counts(json!({}), &ranking.total),
-        "keys": ranking.keys.iter().map(key).collect::<Value>(),
-        "prefixes": ranking.prefixes.iter().map(key).collect::<Value>(),
-        "clients": ranking.clients.iter().map(client).collect::<Value>(),
+        "keys": ranking.keys.iter().map(keys_json).collect::<Value>(),
+        "prefixes": ranking.prefixes.iter().map(keys_json).collect::<Value>(),
+        "clients": ranking.clients.iter().map(client_json).collect::<Value>(),
     })
 }
 
+fn keys_json(KeysRank { key, counts }: &KeysRank) -> Value {
+    let (key, encoding) = json_text(key);
+    let mut row = json!({
+        "key": key,
+        "changes": rounded(counts.changes),
+        "grown_keys": rounded(counts.grown_keys.significant()),
+        "grown_bytes": rounded(counts.grown_bytes.significant()),
+    });
+
+    if let Some(encoding) = encoding {
+        row["key_encoding"] = encoding.into();
+    }
+    with_counts(row, counts)
+}
+
+fn client_json(ClientRank { user, host, port, counts }: &ClientRank) -> Value {
+    with_counts(json!({ "user": user, "host": host, "port": port }), counts)
+}
+
+/// Adds the fields that every kind of row has.
+fn with_counts(mut row: Value, counts: &Counts) -> Value {
+    row["reads"] = rounded(counts.reads).into();
+    row["writes"] = rounded(counts.writes).into();
+    row["bytes"] = rounded(counts.bytes).into();
+    row["watches"] = rounded(counts.watches).into();
+    row
+}
+
 fn print(ranking: &Ranking, out: &mut impl Write) -> io::Result<()> {
-    let rate = |count| number(ranking.per_second(count));
-    let size = |bytes: f64| output::size(rounded(bytes).unsigned_abs());
-    let bytes =
-        |it: &Counts| if it.bytes > 0.0 { size(ranking.per_second(it.bytes)) } else { "-".into() };
-    let traffic = |it: &Counts| [rate(it.reads), rate(it.writes), bytes(it), number(it.watches)];
     writeln!(
         out,
         "{:.0} requests and {} a second in the last {} s{}",
@@ -138,51 +158,76 @@ fn print(ranking: &Ranking, out: &mut impl Write) -> io::Result<()> {
         ranking.millis.div_ceil(1000),
         if ranking.is_estimate { ", estimated from a sample" } else { "" },
     )?;
-    for (name, rows) in [("key", &ranking.keys), ("prefix", &ranking.prefixes)] {
-        let mut table = output::table([
-            name,
-            "reads/s",
-            "writes/s",
-            "bytes/s",
-            "watches",
-            "changes/s",
-            "growth",
-        ]);
-        for KeysRank { key, counts } in rows {
-            let key = if key.is_empty() { "(across prefixes)".into() } else { escape::cell(key) };
-            let growth = match counts.grown_bytes.significant() {
-                grown if grown >= 0.5 => format!("+{}", size(grown)),
-                shrunk if shrunk <= -0.5 => format!("-{}", size(shrunk)),
-                _ => "-".into(),
-            };
-            table.add_row(
-                [key].into_iter().chain(traffic(counts)).chain([rate(counts.changes), growth]),
-            );
-        }
-        print_table(table, out)?;
+
+    print_table(keys_table("key", &ranking.keys, ranking), out)?;
+    print_table(keys_table("prefix", &ranking.prefixes, ranking), out)?;
+    print_table(clients_table(ranking), out)
+}
+
+/// Returns the table of keys or of prefixes. `name` is the header of its first column.
+fn keys_table(name: &str, rows: &[KeysRank], ranking: &Ranking) -> Table {
+    let mut table =
+        output::table([name, "reads/s", "writes/s", "bytes/s", "watches", "changes/s", "growth"]);
+
+    for KeysRank { key, counts } in rows {
+        let key = if key.is_empty() { "(across prefixes)".into() } else { escape::cell(key) };
+        let [reads, writes, bytes, watches] = traffic_cells(counts, ranking);
+        let changes = number(ranking.per_second(counts.changes));
+        let growth = match counts.grown_bytes.significant() {
+            grown if grown >= 0.5 => format!("+{}", size(grown)),
+            shrunk if shrunk <= -0.5 => format!("-{}", size(shrunk)),
+            _ => "-".into(),
+        };
+        table.add_row([key, reads, writes, bytes, watches, changes, growth]);
     }
+    table
+}
+
+fn clients_table(ranking: &Ranking) -> Table {
     let mut table =
         output::table(["client", "reads/s", "writes/s", "bytes/s", "watches", "busiest port"]);
+
     for ClientRank { user, host, port, counts } in &ranking.clients {
-        let user = user.as_ref().map(|it| format!("{} at ", escape::cell(it.as_bytes())));
-        let name = host
-            .map_or("other clients".into(), |host| format!("{}{host}", user.unwrap_or_default()));
-        let port = port.map_or("-".into(), |it| it.to_string());
-        table.add_row([name].into_iter().chain(traffic(counts)).chain([port]));
+        let name = match (user, host) {
+            (Some(user), Some(host)) => format!("{} at {host}", escape::cell(user.as_bytes())),
+            (None, Some(host)) => host.to_string(),
+            (_, None) => "other clients".into(),
+        };
+        let [reads, writes, bytes, watches] = traffic_cells(counts, ranking);
+        let port = port.map_or("-".into(), |port| port.to_string());
+        table.add_row([name, reads, writes, bytes, watches, port]);
     }
-    print_table(table, out)
+    table
+}
+
+/// Returns the columns that every table has: reads, writes and bytes per second, and watches.
+fn traffic_cells(counts: &Counts, ranking: &Ranking) -> [String; 4] {
+    [
+        number(ranking.per_second(counts.reads)),
+        number(ranking.per_second(counts.writes)),
+        if counts.bytes > 0.0 { size(ranking.per_second(counts.bytes)) } else { "-".into() },
+        number(counts.watches),
+    ]
 }
 
 fn print_table(mut table: Table, out: &mut impl Write) -> io::Result<()> {
     if table.is_empty() {
         return Ok(());
     }
-    table.column_iter_mut().skip(1).for_each(|it| it.set_cell_alignment(CellAlignment::Right));
+
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
     output::fit(&mut table, output::terminal_columns());
     line(out, table.to_string().as_bytes())
 }
 
-/// Writes a count or a rate, with decimals only if it is small.
+/// Formats a size without its sign.
+fn size(bytes: f64) -> String {
+    output::size(rounded(bytes).unsigned_abs())
+}
+
+/// Formats a count or a rate, with decimals only if it is small.
 fn number(value: f64) -> String {
     match value {
         ..=0.0 => "-".into(),

@@ -1,6 +1,6 @@
-//! `trace`: stores a value, and prints its way through the cluster.
+//! `trace`: stores a value, and prints when the write reached each stage of replication.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
@@ -13,15 +13,17 @@ use crate::args::commands::TraceAction;
 use crate::failure::Failure;
 use crate::output::{self, Format, written};
 
-/// The way of a write. The leader times the stages, each node its own disk, and this machine the
-/// whole. So no two clocks are compared.
+/// The timings of a write. The leader times the stages, each node its own disk, and this machine
+/// the round trip. So no two clocks are compared.
 #[derive(Serialize)]
-struct Way {
+struct Trace {
     leader: u64,
     stages: Vec<Row>,
+    /// The round trip from this client.
     whole_micros: u64,
 }
 
+/// One stage of the write.
 #[derive(Serialize)]
 struct Row {
     after_micros: u64,
@@ -51,39 +53,31 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let TraceAction::Put { key, value } = action;
-    // Connects to the leader, which would be part of the time otherwise. This keeps every revision.
+
+    // A compaction that keeps every revision connects to the leader before the timing starts.
     client.compact(Compact::Keep(u64::MAX)).map_err(Failure::Write)?;
+
     let sent = Instant::now();
-    let answer = client.trace_put(key.as_bytes(), value.as_bytes()).map_err(Failure::Write)?;
-    let mut way = Way {
-        leader: answer.header.node_id,
-        stages: answer.reply.stages.iter().map(Row::from).collect(),
+    let response = client.trace_put(key.as_bytes(), value.as_bytes()).map_err(Failure::Write)?;
+    let mut trace = Trace {
+        leader: response.header.node_id,
+        stages: response.reply.stages.iter().map(Row::from).collect(),
         whole_micros: u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX),
     };
-    add_disk_times(&mut way.stages, answer.reply.index, client);
+    add_disk_times(&mut trace.stages, response.reply.index, client);
+
     written(match format {
-        Format::Json => output::json(out, &way),
-        Format::Table => {
-            let stages = way.stages.iter().map(|it| {
-                [
-                    millis(it.after_micros),
-                    it.event.into(),
-                    it.node.unwrap_or(way.leader).to_string(),
-                    it.disk_micros.map(millis).unwrap_or_default(),
-                ]
-            });
-            let answer =
-                [millis(way.whole_micros), "answered".into(), "client".into(), String::new()];
-            output::rows(out, format, ["ms", "event", "node", "disk ms"], stages.chain([answer]))
-        }
-        Format::Text => print(&way, out),
+        Format::Json => output::json(out, &trace),
+        Format::Table => print_table(&trace, out),
+        Format::Text => print_text(&trace, out),
     })
 }
 
-/// Asks each node that has the entry for the time of its disk. The write is done, so a node that
-/// does not answer only lacks its figure.
+/// Asks each node that has the entry how long its disk sync took. The write has succeeded, so a
+/// node that does not respond only lacks its figure.
 fn add_disk_times(stages: &mut [Row], index: u64, client: &Client) {
     let Ok(status) = client.status(client.endpoints().current()) else { return };
+
     for member in status.reply.members {
         if let Some(row) = stages.iter_mut().find(|row| row.node == Some(member.id))
             && let Some(address) = member.client_address
@@ -94,10 +88,26 @@ fn add_disk_times(stages: &mut [Row], index: u64, client: &Client) {
     }
 }
 
-fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
-    let Way { leader, stages, whole_micros } = way;
+fn print_table(trace: &Trace, out: &mut impl Write) -> io::Result<()> {
+    let stages = trace.stages.iter().map(|stage| {
+        [
+            millis(stage.after_micros),
+            stage.event.into(),
+            stage.node.unwrap_or(trace.leader).to_string(),
+            stage.disk_micros.map(millis).unwrap_or_default(),
+        ]
+    });
+    let round_trip =
+        [millis(trace.whole_micros), "answered".into(), "client".into(), String::new()];
+
+    output::rows(out, Format::Table, ["ms", "event", "node", "disk ms"], stages.chain([round_trip]))
+}
+
+fn print_text(trace: &Trace, out: &mut impl Write) -> io::Result<()> {
+    let Trace { leader, stages, whole_micros } = trace;
     let mut line = |micros: u64, what: &str| writeln!(out, "{:>10} ms  {what}", millis(micros));
     line(0, &format!("node {leader} (leader) receives the write and sends it to the followers"))?;
+
     for Row { after_micros, event, node, disk_micros } in stages {
         let what = match (*event, node) {
             ("durable", Some(node)) if node == leader => format!("node {node} has it on disk"),
@@ -108,9 +118,10 @@ fn print(way: &Way, out: &mut impl Write) -> std::io::Result<()> {
             ("applied", _) => format!("node {leader} applies it, and the write is done"),
             (other, _) => other.to_owned(),
         };
-        let disk = disk_micros.map(|it| format!(" (disk sync took {} ms)", millis(it)));
+        let disk = disk_micros.map(|micros| format!(" (disk sync took {} ms)", millis(micros)));
         line(*after_micros, &(what + &disk.unwrap_or_default()))?;
     }
+
     line(*whole_micros, "round trip, as measured by the client")
 }
 

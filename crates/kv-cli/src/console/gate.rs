@@ -42,13 +42,14 @@ impl Gate {
         }
 
         let content_type = request.headers().get(CONTENT_TYPE);
-        let is_json = content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/json"));
+        let is_json =
+            content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
         match *request.method() {
             Method::GET if path.is_empty() => Some(Target::Page),
             Method::GET => name_after("console/", path).map(Target::File),
             // A login would lend this client's certificate to another user.
             Method::POST if is_json => {
-                name_after("console/api/", path).filter(|it| it != "login").map(Target::Call)
+                name_after("console/api/", path).filter(|name| name != "login").map(Target::Call)
             }
             _ => None,
         }
@@ -70,7 +71,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 /// Returns the rest of `path`, unless that could lead out of `directory`.
 fn name_after(directory: &str, path: &str) -> Option<String> {
     let name = path.strip_prefix(directory)?;
-    let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     (is_plain && !name.starts_with('.')).then(|| name.to_owned())
 }
 

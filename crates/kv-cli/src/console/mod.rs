@@ -37,14 +37,14 @@ use crate::failure::Failure;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
-/// A browser opens about six connections. Those above the limit are closed.
+/// The maximum number of connections. A browser opens about six. Further ones are closed.
 const MAX_CONNECTIONS: usize = 128;
 
 /// The limit for a request or a response, which may hold two values in base64.
 const MAX_BODY_BYTES: usize = 4 * MAX_FRAME_BYTES;
 
 /// The interval between two checks for Ctrl-C.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `console`.
 #[derive(Debug, clap::Args)]
@@ -116,10 +116,10 @@ impl Proxy {
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         while !interrupt::is_pending() {
-            let Ok(accepted) = timeout(PAUSE, listener.accept()).await else { continue };
+            let Ok(accepted) = timeout(POLL_INTERVAL, listener.accept()).await else { continue };
             let Ok((stream, _)) = accepted else {
-                // File descriptors may be short until another connection closes.
-                sleep(PAUSE).await;
+                // The process may be out of file descriptors until another connection closes.
+                sleep(POLL_INTERVAL).await;
                 continue;
             };
 
@@ -156,7 +156,8 @@ impl Proxy {
 
         // The task outlives a request that the page abandons, so that a hung node still times out.
         let body = body.to_bytes();
-        match tokio::spawn(async move { self.upstream.forward(&target, body).await }).await {
+        let forwarding = tokio::spawn(async move { self.upstream.forward(&target, body).await });
+        match forwarding.await {
             Ok(Ok(response)) => response,
             // With status 401, the page would show a login form, which has no effect here.
             Ok(Err(why)) if why.exit_code() == ExitCode::NotPermitted => text(

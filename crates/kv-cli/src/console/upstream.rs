@@ -32,23 +32,25 @@ const PLACEHOLDER: &str = "none";
 pub(super) struct Upstream {
     endpoints: Vec<String>,
     config: Config,
-    current: Mutex<Current>,
+    current: Mutex<CurrentNode>,
     identity: Mutex<Identity>,
 }
 
 /// The node in use. The console stays there until the node fails, because nodes lag differently.
 #[derive(Default)]
-struct Current {
+struct CurrentNode {
     index: usize,
     connection: Option<Connection>,
 }
 
+/// How requests say who the user is.
 #[derive(Clone, PartialEq)]
 enum Identity {
     /// The user in the client certificate, if there is one.
     Implicit,
     Token(Secret),
-    /// Final, or else a page that polls would try an outdated password every second.
+    /// The login was denied. It is never retried, because a page that polls would try an outdated
+    /// password every second.
     Rejected,
 }
 
@@ -107,6 +109,7 @@ impl Upstream {
         identity.map_err(|_| Failure::Console("the login has timed out".into()))
     }
 
+    /// Replaces an identity that a node has rejected, and returns the new one.
     async fn log_in(&self, expired: &Identity) -> Result<Identity, Failure> {
         let mut identity = self.identity().await?;
         if *identity == Identity::Implicit {
@@ -148,6 +151,7 @@ impl Upstream {
                 Err(why) => failures.push(format!("{}: {why}", self.endpoints[index])),
             }
 
+            // Fails over, unless a concurrent request has done so already.
             let mut current = self.current.lock().await;
             if current.index == index {
                 *current = self.after(index);
@@ -159,6 +163,7 @@ impl Upstream {
         Err(Failure::Console(failures.join("; ")))
     }
 
+    /// Builds the method, URL and headers of a request.
     fn head(&self, target: &Target, identity: &Identity) -> Result<Request<()>, Failure> {
         // Every node serves its console under this name, unlike the name of a load balancer.
         let base = if self.config.tls.is_some() { "https://localhost" } else { "http://localhost" };
@@ -203,8 +208,9 @@ impl Upstream {
         Err(Failure::Console(failures.join("; ")))
     }
 
-    fn after(&self, index: usize) -> Current {
-        Current { index: (index + 1) % self.endpoints.len(), connection: None }
+    /// Returns the node to try after the one at `index` has failed.
+    fn after(&self, index: usize) -> CurrentNode {
+        CurrentNode { index: (index + 1) % self.endpoints.len(), connection: None }
     }
 }
 
@@ -217,6 +223,7 @@ async fn open(address: String, config: Config) -> io::Result<Connection> {
     Connection::start(dial.await??).await
 }
 
+/// Sends one request, and reads its entire response.
 async fn exchange(
     connection: &Connection,
     head: Request<()>,

@@ -1,9 +1,8 @@
 //! Runs a command for as long as a lock is held.
 //!
-//! The command is started by a [supervisor], a second process that enforces the
-//! lock's deadline even if this one is suspended or killed. This side extends the deadline after
-//! each renewal, forwards signals, and asks the command to terminate when the lease is about to
-//! expire.
+//! The command is started by a [supervisor], a second process that enforces the lock's deadline
+//! even if this one is suspended or killed. This side extends the deadline after each renewal,
+//! forwards signals, and asks the command to terminate when the lease is about to expire.
 
 use std::env;
 use std::ffi::OsStr;
@@ -35,13 +34,13 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let cannot_run = |error: io::Error| Failure::Usage(format!("cannot run the command: {error}"));
     let mut signals = SignalsInfo::new(interrupt::termination_signals()).map_err(cannot_run)?;
-    if interrupt::is_pending() {
-        return Err(Failure::Interrupted);
-    }
+    interrupt::check()?;
+
     // This process may have been suspended since it acquired the lock.
     if !held.is_held() {
-        return Err(Failure::Lost);
+        return Err(Failure::LockLost);
     }
+
     let mut launcher = Command::new(env::current_exe().map_err(cannot_run)?);
     environment.apply(&mut launcher);
     launcher.env("KV_LOCK_KEY", OsStr::from_bytes(held.key()));
@@ -51,8 +50,10 @@ pub(crate) fn run(
     let orphans = Descendants::adopt_new();
     let mut deadline = Deadline::of(held);
     let mut supervisor = Supervisor::start(launcher, command, held.lease()).map_err(cannot_run)?;
+
     let followed = follow(held, &mut supervisor, &mut signals, &mut deadline);
     let status = supervisor.finish().map_err(cannot_run)?;
+
     // The signal was meant for the command, whose exit code tells what came of it.
     let was_interrupted = interrupt::take().is_some();
     // The supervisor has not cleaned up if it was killed, or if the command trapped Ctrl-C and
@@ -60,16 +61,18 @@ pub(crate) fn run(
     if was_interrupted || status.code().is_none() {
         orphans.kill();
     }
+
     match (followed.map_err(cannot_run)?, descendants::exit_code(status)) {
-        (Ending::CutShort, _) => Err(Failure::Lost),
+        (Ending::CutShort, _) => Err(Failure::LockLost),
         (Ending::Exited, supervisor::KILLED) if deadline.has_passed || !held.is_held() => {
-            Err(Failure::Lost)
+            Err(Failure::LockLost)
         }
         (Ending::Exited, 0) => Ok(()),
         (Ending::Exited, code) => Err(Failure::Program(code)),
     }
 }
 
+/// Why [`follow`] has returned.
 enum Ending {
     /// The command exited, or the supervisor killed it at the deadline.
     Exited,
@@ -89,7 +92,7 @@ impl Deadline {
         Self { at: Instant::now() + held.lease().remaining(), has_passed: false }
     }
 
-    /// Moves it to the current end of the lease.
+    /// Moves the deadline to the current end of the lease, and remembers if it had passed before.
     fn extend(&mut self, held: &Held) {
         let has_passed = self.has_passed || Instant::now() >= self.at;
         *self = Self { has_passed, ..Self::of(held) };
@@ -103,7 +106,9 @@ fn follow(
     signals: &mut SignalsInfo<WithRawSiginfo>,
     deadline: &mut Deadline,
 ) -> io::Result<Ending> {
-    let (lease, mut ending) = (held.lease(), Ending::Exited);
+    let lease = held.lease();
+    let mut ending = Ending::Exited;
+
     loop {
         let is_lost = held.wait_for_loss(POLL_INTERVAL);
         deadline.extend(held);
@@ -113,6 +118,7 @@ fn follow(
         if is_lost {
             return Ok(Ending::CutShort);
         }
+
         supervisor.send(lease, None);
         for info in signals.pending() {
             // A positive code means that the kernel sent the signal. Ctrl-C goes to the whole
@@ -121,6 +127,7 @@ fn follow(
                 supervisor.send(lease, Signal::from_named_raw(info.si_signo));
             }
         }
+
         // Leaves the command time to clean up while the lock is still held.
         if matches!(ending, Ending::Exited) && lease.remaining() < lease.ttl() / 4 {
             ending = Ending::CutShort;

@@ -39,12 +39,16 @@ impl Descendants {
         running(&self.excluded)
     }
 
-    /// Sends a signal to all of them. Returns whether any process received it.
+    /// Sends a signal to every descendant. Returns whether any process received it.
     pub(super) fn signal(&self, signal: Signal) -> bool {
-        self.running().into_iter().filter(|pid| kill_process(*pid, signal).is_ok()).count() > 0
+        let mut is_delivered = false;
+        for pid in self.running() {
+            is_delivered |= kill_process(pid, signal).is_ok();
+        }
+        is_delivered
     }
 
-    /// Kills all of them, in rounds, because a process may fork between the scan and the signal.
+    /// Kills every descendant, in rounds: a process may fork between the scan and the signal.
     pub(super) fn kill(&self) {
         let began = Instant::now();
         while self.signal(Signal::KILL) && began.elapsed() < KILL_TIMEOUT {
@@ -69,10 +73,12 @@ fn set_subreaper(#[allow(unused_variables, reason = "Linux only")] pid: Option<P
 /// Returns the descendants that have not exited, parents before their children.
 fn running(excluded: &[Pid]) -> Vec<Pid> {
     // The `/proc` of another PID namespace has other processes under the same numbers.
-    let own = fs::read_link("/proc/self").ok().and_then(|it| it.to_str()?.parse().ok());
+    let own = fs::read_link("/proc/self").ok().and_then(|link| link.to_str()?.parse().ok());
     if own != Some(std::process::id()) {
         return Vec::new();
     }
+
+    // Groups all processes by parent. Omitting an excluded process cuts off its whole subtree.
     let mut children = BTreeMap::<i32, Vec<(Pid, bool)>>::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
@@ -83,11 +89,16 @@ fn running(excluded: &[Pid]) -> Vec<Pid> {
             children.entry(parent).or_default().push((pid, is_running));
         }
     }
-    let (mut found, mut parents) = (Vec::new(), vec![getpid()]);
+
+    // Walks the tree down from this process.
+    let mut found = Vec::new();
+    let mut parents = vec![getpid()];
     while let Some(parent) = parents.pop() {
         for (pid, is_running) in children.remove(&parent.as_raw_pid()).unwrap_or_default() {
             parents.push(pid);
-            found.extend(is_running.then_some(pid));
+            if is_running {
+                found.push(pid);
+            }
         }
     }
     found
@@ -96,10 +107,15 @@ fn running(excluded: &[Pid]) -> Vec<Pid> {
 /// Returns a process's parent and whether it is running, from its `stat` file (see proc(5)).
 fn parse_stat(stat: &str) -> Option<(i32, bool)> {
     // The name comes first, in parentheses, and may itself contain spaces and parentheses.
-    let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let (state, parent, threads) = (fields.first()?, fields.get(1)?, fields.get(17)?);
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    let fields: Vec<_> = after_name.split(' ').collect();
+    let state = *fields.first()?;
+    let parent = fields.get(1)?.parse().ok()?;
+    let thread_count = *fields.get(17)?;
+
     // A process whose main thread has exited is shown as a zombie while other threads still run.
-    Some((parent.parse().ok()?, *state != "Z" || *threads != "1"))
+    let is_running = state != "Z" || thread_count != "1";
+    Some((parent, is_running))
 }
 
 /// Returns the exit code as a shell reports it: 128 plus the number of a fatal signal.

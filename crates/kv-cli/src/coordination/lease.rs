@@ -1,4 +1,4 @@
-//! `lease`: grants leases, keeps them alive, and ends them.
+//! `lease`: grants, renews, inspects and revokes leases.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -16,11 +16,25 @@ use crate::outage::Contact;
 use crate::output::pairs::json_text;
 use crate::output::{self, Format, written};
 
-/// A lease is renewed after a third of its time to live: two renewals may fail before it ends.
-const RENEWALS_PER_LIFE: u32 = 3;
+/// A lease is renewed after a third of its TTL, which leaves time to retry before it expires.
+const RENEWALS_PER_TTL: u32 = 3;
 
 /// Interval at which `keep-alive` notices Ctrl-C at the prompt.
-const LONGEST_WAIT: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long `keep-alive` runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    Once,
+    UntilInterrupted,
+}
+
+/// Whether `ttl` lists the keys that are attached to the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AttachedKeys {
+    List,
+    Omit,
+}
 
 pub(crate) fn run(
     action: &LeaseAction,
@@ -29,39 +43,56 @@ pub(crate) fn run(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     match *action {
-        LeaseAction::Grant { ttl, id } => {
-            let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            let command = LeaseCommand::Grant { id, ttl_millis };
-            match client.change_leases(&command).map_err(Failure::Write)?.reply {
-                LeaseReply::Granted { id, ttl_millis } => {
-                    let lease = JsonLease { lease: text(id), ttl_ms: ttl_millis };
-                    print(out, format, &lease.lease, &lease)
-                }
-                LeaseReply::Exists { id } => {
-                    Err(Failure::Comparison(format!("lease {} already exists", text(id))))
-                }
-                _ => Err(unexpected()),
-            }
+        LeaseAction::Grant { ttl, id } => grant(id, ttl, client, format, out),
+        LeaseAction::Revoke { id } => revoke(id, client, format, out),
+        LeaseAction::KeepAlive { id, once } => {
+            let renewal = if once { Renewal::Once } else { Renewal::UntilInterrupted };
+            keep_alive(id, renewal, client, format, out)
         }
-        LeaseAction::Revoke { id } => {
-            let answer = client.change_leases(&LeaseCommand::Revoke { id });
-            match answer.map_err(Failure::Write)?.reply {
-                LeaseReply::Revoked { deleted } => {
-                    print(out, format, &deleted.to_string(), &Revoked { deleted })
-                }
-                _ => Err(unexpected()),
-            }
+        LeaseAction::Ttl { id, keys } => {
+            let attached = if keys { AttachedKeys::List } else { AttachedKeys::Omit };
+            time_to_live(id, attached, client, format, out)
         }
-        LeaseAction::KeepAlive { id, once } => keep_alive(id, once, client, format, out),
-        LeaseAction::Ttl { id, keys } => time_to_live(id, keys, client, format, out),
         LeaseAction::List => list(client, format, out),
     }
 }
 
-/// Renews a lease until it expires or a signal arrives.
+fn grant(
+    id: Option<LeaseId>,
+    ttl: Duration,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    let command = LeaseCommand::Grant { id, ttl_millis };
+
+    match client.change_leases(&command).map_err(Failure::Write)?.reply {
+        LeaseReply::Granted { id, ttl_millis } => {
+            let lease = JsonLease { lease: id.to_string(), ttl_ms: ttl_millis };
+            output::result(out, format, &lease.lease, &lease)
+        }
+        LeaseReply::Exists { id } => Err(Failure::Comparison(format!("lease {id} already exists"))),
+        _ => Err(unexpected()),
+    }
+}
+
+fn revoke(
+    id: LeaseId,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let response = client.change_leases(&LeaseCommand::Revoke { id }).map_err(Failure::Write)?;
+    let LeaseReply::Revoked { deleted } = response.reply else { return Err(unexpected()) };
+
+    output::result(out, format, &deleted.to_string(), &Revoked { deleted })
+}
+
+/// Renews a lease, and prints its TTL each time. Fails if the lease has expired.
 fn keep_alive(
     id: LeaseId,
-    once: bool,
+    renewal: Renewal,
     client: &Client,
     format: Format,
     out: &mut impl Write,
@@ -69,12 +100,17 @@ fn keep_alive(
     let mut kv = Kv::with_config(client.endpoints().all(), client.config())?;
     let mut contact = Contact::new();
     let timeout = client.options().timeout;
+
     while !interrupt::is_pending() {
         let sent = Instant::now();
         let renewed = kv.change_leases(&LeaseCommand::Renew { ids: vec![id] });
-        // A lease does not age while the cluster is down, so it can outlast any outage.
-        let answer = if once { Some(renewed?) } else { contact.check(renewed)? };
-        let ttl_millis = match answer.map(|answer| answer.reply) {
+        let response = match renewal {
+            Renewal::Once => Some(renewed?),
+            // A lease does not age while the cluster is down, so it can outlast any outage.
+            Renewal::UntilInterrupted => contact.check(renewed)?,
+        };
+
+        let ttl_millis = match response.map(|response| response.reply) {
             None => continue,
             Some(LeaseReply::Renewed { ttl_millis }) => ttl_millis.first().copied().unwrap_or(0),
             Some(_) => return Err(unexpected()),
@@ -82,17 +118,21 @@ fn keep_alive(
         if ttl_millis == 0 {
             return Err(Failure::NotFound);
         }
+
         let ttl = Duration::from_millis(ttl_millis);
-        let lease = JsonLease { lease: text(id), ttl_ms: ttl_millis };
-        print(out, format, &format!("{}\t{ttl:?}", lease.lease), &lease)?;
+        let lease = JsonLease { lease: id.to_string(), ttl_ms: ttl_millis };
+        output::result(out, format, &format!("{id}\t{ttl:?}"), &lease)?;
         written(out.flush())?;
-        if once {
+        if renewal == Renewal::Once {
             break;
         }
+
         // A node that hangs must leave time to try another one.
-        kv = kv.and_options(Options { timeout: timeout.min(ttl / RENEWALS_PER_LIFE) });
-        while sent.elapsed() < ttl / RENEWALS_PER_LIFE && !interrupt::is_pending() {
-            std::thread::sleep(LONGEST_WAIT.min(ttl / RENEWALS_PER_LIFE));
+        let interval = ttl / RENEWALS_PER_TTL;
+        kv = kv.and_options(Options { timeout: timeout.min(interval) });
+
+        while sent.elapsed() < interval && !interrupt::is_pending() {
+            std::thread::sleep(POLL_INTERVAL.min(interval));
         }
     }
     Ok(())
@@ -100,11 +140,12 @@ fn keep_alive(
 
 fn time_to_live(
     id: LeaseId,
-    has_keys: bool,
+    attached: AttachedKeys,
     client: &mut Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
+    let has_keys = attached == AttachedKeys::List;
     let query = LeaseQuery::TimeToLive { id, keys: has_keys };
     let LeaseReply::Remaining { granted_millis, remaining_millis, keys, more } =
         client.query_leases(query)?.reply
@@ -114,19 +155,23 @@ fn time_to_live(
     if more {
         warn!("the list of keys is truncated: it does not fit in one response");
     }
+
     if format == Format::Json {
-        let keys = keys.iter().map(|key| json_text(key));
-        let keys = has_keys
-            .then(|| keys.map(|(key, key_encoding)| JsonKey { key, key_encoding }).collect());
+        let keys = keys.iter().map(|key| {
+            let (key, key_encoding) = json_text(key);
+            JsonKey { key, key_encoding }
+        });
         let remaining = JsonRemaining {
-            lease: text(id),
+            lease: id.to_string(),
             granted_ms: granted_millis,
             remaining_ms: remaining_millis,
-            keys,
+            keys: has_keys.then(|| keys.collect()),
         };
         return written(output::json(out, &remaining));
     }
-    let [granted, remaining] = [granted_millis, remaining_millis].map(Duration::from_millis);
+
+    let granted = Duration::from_millis(granted_millis);
+    let remaining = Duration::from_millis(remaining_millis);
     written(writeln!(out, "{remaining:?} of {granted:?}"))?;
     for key in &keys {
         written(output::line(out, &escape::shown(key)))?;
@@ -143,35 +188,20 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
         else {
             return Err(unexpected());
         };
-        let is_over = !more || ids.is_empty();
+
+        let is_last_page = !more || ids.is_empty();
         all.extend(ids);
-        if is_over {
+        if is_last_page {
             break;
         }
     }
-    let ids: Vec<_> = all.into_iter().map(text).collect();
+
+    let ids: Vec<_> = all.iter().map(LeaseId::to_string).collect();
     written(match format {
         Format::Json => output::json(out, &Leases { leases: ids }),
         Format::Text | Format::Table => {
             output::rows(out, format, ["lease"], ids.into_iter().map(|id| [id]))
         }
-    })
-}
-
-/// Returns the id as all commands read it.
-fn text(id: LeaseId) -> String {
-    id.to_string()
-}
-
-fn print(
-    out: &mut impl Write,
-    format: Format,
-    text: &str,
-    json: &impl Serialize,
-) -> Result<(), Failure> {
-    written(match format {
-        Format::Json => output::json(out, json),
-        Format::Text | Format::Table => writeln!(out, "{text}"),
     })
 }
 

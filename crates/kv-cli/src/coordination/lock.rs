@@ -1,13 +1,13 @@
-//! `lock` and `elect`: one of many programs works, and the others wait.
+//! `lock` and `elect`: let one of many processes work, while the others wait.
 
 use std::cell::RefCell;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process;
 use std::time::Duration;
 
 use kv_client::Kv;
-use kv_client::kv_proto::KeyValue;
+use kv_client::kv_proto::{KeyValue, Revision};
 use kv_client::recipes::{Election, Leader, Wait};
 use kv_connect::Environment;
 use log::warn;
@@ -23,7 +23,7 @@ use crate::output::pairs::json_text;
 use crate::output::{self, Format, written};
 
 /// Interval at which a waiting command notices a signal.
-const LONGEST_WAIT: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn lock(
     args: &LockArgs,
@@ -52,7 +52,10 @@ pub(crate) fn elect(
             "running a command requires a VALUE to campaign with: elect NAME VALUE -- CMD".into(),
         )),
         None if args.watch => observe(&election, kv, format, out),
-        None => print_leader(&election.leader()?.ok_or(Failure::NotFound)?, format, out),
+        None => {
+            let leader = election.leader()?.ok_or(Failure::NotFound)?;
+            print_leader(&leader, format, out)
+        }
     }
 }
 
@@ -64,12 +67,14 @@ fn observe(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let _deferral = interrupt::defer();
-    let (mut leaders, mut contact) = (election.observe()?, Contact::new());
+    let mut leaders = election.observe()?;
+    let mut contact = Contact::new();
+
     while !interrupt::is_pending() {
-        match leaders.next_within(LONGEST_WAIT) {
+        match leaders.next_within(POLL_INTERVAL) {
             Ok(Some(leader)) => print_leader(&leader, format, out)?,
             Ok(None) => contact.probe(kv)?,
-            Err(error) => drop(contact.check::<()>(Err(error))?),
+            Err(error) => contact.tolerate(error)?,
         }
     }
     Ok(())
@@ -86,37 +91,41 @@ fn hold(
 ) -> Result<(), Failure> {
     // The lock is released before the process exits, whichever signal ends it.
     let _deferral = interrupt::defer_with_hangup();
+
+    // Names each holder once while waiting, and remembers the last one for the error.
     let holder = RefCell::new(String::from("another process"));
     let report = |entry: &KeyValue| {
-        let now = describe(entry);
-        if holder.replace(now.clone()) != now && args.wait != Some(Duration::ZERO) {
-            warn!("waiting for the lock, which is held by {now}");
+        let current = describe(entry);
+        let previous = holder.replace(current.clone());
+        if previous != current && args.wait != Some(Duration::ZERO) {
+            warn!("waiting for the lock, which is held by {current}");
         }
     };
+
     let wait = Wait::at_most(args.wait.unwrap_or(Duration::MAX));
     let wait = wait.unless(&interrupt::is_pending).on_blocked(&report);
     let Some(leadership) = election.campaign_with(value, args.ttl, &wait)? else {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt::check()?;
         let holder = holder.borrow();
         return Err(Failure::Comparison(format!("the lock is held by {holder}")));
     };
+
     let held = leadership.held();
     if !args.command.is_empty() {
         return child::run(held, &args.command, environment);
     }
-    let (key, token) = (held.key(), held.token());
+
+    let key = held.key();
+    let token = held.token();
     written(match format {
         Format::Json => output::json(out, &JsonHeld { key: json_text(key).0, token: token.get() }),
-        Format::Text | Format::Table => {
-            output::line(out, &[token.to_string().as_bytes(), b"\t", &escape::shown(key)].concat())
-        }
+        Format::Text | Format::Table => print_with_token(out, token, key),
     })?;
     written(out.flush())?;
+
     while !interrupt::is_pending() {
-        if held.wait_for_loss(LONGEST_WAIT) {
-            return Err(Failure::Lost);
+        if held.wait_for_loss(POLL_INTERVAL) {
+            return Err(Failure::LockLost);
         }
     }
     Ok(())
@@ -132,17 +141,20 @@ fn describe(entry: &KeyValue) -> String {
 }
 
 fn print_leader(leader: &Leader, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let (token, value) = (leader.token, &leader.value);
+    let Leader { token, value, .. } = leader;
     written(match format {
         Format::Json => {
             output::json(out, &JsonLeader { value: json_text(value).0, token: token.get() })
         }
-        Format::Text | Format::Table => output::line(
-            out,
-            &[token.to_string().as_bytes(), b"\t", &escape::shown(value)].concat(),
-        ),
+        Format::Text | Format::Table => print_with_token(out, *token, value),
     })?;
     written(out.flush())
+}
+
+/// Prints a fencing token, a tab, and a key or a value.
+fn print_with_token(out: &mut impl Write, token: Revision, word: &[u8]) -> io::Result<()> {
+    write!(out, "{token}\t")?;
+    output::line(out, &escape::shown(word))
 }
 
 #[derive(Serialize)]

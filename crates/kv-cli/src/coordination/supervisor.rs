@@ -20,6 +20,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
@@ -58,9 +59,13 @@ const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 pub(super) const KILLED: u8 = 128 + 9;
 
+/// The exit codes that stand for a fatal signal: 128 plus its number.
+const SIGNAL_EXIT_CODES: RangeInclusive<u8> = 129..=128 + 64;
+
 /// A message is the deadline in milliseconds of [`now_millis`], then a signal to forward, or 0.
 const MESSAGE_BYTES: usize = 8 + 4;
 
+/// The handle with which `kv-cli` controls the supervisor process.
 pub(super) struct Supervisor {
     process: Child,
     socket: UnixStream,
@@ -79,6 +84,7 @@ impl Supervisor {
         send_descriptor(&socket, &io::stdin())?;
         (&socket).write_all(&message(lease, None))?;
         socket.set_nonblocking(true)?;
+
         launcher.arg0(NAME).args([SUPERVISE, "--"]).args(command);
         let process = launcher.stdin(OwnedFd::from(other_end)).spawn()?;
         Ok(Self { process, socket })
@@ -104,8 +110,11 @@ impl Supervisor {
 fn message(lease: &Lease, signal: Option<Signal>) -> Vec<u8> {
     // The clock is read first, so that a pause between the two can only shorten the deadline.
     let now = now_millis();
-    let deadline = now.saturating_add(lease.remaining().as_millis().try_into().unwrap_or(i64::MAX));
-    [&deadline.to_le_bytes()[..], &signal.map_or(0, Signal::as_raw).to_le_bytes()].concat()
+    let remaining = lease.remaining().as_millis().try_into().unwrap_or(i64::MAX);
+    let deadline = now.saturating_add(remaining);
+
+    let signal = signal.map_or(0, Signal::as_raw);
+    [&deadline.to_le_bytes()[..], &signal.to_le_bytes()].concat()
 }
 
 /// Reads a clock that all processes share and that, on Linux, keeps running during system suspend.
@@ -122,6 +131,7 @@ fn send_descriptor(socket: &UnixStream, descriptor: &impl AsFd) -> io::Result<()
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
+
     sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     Ok(())
 }
@@ -130,6 +140,7 @@ fn receive_descriptor(socket: &UnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::empty())?;
+
     let descriptor = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
         _ => None,
@@ -151,22 +162,19 @@ fn supervise(command: &[OsString]) -> io::Result<u8> {
     let _ = fs::write("/proc/self/comm", NAME);
     // A service manager signals every process of a unit. The supervisor has to outlast the command.
     let _ignored = Signals::new(interrupt::termination_signals())?;
-    let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let input = receive_descriptor(&socket)?;
     socket.set_nonblocking(true)?;
 
-    let (mut deadline, mut signals) = (0, Vec::new());
-    let mut is_held = |signals: &mut Vec<Signal>| {
-        // The clock is read first, so that a pause here cannot be mistaken for an expiry.
-        let now = now_millis();
-        receive(&mut socket, &mut deadline, signals) && now < deadline
-    };
-    if !is_held(&mut signals) {
+    let mut holder = Holder { socket, deadline_millis: 0, signals: Vec::new() };
+    if !holder.has_lock() {
         return Ok(KILLED);
     }
+
     let mut job = Job::start(command, input)?;
-    while is_held(&mut signals) {
-        for signal in signals.drain(..) {
+    while holder.has_lock() {
+        for signal in holder.signals.drain(..) {
             job.forward(signal);
         }
         if let Some(code) = job.poll() {
@@ -174,21 +182,44 @@ fn supervise(command: &[OsString]) -> io::Result<u8> {
         }
         thread::sleep(POLL_INTERVAL);
     }
+
     // A command that finished in time keeps its exit code.
     Ok(job.poll().unwrap_or_else(|| job.kill()))
 }
 
-/// Reads all pending messages. Returns whether `kv-cli` is still there.
-fn receive(socket: &mut UnixStream, deadline: &mut i64, signals: &mut Vec<Signal>) -> bool {
-    let mut message = [0; MESSAGE_BYTES];
-    loop {
-        // Messages are so short that they are never split.
-        if let Err(error) = socket.read_exact(&mut message) {
-            return error.kind() == io::ErrorKind::WouldBlock;
+/// The supervisor's view of the `kv-cli` process that holds the lock.
+struct Holder {
+    socket: UnixStream,
+    /// The time, by [`now_millis`], until which the lock is certainly held.
+    deadline_millis: i64,
+    /// The signals that have yet to be forwarded to the command.
+    signals: Vec<Signal>,
+}
+
+impl Holder {
+    /// Reads the pending messages, and returns whether the command may keep running.
+    fn has_lock(&mut self) -> bool {
+        // The clock is read first, so that a pause here cannot be mistaken for an expiry.
+        let now = now_millis();
+        let is_connected = self.receive();
+        is_connected && now < self.deadline_millis
+    }
+
+    /// Reads all pending messages. Returns whether the socket is still open.
+    fn receive(&mut self) -> bool {
+        let mut message = [0; MESSAGE_BYTES];
+        loop {
+            // Messages are so short that they are never split.
+            if let Err(error) = self.socket.read_exact(&mut message) {
+                return error.kind() == io::ErrorKind::WouldBlock;
+            }
+
+            let [deadline @ .., a, b, c, d] = message;
+            self.deadline_millis = i64::from_le_bytes(deadline);
+            if let Some(signal) = Signal::from_named_raw(i32::from_le_bytes([a, b, c, d])) {
+                self.signals.push(signal);
+            }
         }
-        let [time @ .., a, b, c, d] = message;
-        *deadline = i64::from_le_bytes(time);
-        signals.extend(Signal::from_named_raw(i32::from_le_bytes([a, b, c, d])));
     }
 }
 
@@ -196,6 +227,7 @@ fn receive(socket: &mut UnixStream, deadline: &mut i64, signals: &mut Vec<Signal
 struct Job {
     pid: Pid,
     descendants: Descendants,
+    /// Present only if the command has a process group of its own.
     guard: Option<GroupGuard>,
     last_signal: Option<Signal>,
     /// The exit code of the command, and when it exited.
@@ -206,14 +238,17 @@ impl Job {
     fn start(command: &[OsString], input: OwnedFd) -> io::Result<Self> {
         let has_terminal = File::open("/dev/tty").is_ok();
         let mut descendants = Descendants::adopt_new();
+
         let mut launcher = Command::new(env::current_exe()?);
         launcher.args([RUN_WITH_PARENT, &process::id().to_string(), "--"]).args(command);
         if !has_terminal {
             launcher.process_group(0);
         }
         let pid = Pid::from_child(&launcher.stdin(input).spawn()?);
-        // Only now, so that the command could inherit the caller's group.
+
+        // The supervisor leaves the caller's group only now, so that the command could inherit it.
         setpgid(None, None)?;
+
         let guard = if has_terminal { None } else { GroupGuard::start(pid) };
         if let Some(GroupGuard(shell)) = &guard {
             descendants.exclude(Pid::from_child(shell));
@@ -226,6 +261,7 @@ impl Job {
         if self.descendants.signal(signal) {
             return;
         }
+
         // Without `/proc`, only the command and its own process group are known.
         if self.guard.is_some() {
             let _ = kill_process_group(self.pid, signal);
@@ -249,11 +285,14 @@ impl Job {
                 self.exit = Some((code, Instant::now()));
             }
         }
+
         let (code, exited_at) = self.exit?;
         // Ctrl-C does not pass through here, so only the exit code shows it.
-        if self.last_signal.is_none() && !(129..=128 + 64).contains(&code) {
+        if self.last_signal.is_none() && !SIGNAL_EXIT_CODES.contains(&code) {
             return Some(code);
         }
+
+        // A signal has ended the command. Its workers get SIGTERM, and SIGKILL after a while.
         if self.last_signal != Some(Signal::TERM) {
             self.forward(Signal::TERM);
         }
@@ -275,8 +314,14 @@ impl GroupGuard {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"]);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let started = shell.process_group(group.as_raw_pid()).spawn();
-        started.inspect_err(|error| debug!("cannot guard the group: {error}")).ok().map(Self)
+
+        match shell.process_group(group.as_raw_pid()).spawn() {
+            Ok(shell) => Some(Self(shell)),
+            Err(error) => {
+                debug!("cannot guard the group: {error}");
+                None
+            }
+        }
     }
 }
 
@@ -296,13 +341,16 @@ pub(crate) fn run_with_parent(parent: u32, command: &[OsString]) -> Failure {
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
         debug!("the command may outlive its supervisor: {error}");
     }
-    // The parent may have exited before that.
+
+    // The parent may have exited before the death signal was set.
     if std::os::unix::process::parent_id() != parent {
         return Failure::Program(CANNOT_RUN);
     }
+
     let Some((program, arguments)) = command.split_first() else {
         return Failure::Usage("no command to run".into());
     };
+    // `exec` returns only if it fails.
     let error = Command::new(program).args(arguments).exec();
     eprintln!("kv-cli: cannot run {}: {error}", escape::visible(program.as_bytes()));
     Failure::Program(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })

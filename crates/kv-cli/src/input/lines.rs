@@ -9,7 +9,7 @@ use crate::failure::Failure;
 /// A longer line cannot be a valid request, even if every byte of it were escaped.
 pub(crate) const MAX_LINE_BYTES: u64 = 4 * MAX_FRAME_BYTES as u64;
 
-/// Editors write it at the start of a file, so joined files have it between lines as well.
+/// Editors write this mark at the start of a file, so concatenated files also have it further down.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Iterator over the lines of UTF-8 or UTF-16 input, as UTF-8. A byte order mark stays in its line.
@@ -19,8 +19,10 @@ pub(crate) struct Lines<R> {
     input: R,
     /// Detected from the first bytes.
     encoding: Option<Encoding>,
+    /// The current line, before decoding.
     bytes: Vec<u8>,
-    is_over: bool,
+    /// Whether a read error or an overlong line has ended the iteration.
+    has_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,14 +36,15 @@ impl<R: BufRead> Iterator for Lines<R> {
     type Item = Result<Vec<u8>, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.is_over {
+        if self.has_failed {
             return None;
         }
+
         match self.read() {
             Ok(_) if self.bytes.is_empty() => None,
             Ok(encoding) => Some(decode(encoding, &self.bytes).map_err(Failure::Usage)),
             Err(failure) => {
-                self.is_over = true;
+                self.has_failed = true;
                 Some(Err(failure))
             }
         }
@@ -50,7 +53,7 @@ impl<R: BufRead> Iterator for Lines<R> {
 
 impl<R: BufRead> Lines<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self { input, encoding: None, bytes: Vec::new(), is_over: false }
+        Self { input, encoding: None, bytes: Vec::new(), has_failed: false }
     }
 
     /// Reads one line into `bytes`, or nothing at the end of the input.
@@ -63,8 +66,10 @@ impl<R: BufRead> Lines<R> {
                     "line is longer than {MAX_LINE_BYTES} bytes: is this the right file?"
                 )));
             }
+
             let read = self.input.by_ref().take(left).read_until(b'\n', &mut self.bytes);
             let is_at_end = read.map_err(Failure::Input)? == 0;
+
             let encoding = *self.encoding.get_or_insert_with(|| Encoding::of(&self.bytes));
             if is_at_end || self.has_whole_line(encoding).map_err(Failure::Input)? {
                 return Ok(encoding);
@@ -80,6 +85,8 @@ impl<R: BufRead> Lines<R> {
             Encoding::Utf16LittleEndian => b"\n\0",
             Encoding::Utf16BigEndian => b"\0\n",
         };
+
+        // The read may have stopped in the middle of a code unit.
         if !self.bytes.len().is_multiple_of(2) {
             self.input.by_ref().take(1).read_to_end(&mut self.bytes)?;
         }
@@ -108,15 +115,15 @@ fn decode(encoding: Encoding, bytes: &[u8]) -> Result<Vec<u8>, String> {
         Encoding::Utf16BigEndian => u16::from_be_bytes,
     };
     let text: Option<String> = wire::decode_utf16(bytes, unit).collect();
-    // UTF-32 begins like UTF-16, and has zeros next to each letter.
-    let text = text.filter(|text| !text.contains('\0'));
+
     // `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters.
-    let is_appended = bytes
-        .last_chunk()
-        .is_some_and(|[before, last]| before.is_ascii_graphic() && *last == b'\n');
-    let text = text.filter(|_| !is_appended);
-    let text = text.ok_or("the file starts as UTF-16, but this line is invalid: save it as UTF-8");
-    Ok(text?.into_bytes())
+    let has_appended_ascii = matches!(bytes, [.., before, b'\n'] if before.is_ascii_graphic());
+
+    match text {
+        // UTF-32 begins like UTF-16, and has zeros next to each letter.
+        Some(text) if !text.contains('\0') && !has_appended_ascii => Ok(text.into_bytes()),
+        _ => Err("the file starts as UTF-16, but this line is invalid: save it as UTF-8".into()),
+    }
 }
 
 #[cfg(test)]
@@ -137,6 +144,7 @@ mod tests {
             let expected: Vec<_> = text.split_inclusive('\n').map(|line| Ok(line.into())).collect();
             let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+
             for bytes in [text.as_bytes(), &little, &big] {
                 assert_eq!(read(bytes), expected, "{bytes:?}");
             }
@@ -156,6 +164,7 @@ mod tests {
             let error = read(bytes).remove(0).expect_err("it is no text");
             assert!(error.contains("save it as UTF-8"), "{error}");
         }
+
         let lines = read(b"\xff\xfe\0\xd8\n\0q\0\n\0");
         assert_eq!(lines[1], Ok(b"q\n".to_vec()));
     }

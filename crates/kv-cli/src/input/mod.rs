@@ -13,15 +13,15 @@ use crate::failure::Failure;
 /// Whether standard input is available for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// A command can read from it.
+    /// A command can read from standard input.
     Free,
-    /// It already contains the commands.
+    /// Standard input supplies something else, such as the commands of a script.
     Taken,
 }
 
 impl Input {
-    /// Fails if the commands come from standard input. The error names the thing that cannot, and a
-    /// command that works.
+    /// Fails if standard input is taken. The error says `what` cannot be read, and gives an
+    /// `example` of a command that works.
     pub(crate) fn expect_free(self, what: &str, example: &str) -> Result<(), Failure> {
         match self {
             Self::Free => Ok(()),
@@ -35,9 +35,10 @@ impl Input {
     /// Reads all of standard input, up to a size that no server accepts.
     pub(crate) fn read_value(self) -> Result<Vec<u8>, Failure> {
         self.expect_free("the value", "kv-cli put KEY - < FILE")?;
+
         let mut value = Vec::new();
-        let most = MAX_FRAME_BYTES as u64 + 1;
-        io::stdin().lock().take(most).read_to_end(&mut value).map_err(Failure::Input)?;
+        let max_bytes = MAX_FRAME_BYTES as u64 + 1;
+        io::stdin().lock().take(max_bytes).read_to_end(&mut value).map_err(Failure::Input)?;
         Ok(value)
     }
 }

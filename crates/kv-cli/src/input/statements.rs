@@ -13,6 +13,7 @@ pub(crate) struct Statement {
     pub(crate) hazard: Option<Hazard>,
 }
 
+/// The harm that the lines after a syntax error could do.
 #[derive(Clone, Copy)]
 pub(crate) enum Hazard {
     /// The end of a quoted value is unknown.
@@ -28,8 +29,7 @@ impl Hazard {
             Self::RestOfValue => "they may belong to the value",
             Self::WrongCluster => "they may be meant for another cluster",
         };
-        let rest = format!("any further lines were skipped, because {why}");
-        Failure::Partial(Box::new(failure), rest)
+        failure.with_advice(format!("any further lines were skipped, because {why}"))
     }
 }
 
@@ -66,12 +66,14 @@ pub(crate) fn next(
     Some(Statement { words: split(&text).map_err(Failure::Usage), line_count, hazard })
 }
 
+/// Returns whether the line may be meant as `context use`.
+///
 /// A typo leaves one of the two words intact. `use-context` is kubectl's spelling.
 fn resembles_context_use(line: &[u8]) -> bool {
     const WORDS: [&[u8]; 4] = [b"context", b"use", b"context-use", b"use-context"];
 
     let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    words.take(2).any(|word| WORDS.iter().any(|it| word.eq_ignore_ascii_case(it)))
+    words.take(2).any(|word| WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
 }
 
 fn split(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {

@@ -18,10 +18,12 @@ const MAX_WORDS: usize = 100_000;
 pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
+
     while let [first, after @ ..] = rest {
         if words.len() == MAX_WORDS {
             return Err(format!("the line has more than {MAX_WORDS} words: split it"));
         }
+
         let mut word = Vec::new();
         rest = match first {
             b'\'' => after_quote(single_quoted(after, &mut word)?)?,
@@ -29,9 +31,12 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, String> {
             _ => unquoted(rest, &mut word)?,
         };
         words.push(word);
+
+        // A carriage return among the blanks is an error only if another word follows.
         let next = rest.trim_ascii_start();
         if !next.is_empty() {
-            expect_one_line(&rest[..=rest.len() - next.len()])?;
+            let next_word_at = rest.len() - next.len();
+            expect_one_line(&rest[..=next_word_at])?;
         }
         rest = next;
     }
@@ -51,6 +56,8 @@ pub(crate) fn open_quote(mut open: Option<u8>, line: &[u8]) -> Option<u8> {
     let mut is_word_start = true;
     while let [byte, after @ ..] = rest {
         rest = match (open, *byte, after) {
+            // Escapes neither open nor close a quote. In single quotes, they are `'\''` and
+            // `'"'"'`.
             (
                 Some(b'\''),
                 b'\'',
@@ -85,7 +92,9 @@ pub(crate) fn expect_one_line(text: &[u8]) -> Result<(), String> {
 
 /// Appends an unquoted word to `word` and returns the rest of the line.
 fn unquoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], String> {
-    let (mut has_quote, mut has_escape) = (false, false);
+    let mut has_quote = false;
+    let mut has_escape = false;
+
     loop {
         let (byte, after) = match rest {
             [b'\\', byte @ (b' ' | b'\'' | b'"'), after @ ..] => {
@@ -101,6 +110,7 @@ fn unquoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Stri
         word.push(byte);
         rest = after;
     }
+
     // An example is {"a":"b\"c"}, which would be invalid JSON without its backslash.
     if has_quote && has_escape {
         return Err(format!("the backslash between the quotes would be lost: {ADVICE}"));
@@ -125,6 +135,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8],
         let end = rest.iter().position(|byte| *byte == b'\'').ok_or_else(|| unclosed('\''))?;
         word.extend_from_slice(&rest[..end]);
         rest = &rest[end + 1..];
+
         // Programs that quote for a shell write a single quote as 'it'\''s' or 'it'"'"'s'.
         let quote = [&br"\''"[..], br#""'"'"#].iter().find_map(|quote| rest.strip_prefix(*quote));
         match quote {
@@ -211,6 +222,7 @@ mod tests {
                 }
                 line.extend([quote, b' ']);
             }
+
             assert_eq!(split(&line), Ok(words), "{}", line.escape_ascii());
         }
     }
@@ -221,12 +233,14 @@ mod tests {
         for _ in 0..50_000 {
             let line = tricky(&mut random, 12);
             let Ok(words) = split(&line) else { continue };
+
             assert!(words.concat().len() <= line.len(), "{}", line.escape_ascii());
             if !line.iter().any(|byte| br#"'"\"#.contains(byte)) {
                 let plain = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
                 assert_eq!(words, plain.collect::<Vec<_>>());
             }
         }
+
         assert!(split(&b"a ".repeat(MAX_WORDS)).is_ok());
         assert!(split(&b"a ".repeat(MAX_WORDS + 1)).is_err());
     }
@@ -242,6 +256,7 @@ mod tests {
                 Err(why) if why == unclosed('\'') => Some(b'\''),
                 Err(_) => continue,
             };
+
             assert_eq!(open_quote(None, &line), expected, "{}", line.escape_ascii());
         }
     }
@@ -253,7 +268,7 @@ mod tests {
         expect(" \t ", &[]);
     }
 
-    /// `put j {"a":1}` once stored `{a:1}`, and `C:\temp\new` lost its backslashes.
+    /// A shell would turn `{"a":1}` into `{a:1}`, and drop the backslashes of `C:\temp\new`.
     #[test]
     fn a_word_without_quotes_is_taken_as_it_was_typed() {
         for typed in [
@@ -285,7 +300,7 @@ mod tests {
         expect(r#"a\ b\\c\' \"quoted\" \'tis"#, &[br"a b\\c'", b"\"quoted\"", b"'tis"]);
     }
 
-    /// A key with a newline in it was once two lines of a list.
+    /// A key that contains a newline must not take two lines of a list.
     #[test]
     fn what_is_no_plain_text_is_shown_as_it_can_be_typed() {
         for plain in ["colour", "two words", "it's", "a\\b", "grün", ""] {
@@ -298,6 +313,7 @@ mod tests {
             (b"\"a\"", r#""\"a\"""#),
             ("\u{85}ü".as_bytes(), r#""\xc2\x85ü""#),
         ];
+
         for (word, line) in odd {
             assert_eq!(String::from_utf8_lossy(&shown(word)), line);
             expect(line, &[word]);
@@ -313,7 +329,7 @@ mod tests {
         }
     }
 
-    /// A word that would not be stored as it was typed is refused, and the way to write it named.
+    /// A word that would not be stored as it was typed is rejected, with advice on quoting it.
     #[test]
     fn quotes_that_could_belong_to_the_value_are_an_error() {
         for bad in [r#""a","b""#, r#"{"a": "b"}"#, "'it's'", r#"{"a":"b\"c"}"#, r#""6"x"#] {

@@ -12,7 +12,8 @@ pub(super) const MAX_BYTES: usize = 1 << 20;
 /// The maximum number of puts in a transaction of `import`.
 pub(crate) const MAX_IMPORT_KEYS: usize = 100;
 
-/// The maximum size of their keys and values, unless a single pair is larger.
+/// The maximum size of the keys and values in a transaction of `import`, unless a single pair is
+/// larger.
 pub(crate) const MAX_IMPORT_BYTES: usize = 256 << 10;
 
 /// Returns the cluster's `max-txn-ops`.
@@ -21,8 +22,8 @@ pub(super) fn max_operations(client: &mut Client) -> Result<usize, Failure> {
     Ok(usize::try_from(settings.limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX))
 }
 
-/// Returns true if one of these commands may have ended a transaction because it was full: after
-/// `keys` keys, or because it and the next one have `bytes` together.
+/// Returns whether `import`, `undo`, `cp` or `mv` may have closed a transaction because it was
+/// full. `keys` counts the keys of that transaction, and `bytes` also covers the next one.
 pub(super) fn may_be_full(keys: usize, bytes: usize, max_operations: usize) -> bool {
     // An import halves its transactions until the cluster accepts them.
     keys >= MAX_IMPORT_KEYS.min(max_operations / 2) || bytes > MAX_IMPORT_BYTES

@@ -26,8 +26,8 @@ use crate::keys::receipt::Receipt;
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
-/// How often a transaction is tried while other clients change its keys.
-const ATTEMPTS: usize = 10;
+/// The maximum number of attempts at a transaction while other clients change its keys.
+const MAX_ATTEMPTS: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
@@ -35,6 +35,7 @@ pub(crate) enum Verb {
     Move,
 }
 
+/// One run of `cp` or `mv`.
 struct Transfer<'a> {
     verb: Verb,
     args: &'a CopyArgs,
@@ -47,63 +48,70 @@ struct Transfer<'a> {
 
 /// The keys of one transaction.
 struct Batch {
-    /// The revision at which they were read.
+    /// The revision at which the pairs were read.
     revision: Revision,
     pairs: Vec<KeyValue>,
-    /// Their names at the destination.
+    /// The key that each pair gets at the destination.
     targets: Vec<Vec<u8>>,
     /// The part of the source that has exactly these keys.
     range: Range,
-    /// The part after it, if that has keys.
+    /// The part of the source after `range`, if that has keys.
     rest: Option<Range>,
 }
 
 /// What has been transferred.
 #[derive(Default)]
-struct Done {
+struct Transferred {
     keys: usize,
     transactions: usize,
+    /// The revision of the last transaction.
     revision: Revision,
     receipt: Receipt,
 }
 
 pub(crate) fn run(
-    (verb, args): (Verb, &CopyArgs),
-    (kv, client): (&Kv, &mut Client),
-    (format, invocation): (Format, &Invocation),
+    verb: Verb,
+    args: &CopyArgs,
+    kv: &Kv,
+    client: &mut Client,
+    format: Format,
+    invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let (source, destination) = (args.source.as_bytes(), args.destination.as_bytes());
-    // The usual cause is an unset shell variable.
+    let source = args.source.as_bytes();
+    let destination = args.destination.as_bytes();
+    // An empty argument usually comes from an unset shell variable.
     if source.is_empty() || destination.is_empty() {
         return Err(Failure::Usage("SOURCE and DESTINATION must not be empty".into()));
     }
     if source == destination {
         return Err(Failure::Usage("SOURCE and DESTINATION are the same".into()));
     }
+
     let mut transfer = Transfer { verb, args, source, destination, kv, max_keys: 1 };
     transfer.expect_no_directory()?;
     if args.prefix {
         let max_operations = batch::max_operations(client)?;
         transfer.max_keys = match verb {
             Verb::Copy => max_operations,
+            // Each key needs a put, and may need a delete of its own.
             Verb::Move if transfer.overlaps() => max_operations / 2,
-            // One operation deletes all of them.
+            // One operation deletes all source keys.
             Verb::Move => max_operations - 1,
         };
     }
-    let mut done = Done::default();
-    let outcome = transfer.all(client, &mut done);
+
+    let mut done = Transferred::default();
+    let outcome = transfer.run(client, &mut done);
     if outcome.is_ok() {
-        let Done { keys, transactions, revision, .. } = done;
+        let Transferred { keys, transactions, revision, .. } = done;
         let result =
             json!({ "keys": keys, "revision": revision.get(), "atomic": transactions == 1 });
-        written(match format {
-            Format::Json => output::json(out, &result),
-            Format::Text | Format::Table => writeln!(out, "{keys}"),
-        })?;
+        output::result(out, format, &keys.to_string(), &result)?;
         written(out.flush())?;
     }
+
+    // The way to undo the transfer is also printed after a failure, which may have changed keys.
     let (noun, past) = match verb {
         Verb::Copy => ("this copy", "copied"),
         Verb::Move => ("this move", "moved"),
@@ -111,13 +119,14 @@ pub(crate) fn run(
     if args.prefix {
         done.receipt.print(noun, kv, invocation);
     }
+
     match outcome {
         Err(failure) if done.keys > 0 => {
             let rest = format!(
                 "earlier transactions have {past} {} keys: for the rest, run the command again",
                 done.keys
             );
-            Err(Failure::Partial(Box::new(failure), rest))
+            Err(failure.with_advice(rest))
         }
         Ok(()) if verb == Verb::Move && done.transactions > 1 => {
             if let Ok(left @ 1..) = kv.count(source) {
@@ -132,25 +141,26 @@ pub(crate) fn run(
 }
 
 impl Transfer<'_> {
+    /// Returns whether one prefix contains the other.
     fn overlaps(&self) -> bool {
         let Self { source, destination, args, .. } = self;
         args.prefix && (source.starts_with(destination) || destination.starts_with(source))
     }
 
-    /// Rejects what a shell would read as a directory, and would here give keys unexpected names.
+    /// Rejects slashes that name a directory in a shell, but would give keys unexpected names.
     fn expect_no_directory(&self) -> Result<(), Failure> {
-        let [source, destination] = [self.source, self.destination].map(escape::abridged);
+        let source = escape::abridged(self.source);
+        let destination = escape::abridged(self.destination);
+        let lacks_separator = [self.source, self.destination]
+            .iter()
+            .any(|prefix| prefix.last().is_some_and(u8::is_ascii_alphanumeric));
+
         match (self.source.ends_with(b"/"), self.destination.ends_with(b"/")) {
             (false, true) if !self.args.prefix => Err(Failure::Usage(format!(
                 "{destination} is not a directory: write the whole name of the new key"
             ))),
             // Another separator, as in `app_`, shows that the difference is meant.
-            (true, false) | (false, true)
-                if self.args.prefix
-                    && [self.source, self.destination]
-                        .iter()
-                        .any(|it| it.last().is_some_and(u8::is_ascii_alphanumeric)) =>
-            {
+            (true, false) | (false, true) if self.args.prefix && lacks_separator => {
                 Err(Failure::Usage(format!(
                     "{source} would be replaced by {destination} in each key, which adds or \
                      removes a slash: end both with a slash, or neither"
@@ -164,45 +174,58 @@ impl Transfer<'_> {
         if self.args.prefix { Range::prefix(self.source) } else { Range::key(self.source) }
     }
 
+    /// Maps a key of the source to its name at the destination.
     fn target(&self, key: &[u8]) -> Vec<u8> {
         [self.destination, &key[self.source.len()..]].concat()
     }
 
-    fn all(&self, client: &mut Client, done: &mut Done) -> Result<(), Failure> {
-        let (mut range, mut has_consent, mut conflicts) = (self.whole_source(), false, 0);
-        while conflicts < ATTEMPTS {
-            if interrupt::is_pending() {
-                return Err(Failure::Interrupted);
-            }
+    /// The inverse of [`target`](Self::target).
+    fn source_of(&self, target: &[u8]) -> Vec<u8> {
+        [self.source, &target[self.destination.len()..]].concat()
+    }
+
+    /// Transfers batch after batch. `done` has the progress, even after a failure.
+    fn run(&self, client: &mut Client, done: &mut Transferred) -> Result<(), Failure> {
+        let mut range = self.whole_source();
+        let mut has_consent = false;
+        let mut conflicts = 0;
+
+        while conflicts < MAX_ATTEMPTS {
+            interrupt::check()?;
             let batch = self.read(&range)?;
             if batch.pairs.is_empty() {
                 return if done.keys == 0 { Err(self.not_found()) } else { Ok(()) };
             }
+
             if batch.rest.is_some() && !has_consent {
                 self.get_consent()?;
                 has_consent = true;
-                // The user may have taken a while.
+                // The user may have taken a while, so the batch is read again.
                 continue;
             }
+
             let keys: Vec<_> = batch.pairs.iter().map(|pair| pair.key.clone()).collect();
             self.expect_free(&keys, batch.revision)?;
             let Some(revision) = self.write(&batch, client)? else {
                 conflicts += 1;
                 continue;
             };
+
             self.record(&batch, revision, done);
             let Some(rest) = batch.rest else { return Ok(()) };
-            (range, conflicts) = (rest, 0);
+            range = rest;
+            conflicts = 0;
         }
+
         Err(Failure::Comparison("other clients keep changing these keys".into()))
     }
 
     fn not_found(&self) -> Failure {
         match self.kv.count(self.source) {
-            Ok(count @ 1..) if !self.args.prefix => Failure::Partial(
-                Box::new(Failure::NotFound),
-                format!("for the {count} keys that start like that, add --prefix"),
-            ),
+            Ok(count @ 1..) if !self.args.prefix => {
+                let advice = format!("for the {count} keys that start like that, add --prefix");
+                Failure::NotFound.with_advice(advice)
+            }
             _ => Failure::NotFound,
         }
     }
@@ -210,21 +233,32 @@ impl Transfer<'_> {
     /// Reads as many keys from the beginning of `range` as fit into a transaction.
     fn read(&self, range: &Range) -> Result<Batch, Failure> {
         let revision = self.kv.revision()?;
-        let (pairs, targets) = Default::default();
-        let mut batch = Batch { revision, pairs, targets, range: range.clone(), rest: None };
-        let (mut page, mut bytes) = (range.clone(), 0);
+        let mut batch = Batch {
+            revision,
+            pairs: Vec::new(),
+            targets: Vec::new(),
+            range: range.clone(),
+            rest: None,
+        };
+
+        // One key more than fits shows where the next batch begins.
+        let mut page = range.clone();
         page.options.revision = Some(revision);
         page.options.limit = u32::try_from(self.max_keys + 1).ok();
+
+        let mut bytes = 0;
         for pair in self.kv.pairs(page) {
             let pair = pair?;
             let target = self.target(&pair.key);
             bytes += pair.key.len() + target.len() + pair.value.len();
+
             let is_full = batch.pairs.len() >= self.max_keys || bytes > batch::MAX_BYTES;
             if is_full && !batch.pairs.is_empty() {
                 batch.rest = Some(Range::new(pair.key.to_vec(), range.range_end.clone()));
                 batch.range.range_end = pair.key.to_vec();
                 break;
             }
+
             batch.pairs.push(pair);
             batch.targets.push(target);
         }
@@ -237,22 +271,30 @@ impl Transfer<'_> {
         self.kv.pairs(range).map(|pair| Ok(pair?.key)).collect()
     }
 
-    /// Fails if a transfer of these keys, which are in order, would overwrite one unasked.
+    /// Fails if a transfer of these sorted keys would overwrite a key without `--force`.
     fn expect_free(&self, keys: &[Bytes], revision: Revision) -> Result<(), Failure> {
-        let Some((first, last)) = keys.first().zip(keys.last()).filter(|_| !self.args.force) else {
+        if self.args.force {
             return Ok(());
-        };
-        let is_source = |key: &[u8]| keys.binary_search_by(|it| (**it).cmp(key)).is_ok();
+        }
+        let Some((first, last)) = keys.first().zip(keys.last()) else { return Ok(()) };
+
+        // Finds the keys at the destination that the transfer would write.
+        let is_source = |key: &[u8]| keys.binary_search_by(|source| (**source).cmp(key)).is_ok();
         let mut taken = self.keys(span(&self.target(first), &self.target(last)), revision)?;
-        taken.retain(|key| is_source(&[self.source, &key[self.destination.len()..]].concat()));
+        taken.retain(|key| is_source(&self.source_of(key)));
+
         // A key that moves away makes space for another.
-        taken.retain(|key| self.verb == Verb::Copy || !is_source(key));
-        // So an interrupted copy can be run again without overwriting what others have written.
+        if self.verb == Verb::Move {
+            taken.retain(|key| !is_source(key));
+        }
+
+        // Identical copies are no conflict, so an interrupted copy can resume without `--force`.
         if self.verb == Verb::Copy && self.args.prefix && !taken.is_empty() {
             let copied =
                 self.copied(span(first, last), span(&taken[0], &self.target(last)), revision)?;
             taken.retain(|key| !copied.contains(key));
         }
+
         let Some(example) = taken.first().map(|key| escape::abridged(key)) else { return Ok(()) };
         Err(Failure::Comparison(match taken.len() {
             1 => format!("{example} exists: add --force to overwrite it"),
@@ -267,15 +309,26 @@ impl Transfer<'_> {
         mut targets: Range,
         revision: Revision,
     ) -> Result<BTreeSet<Bytes>, Failure> {
-        (sources.options.revision, targets.options.revision) = (Some(revision), Some(revision));
-        let (mut targets, mut copied) = (self.kv.pairs(targets).peekable(), BTreeSet::new());
+        sources.options.revision = Some(revision);
+        targets.options.revision = Some(revision);
+
+        // Both ranges are sorted, so one pass matches each source with its target.
+        let mut targets = self.kv.pairs(targets).peekable();
+        let mut copied = BTreeSet::new();
         for source in self.kv.pairs(sources) {
             let source = source?;
             let key = self.target(&source.key);
-            let is_due = |it: &Result<KeyValue, _>| !it.as_ref().is_ok_and(|it| *it.key > *key);
-            while let Some(it) = targets.next_if(is_due).transpose()? {
-                if (&*it.key, &it.value, it.lease) == (&*key, &source.value, source.lease) {
-                    copied.insert(it.key);
+
+            let is_due = |next: &Result<KeyValue, _>| match next {
+                Ok(target) => *target.key <= *key,
+                Err(_) => true,
+            };
+            while let Some(target) = targets.next_if(is_due).transpose()? {
+                if *target.key == *key
+                    && target.value == source.value
+                    && target.lease == source.lease
+                {
+                    copied.insert(target.key);
                 }
             }
         }
@@ -292,14 +345,17 @@ impl Transfer<'_> {
             self.max_keys,
             batch::MAX_BYTES >> 20
         );
+
         if self.overlaps() {
             return Err(Failure::Usage(format!(
                 "nothing was changed: {why}, and one prefix contains the other: take two steps, \
                  through a third prefix"
             )));
         }
-        // Not only at the transaction that meets such a key.
+
+        // A conflict must be found before the first write, and not halfway through the transfer.
         self.expect_free(&keys, revision)?;
+
         let why = format!("{why}, so this is not atomic: other clients can see a part of it");
         if self.args.non_atomic || confirm(&why) {
             return Ok(());
@@ -307,15 +363,20 @@ impl Transfer<'_> {
         Err(Failure::Usage(format!("nothing was changed: {why}; to accept that, add --non-atomic")))
     }
 
-    /// Returns the new revision, or `None` if another client has changed one of the keys.
+    /// Writes a batch. Returns the new revision, or `None` if another client has changed its keys.
     fn write(&self, batch: &Batch, client: &mut Client) -> Result<Option<Revision>, Failure> {
         let Batch { revision, pairs, targets, range, .. } = batch;
         let written = targets.first().zip(targets.last()).map(|(first, last)| span(first, last));
+
+        let mut guards =
+            vec![Compare::untouched_since(&range.key, *revision).up_to(&range.range_end)];
         // With --force, the user needs no permission to read the destination.
-        let guarded = [Some(range), written.as_ref().filter(|_| !self.args.force)];
-        let guards = guarded.into_iter().flatten();
-        let guards =
-            guards.map(|it| Compare::untouched_since(&it.key, *revision).up_to(&it.range_end));
+        if !self.args.force
+            && let Some(Range { key, range_end, .. }) = &written
+        {
+            guards.push(Compare::untouched_since(key, *revision).up_to(range_end));
+        }
+
         let puts = targets.iter().zip(pairs).map(|(key, pair)| batch::put_as(key, pair).into());
         let mut operations: Vec<Operation<'_>> = puts.collect();
         match self.verb {
@@ -331,16 +392,19 @@ impl Transfer<'_> {
                 operations.push(all.into());
             }
         }
-        let transaction = Transaction::new(guards.collect::<Vec<_>>(), operations);
-        let answer = client.with_long_values(|client| client.transaction(&transaction));
-        let answer = answer.map_err(Failure::Write)?;
-        Ok(answer.reply.succeeded.then_some(answer.header.revision))
+
+        let transaction = Transaction::new(guards, operations);
+        let response = client
+            .with_long_values(|client| client.transaction(&transaction))
+            .map_err(Failure::Write)?;
+        Ok(response.reply.succeeded.then_some(response.header.revision))
     }
 
-    fn record(&self, batch: &Batch, revision: Revision, done: &mut Done) {
+    fn record(&self, batch: &Batch, revision: Revision, done: &mut Transferred) {
         done.keys += batch.pairs.len();
         done.transactions += 1;
         done.revision = revision;
+
         done.receipt.add(revision, batch.targets.iter().map(Vec::as_slice));
         if self.verb == Verb::Move {
             done.receipt.add(revision, batch.pairs.iter().map(|pair| &*pair.key));
@@ -355,10 +419,16 @@ fn span(first: &[u8], last: &[u8]) -> Range {
 
 /// Asks the person at the terminal, if there is one.
 fn confirm(why: &str) -> bool {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return false;
+    }
+    if write!(io::stderr(), "kv-cli: {why}\nContinue? [y/N] ").is_err() {
+        return false;
+    }
+
     let mut reply = String::new();
-    io::stdin().is_terminal()
-        && io::stderr().is_terminal()
-        && write!(io::stderr(), "kv-cli: {why}\nContinue? [y/N] ").is_ok()
-        && io::stdin().read_line(&mut reply).is_ok()
-        && matches!(&*reply.trim().to_lowercase(), "y" | "yes")
+    if io::stdin().read_line(&mut reply).is_err() {
+        return false;
+    }
+    matches!(&*reply.trim().to_lowercase(), "y" | "yes")
 }

@@ -1,5 +1,6 @@
 //! `diff`: the difference between the store at two revisions.
 
+use std::cmp::Ordering;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
 use crate::keys::retained;
-use crate::output::pairs::{JsonPair, Shown};
+use crate::output::pairs::{JsonPair, print_pair};
 use crate::output::{self, Format, written};
 
 /// The number of unchanged lines around a change.
@@ -23,6 +24,13 @@ const CONTEXT_LINES: usize = 3;
 
 /// After this time, the lines of a value are compared coarsely.
 const LINES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How text output compares values of several lines.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Granularity {
+    Values,
+    Lines,
+}
 
 /// Returns the keys with a prefix whose values differ between two revisions.
 pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) -> Differences {
@@ -36,7 +44,8 @@ pub(super) fn differences(kv: &Kv, prefix: &[u8], from: Revision, to: Revision) 
 
 pub(crate) fn diff(
     args: &DiffArgs,
-    (kv, client): (&Kv, &mut Client),
+    kv: &Kv,
+    client: &mut Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
@@ -52,51 +61,57 @@ pub(crate) fn diff(
         }
         None => Revision::new(args.from.unwrap_or_default()),
     };
-    // Programs that read the output of `--from` expect one line for each value.
-    let by_lines = args.lines || args.since.is_some() || io::stdout().is_terminal();
-    let to = args.to.map_or_else(|| kv.revision(), |to| Ok(Revision::new(to)))?;
+    let to = match args.to {
+        Some(to) => Revision::new(to),
+        None => kv.revision()?,
+    };
     if from > to {
         return Err(Failure::Usage(format!(
             "revision {from} is not before revision {to}: pass the earlier one to --from"
         )));
     }
+
+    // Programs that read the output of `--from` expect one line for each value.
+    let granularity = if args.lines || args.since.is_some() || io::stdout().is_terminal() {
+        Granularity::Lines
+    } else {
+        Granularity::Values
+    };
+
+    // Text is streamed. The other formats need all differences first.
     let mut collected = Vec::new();
     for difference in differences(kv, args.prefix.as_bytes(), from, to) {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt::check()?;
         let difference = difference?;
         if format == Format::Text {
-            written(print(out, &difference, by_lines))?;
+            written(print(out, &difference, granularity))?;
         } else {
             collected.push(difference);
         }
     }
+
     match format {
-        Format::Text => return Ok(()),
+        Format::Text => Ok(()),
         Format::Table => {
             let header = ["key", "change", "before", "after"];
-            return written(output::rows(out, format, header, collected.iter().filter_map(row)));
+            written(output::rows(out, format, header, collected.iter().filter_map(row)))
         }
-        Format::Json => {}
+        Format::Json => {
+            let changes = collected.into_iter().map(JsonDifference::from).collect();
+            written(output::json(out, &JsonDiff { from: from.get(), to: to.get(), changes }))
+        }
     }
-    let pair = |pair: Option<KeyValue>| pair.map(|pair| JsonPair::new(&pair, true));
-    let changes = collected
-        .into_iter()
-        .map(|Difference { before, after }| JsonDifference {
-            before: pair(before),
-            after: pair(after),
-        })
-        .collect();
-    written(output::json(out, &JsonDiff { from: from.get(), to: to.get(), changes }))
 }
 
-fn print(out: &mut impl Write, difference: &Difference, by_lines: bool) -> io::Result<()> {
-    let texts = [&difference.before, &difference.after]
-        .map(|pair| str::from_utf8(pair.as_ref().map_or(&[], |it| &it.value)));
-    if let [Ok(before), Ok(after)] = texts
-        && by_lines
-        && texts.iter().flatten().any(|text| text.lines().nth(1).is_some())
+fn print(
+    out: &mut impl Write,
+    difference: &Difference,
+    granularity: Granularity,
+) -> io::Result<()> {
+    if granularity == Granularity::Lines
+        && let Ok(before) = str::from_utf8(value_or_empty(difference.before.as_ref()))
+        && let Ok(after) = str::from_utf8(value_or_empty(difference.after.as_ref()))
+        && (has_several_lines(before) || has_several_lines(after))
     {
         let sign = match difference {
             Difference { before: None, .. } => '+',
@@ -106,21 +121,33 @@ fn print(out: &mut impl Write, difference: &Difference, by_lines: bool) -> io::R
         writeln!(out, "{sign} {}", escape::cell(difference.key()))?;
         return print_lines(out, before, after);
     }
+
     for (sign, pair) in [(b"- ", &difference.before), (b"+ ", &difference.after)] {
         if let Some(pair) = pair {
             out.write_all(sign)?;
-            Shown::Pair.print(out, pair, false)?;
+            print_pair(out, pair)?;
         }
     }
     Ok(())
 }
 
+fn value_or_empty(pair: Option<&KeyValue>) -> &[u8] {
+    pair.map_or(&[], |pair| &pair.value)
+}
+
+fn has_several_lines(text: &str) -> bool {
+    text.lines().nth(1).is_some()
+}
+
+/// Prints the changed lines with their context, much like `diff -u`.
 fn print_lines(out: &mut impl Write, before: &str, after: &str) -> io::Result<()> {
     let diff = TextDiff::configure().timeout(LINES_TIMEOUT).diff_lines(before, after);
+
     for group in diff.grouped_ops(CONTEXT_LINES) {
-        let first = group.first().map_or(0, |it| it.new_range().start);
+        let first = group.first().map_or(0, |operation| operation.new_range().start);
         writeln!(out, "@@ line {}", first + 1)?;
-        for change in group.iter().flat_map(|it| diff.iter_changes(it)) {
+
+        for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
             let sign = match change.tag() {
                 ChangeTag::Equal => ' ',
                 ChangeTag::Delete => '-',
@@ -128,6 +155,8 @@ fn print_lines(out: &mut impl Write, before: &str, after: &str) -> io::Result<()
             };
             let line = change.value().strip_suffix('\n').unwrap_or(change.value());
             writeln!(out, "{sign} {}", escape::visible(line.as_bytes()))?;
+
+            // A missing final newline is mentioned only if the two values differ in that.
             if sign != ' '
                 && change.missing_newline()
                 && before.ends_with('\n') != after.ends_with('\n')
@@ -146,8 +175,9 @@ fn row(Difference { before, after }: &Difference) -> Option<[String; 4]> {
         (_, None) => "deleted",
         _ => "changed",
     };
-    let [before, after] = [before, after]
-        .map(|it| it.as_ref().map_or_else(String::new, |it| escape::cell(&it.value)));
+
+    let before = escape::cell(value_or_empty(before.as_ref()));
+    let after = escape::cell(value_or_empty(after.as_ref()));
     Some([escape::cell(key), change.into(), before, after])
 }
 
@@ -164,15 +194,24 @@ struct JsonDifference {
     after: Option<JsonPair>,
 }
 
-/// Goes through the keys at two revisions side by side. Both are in the order of the keys.
+impl From<Difference> for JsonDifference {
+    fn from(Difference { before, after }: Difference) -> Self {
+        Self {
+            before: before.as_ref().map(JsonPair::new),
+            after: after.as_ref().map(JsonPair::new),
+        }
+    }
+}
+
+/// Merges the sorted pairs at two revisions, and yields the keys that differ.
 pub(super) struct Differences {
     before: Side,
     after: Side,
-    /// A key also differs if only its lease does.
+    /// Whether a key also differs if only its lease does.
     pub(super) compares_leases: bool,
 }
 
-/// The pairs at one revision, and the next one of them.
+/// The pairs at one revision, with one pair of lookahead.
 struct Side {
     pairs: Pairs,
     next: Option<KeyValue>,
@@ -184,14 +223,16 @@ impl Side {
         Self { pairs, next: None, has_begun: false }
     }
 
-    /// Returns the next pair, and goes on.
+    /// Returns the lookahead, and reads the pair after it.
     fn take(&mut self) -> Result<Option<KeyValue>, kv_client::Error> {
         let next = self.pairs.next().transpose()?;
         Ok(std::mem::replace(&mut self.next, next))
     }
 
+    /// Fills the lookahead on the first call.
     fn begin(&mut self) -> Result<(), kv_client::Error> {
-        if !std::mem::replace(&mut self.has_begun, true) {
+        if !self.has_begun {
+            self.has_begun = true;
             self.take()?;
         }
         Ok(())
@@ -202,22 +243,28 @@ impl Differences {
     fn find(&mut self) -> Result<Option<Difference>, kv_client::Error> {
         self.before.begin()?;
         self.after.begin()?;
+
         loop {
-            let (takes_before, takes_after) = match (&self.before.next, &self.after.next) {
+            let order = match (&self.before.next, &self.after.next) {
                 (None, None) => return Ok(None),
-                (Some(_), None) => (true, false),
-                (None, Some(_)) => (false, true),
-                (Some(before), Some(after)) => (before.key <= after.key, after.key <= before.key),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(before), Some(after)) => before.key.cmp(&after.key),
             };
-            let before = if takes_before { self.before.take()? } else { None };
-            let after = if takes_after { self.after.take()? } else { None };
-            let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
-            let lease =
-                |pair: &Option<KeyValue>| pair.as_ref()?.lease.filter(|_| self.compares_leases);
-            if value(&before) != value(&after) || lease(&before) != lease(&after) {
-                return Ok(Some(Difference { before, after }));
+
+            // Advances the side with the smaller key, or both sides if they have the same key.
+            let before = if order.is_le() { self.before.take()? } else { None };
+            let after = if order.is_ge() { self.after.take()? } else { None };
+
+            match (&before, &after) {
+                (Some(before), Some(after)) if self.is_unchanged(before, after) => {}
+                _ => return Ok(Some(Difference { before, after })),
             }
         }
+    }
+
+    fn is_unchanged(&self, before: &KeyValue, after: &KeyValue) -> bool {
+        before.value == after.value && (!self.compares_leases || before.lease == after.lease)
     }
 }
 

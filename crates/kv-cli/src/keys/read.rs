@@ -22,6 +22,7 @@ pub(crate) fn get(
     let shown = shown(args, format)?;
     let GetArgs { selection, view, .. } = args;
     let range = selection.range(args.key.as_bytes())?;
+
     match read(client, range, *view, format, shown, out)? {
         0 if !view.count_only => Err(Failure::NotFound),
         _ => Ok(()),
@@ -38,7 +39,7 @@ pub(crate) fn shown(args: &GetArgs, format: Format) -> Result<Shown, Failure> {
         _ if *raw => Shown::Raw,
         _ if view.keys_only => Shown::Key,
         Format::Text if view.print_value_only => Shown::Value,
-        Format::Text if !view.values && !selection.is_of_many() => Shown::Value,
+        Format::Text if !view.values && !selection.is_range() => Shown::Value,
         _ => Shown::Pair,
     })
 }
@@ -50,18 +51,20 @@ pub(crate) fn list(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let ListArgs { key, selection, view } = args;
-    let range = if selection.is_of_many() {
+    let range = if selection.is_range() {
         selection.range(key.as_bytes())?
     } else {
         Range::prefix(key.as_bytes())
     };
-    // For compatibility: JSON output has always contained the values.
+
+    // Scripts rely on JSON output having the values even without --values.
     let has_values = view.values || (format != Format::Text && !view.keys_only);
     let shown = match (view.print_value_only, format) {
         (true, Format::Text) => Shown::Value,
         _ if has_values => Shown::Pair,
         _ => Shown::Key,
     };
+
     read(client, range, *view, format, shown, out).map(|_| ())
 }
 
@@ -77,6 +80,7 @@ fn read(
 ) -> Result<u64, Failure> {
     view.apply(&mut range);
     range.options.keys_only = shown == Shown::Key;
+
     if view.count_only {
         let Answer { header, reply } = client.range(&range)?;
         written(match format {
@@ -85,14 +89,13 @@ fn read(
         })?;
         return Ok(reply.count);
     }
+
     let limit = view.limit.unwrap_or(u64::MAX);
     let mut printer = PairPrinter::new(format, shown);
     let mut total = 0;
     // The limit of the request applies to each page, so the total is limited here.
     for page in client.pages(range) {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt::check()?;
         let Answer { header, reply } = page?;
         let left = usize::try_from(limit - total).unwrap_or(usize::MAX);
         let pairs = &reply.kvs[..reply.kvs.len().min(left)];
@@ -102,6 +105,7 @@ fn read(
             break;
         }
     }
+
     written(printer.end(out))?;
     Ok(total)
 }

@@ -6,34 +6,42 @@ use kv_client::{Client, Error, Kv};
 
 use crate::failure::Failure;
 
-/// Returns the prefix itself, or else those of the user's permissions that lie within it. They may
-/// overlap. Fails if there are none.
+/// Returns the whole prefix if the user may read it, and otherwise the parts that the user's
+/// permissions cover. Those may overlap. Fails if there are none.
 pub(super) fn parts(kv: &Kv, prefix: &[u8]) -> Result<Vec<Range>, Failure> {
     let whole = Range::prefix(prefix);
     let mut probe = whole.clone();
     probe.options.count_only = true;
     let denial = match kv.range(&probe) {
+        Ok(_) => return Ok(vec![whole]),
         Err(error) if error.exit_code() == ExitCode::NotPermitted => error,
-        answer => return Ok(answer.map(|_| vec![whole])?),
+        Err(error) => return Err(error.into()),
     };
-    let mut parts = kv.with(own_permissions).unwrap_or_default();
-    parts.retain(|it| it.right != Right::Write);
-    let parts: Vec<_> = parts.into_iter().filter_map(|it| within(&whole, it)).collect();
+
+    let permissions = kv.with(own_permissions).unwrap_or_default();
+    let parts: Vec<_> = permissions
+        .into_iter()
+        .filter(|permission| permission.right != Right::Write)
+        .filter_map(|permission| intersection(&whole, permission))
+        .collect();
     if parts.is_empty() { Err(denial.into()) } else { Ok(parts) }
 }
 
 fn own_permissions(client: &mut Client) -> Result<Vec<Permission>, Error> {
-    let (user, mut all) = (client.auth_status()?.user.unwrap_or_default(), Vec::new());
+    let user = client.auth_status()?.user.unwrap_or_default();
+
+    let mut all = Vec::new();
     for role in client.roles_of(&user)? {
         all.extend(client.permissions_of(&role)?);
     }
     Ok(all)
 }
 
-/// Returns the keys that are in both.
-fn within(whole: &Range, Permission { key, range_end, .. }: Permission) -> Option<Range> {
+/// Returns the keys of `whole` that a permission covers, if there are any.
+fn intersection(whole: &Range, Permission { key, range_end, .. }: Permission) -> Option<Range> {
     let outer = Span::parse(&whole.key, &whole.range_end).ok()?;
     let inner = Span::parse(&key, &range_end).ok()?;
+
     let start = key.as_slice().max(&whole.key);
     let end = match (inner, outer) {
         (Span::One(_), _) => &[],
@@ -41,5 +49,7 @@ fn within(whole: &Range, Permission { key, range_end, .. }: Permission) -> Optio
         (Span::Between(_, end), _) => end,
         (Span::From(_), _) => &whole.range_end,
     };
-    (inner.contains(start) && outer.contains(start)).then(|| Range::new(start.into(), end.into()))
+
+    let overlaps = inner.contains(start) && outer.contains(start);
+    overlaps.then(|| Range::new(start.into(), end.into()))
 }

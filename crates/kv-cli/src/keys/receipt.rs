@@ -8,7 +8,7 @@ use crate::args::invocation::Invocation;
 use crate::keys::{readable, retained};
 use crate::output;
 
-/// The ranges of revisions in one command. Linux limits an argument to 128 KiB.
+/// The maximum number of revision ranges in one command. Linux limits an argument to 128 KiB.
 const MAX_SPANS: usize = 4000;
 
 /// The revisions that a command has written, and where.
@@ -25,16 +25,18 @@ impl Receipt {
         self.revisions.push(revision);
         for key in keys {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
-            prefix.truncate(prefix.iter().zip(key).take_while(|(a, b)| a == b).count());
+            let common_bytes = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
+            prefix.truncate(common_bytes);
         }
     }
 
     /// Prints the command that reverts `what`, unless nothing was changed.
     pub(crate) fn print(&self, what: &str, kv: &Kv, invocation: &Invocation) {
-        let (Some((first, _)), Some(prefix)) = (self.revisions.bounds(), &self.prefix) else {
-            return;
-        };
-        match readable::parts(kv, prefix).and_then(|parts| retained::oldest(kv, &parts[0])) {
+        let Some((first, _)) = self.revisions.bounds() else { return };
+        let Some(prefix) = &self.prefix else { return };
+
+        let oldest = readable::parts(kv, prefix).and_then(|parts| retained::oldest(kv, &parts[0]));
+        match oldest {
             // A large command can push its own beginning out of the history.
             Ok(oldest) if oldest >= first => output::warn(&format!(
                 "{what} cannot be undone: the state before it has been compacted already"
@@ -47,14 +49,15 @@ impl Receipt {
         }
     }
 
-    /// Returns the commands that revert exactly these revisions. It is nearly always one.
+    /// Returns the commands that revert exactly these revisions, newest first. Usually it is one.
     pub(super) fn commands(&self, invocation: &Invocation) -> Vec<String> {
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        // Half a character would have to be escaped.
+        // The common prefix may end inside a character, whose first bytes would have to be escaped.
         let prefix = match str::from_utf8(prefix) {
             Err(cut) if cut.error_len().is_none() => &prefix[..cut.valid_up_to()],
             _ => prefix,
         };
-        self.revisions.chunks(MAX_SPANS).rev().map(|it| invocation.undo(prefix, it)).collect()
+
+        self.revisions.chunks(MAX_SPANS).rev().map(|spans| invocation.undo(prefix, spans)).collect()
     }
 }

@@ -12,6 +12,8 @@ pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
     let mut range = Range::key(keys.key.clone());
     range.options.count_only = true;
     range.options.revision = Some(Revision::FRESH);
+
+    // A read at the very first revision either succeeds, or fails with the oldest one.
     match kv.range(&range) {
         Ok(_) => Ok(Revision::FRESH),
         Err(Error::Server(kv_proto::Error::Compacted { compacted, .. })) => Ok(compacted),
@@ -19,23 +21,29 @@ pub(super) fn oldest(kv: &Kv, keys: &Range) -> Result<Revision, Failure> {
     }
 }
 
-/// Returns the revision of `--since`. It may be compacted.
-pub(crate) fn revision_at(since: Since, client: &mut Client) -> Result<Revision, Failure> {
+/// Returns the revision that was current at the time of `--since`. It may have been compacted.
+pub(super) fn revision_at(since: Since, client: &mut Client) -> Result<Revision, Failure> {
     since.warn_if_misleading();
 
     let nodes = client.cluster_status()?.nodes;
-    let addresses =
-        nodes.iter().filter(|it| it.status.is_ok()).flat_map(|it| &it.member.client_address);
-    let known: Vec<_> =
-        addresses.filter_map(|it| client.revision_ago(it, since.elapsed()).ok()?).collect();
+    let mut known = Vec::new();
+    for node in nodes.iter().filter(|node| node.status.is_ok()) {
+        if let Some(address) = &node.member.client_address
+            && let Ok(Some(revision)) = client.revision_ago(address, since.elapsed())
+        {
+            known.push(revision);
+        }
+    }
+
     // A minority may have been paused or cut off at that time, and would date old writes as new.
-    known.iter().max().copied().filter(|_| known.len() > nodes.len() / 2).ok_or_else(|| {
-        Failure::Usage(
+    match known.iter().max() {
+        Some(revision) if known.len() > nodes.len() / 2 => Ok(*revision),
+        _ => Err(Failure::Usage(
             "most nodes have no record of that time, so its revision is unknown: name a later \
              time, or a revision from 'kv-cli history'"
                 .into(),
-        )
-    })
+        )),
+    }
 }
 
 /// Explains why the change of revision `changed` cannot be reverted.

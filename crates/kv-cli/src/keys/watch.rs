@@ -21,7 +21,7 @@ use crate::output::events;
 use crate::output::{self, Format, written};
 
 /// Interval at which a watch notices Ctrl-C at the prompt.
-const LONGEST_WAIT: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `watch`. It ends only with an error or a signal.
 pub(crate) fn run(
@@ -35,32 +35,38 @@ pub(crate) fn run(
     let mut watch = Watch::new(range.key.clone(), range.range_end.clone());
     watch.options.prev = args.prev;
     watch.options.from = args.since.map(Revision::new);
+
     let mut reporter = Reporter { args, environment, format, out, reported: BTreeMap::new() };
     let mut contact = Contact::new();
     if !args.current {
         return follow(kv.watch(watch)?, kv, &mut reporter, &mut contact);
     }
+
     // Wrong endpoints are an error. Only an outage after the start is waited out.
     kv.revision()?;
+
+    // With --current, a compaction or an outage only restarts the cycle: read the keys, then watch.
     while !interrupt::is_pending() {
         let followed = reporter.catch_up(kv, range.clone()).and_then(|revision| {
             let watcher = kv.watch(watch.clone().from_revision(revision.next()))?;
             contact.check(Ok(()))?;
             follow(watcher, kv, &mut reporter, &mut contact)
         });
+
         match followed {
             Err(Failure::Client(error))
                 if matches!(error.rpc_error(), Some(RpcError::Compacted { .. })) =>
             {
                 warn!("a compaction discarded unreported changes: catching up from current values");
             }
-            Err(Failure::Client(error)) => drop(contact.check::<()>(Err(error))?),
+            Err(Failure::Client(error)) => contact.tolerate(error)?,
             other => return other,
         }
     }
     Ok(())
 }
 
+/// Reports events until a signal arrives, and probes the cluster while there are none.
 fn follow(
     mut watcher: Watcher,
     kv: &Kv,
@@ -70,10 +76,11 @@ fn follow(
     while !interrupt::is_pending() {
         let mut event = watcher.next_within(Duration::ZERO)?;
         if event.is_none() {
-            // Everything that has arrived is printed.
+            // The output is flushed only before a wait, so that a burst of events stays buffered.
             written(reporter.out.flush())?;
-            event = watcher.next_within(LONGEST_WAIT)?;
+            event = watcher.next_within(POLL_INTERVAL)?;
         }
+
         match event {
             Some(event) => {
                 contact.check(Ok(()))?;
@@ -85,6 +92,7 @@ fn follow(
     Ok(())
 }
 
+/// Passes each change to the user: as output, or to the program of `--exec`.
 struct Reporter<'a, W> {
     args: &'a WatchArgs,
     environment: &'a Environment,
@@ -104,6 +112,7 @@ impl<W: Write> Reporter<'_, W> {
                 EventKind::Delete => self.reported.remove(&*event.kv.key),
             };
         }
+
         match &*self.args.exec {
             [] => print(&mut self.out, self.format, event),
             command => execute(command, self.environment, event),
@@ -114,13 +123,17 @@ impl<W: Write> Reporter<'_, W> {
     fn catch_up(&mut self, kv: &Kv, mut range: Range) -> Result<Revision, Failure> {
         let revision = kv.revision()?;
         range.options.revision = Some(revision);
+
+        // A reported key counts as deleted unless this read finds it.
         let mut deleted = self.reported.clone();
         for pair in kv.pairs(range) {
             let pair = pair?;
-            if deleted.remove(&*pair.key) != Some(pair.mod_revision) {
+            let reported_revision = deleted.remove(&*pair.key);
+            if reported_revision != Some(pair.mod_revision) {
                 self.report(&Event::new(EventKind::Put, pair, None))?;
             }
         }
+
         for key in deleted.into_keys() {
             // The revision of the deletion itself was compacted.
             let pair = KeyValue {
@@ -144,9 +157,11 @@ fn print(out: &mut impl Write, format: Format, event: &Event) -> Result<(), Fail
     })
 }
 
-/// Runs a program for a change, and waits for its end.
+/// Runs a program for a change, and waits until it exits.
 fn execute(command: &[OsString], environment: &Environment, event: &Event) -> Result<(), Failure> {
-    let (program, arguments) = (&command[0], &command[1..]);
+    let program = &command[0];
+    let arguments = &command[1..];
+
     let mut child = Command::new(program);
     environment.apply(&mut child);
     let mut child = child
@@ -157,10 +172,12 @@ fn execute(command: &[OsString], environment: &Environment, event: &Event) -> Re
         .stdin(Stdio::piped())
         .spawn()
         .map_err(|error| cannot_run(program, &error))?;
+
     if let Some(mut input) = child.stdin.take() {
-        // Fails if the program does not read all of it.
+        // The write fails if the program does not read the whole value, which it need not do.
         let _ = input.write_all(&event.kv.value);
     }
+
     let status = child.wait().map_err(|error| cannot_run(program, &error))?;
     if !status.success() {
         let revision = event.kv.mod_revision;

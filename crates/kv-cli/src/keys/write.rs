@@ -1,4 +1,4 @@
-//! `put` and `delete`, and the guards that refuse them.
+//! `put` and `delete`, with their optional guards such as `--if-revision`.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -14,10 +14,10 @@ use crate::args::commands::{DeleteArgs, DeleteChange, PutArgs, PutChange};
 use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::output::pairs::{JsonPair, Shown};
+use crate::output::pairs::{Destination, JsonPair, Shown, print_pair};
 use crate::output::{self, Format, written};
 
-/// Runs `put`. The value is given apart, because it may come from standard input.
+/// Runs `put`. The value is a separate argument, because it may come from standard input.
 pub(crate) fn put(
     args: &PutArgs,
     value: &[u8],
@@ -27,14 +27,8 @@ pub(crate) fn put(
 ) -> Result<(), Failure> {
     let key = args.put.key.as_bytes();
     let put = args.put.with_value(value);
-    let old = args.if_value.as_ref().map(|old| old.as_bytes());
-    let guard = match (args.if_absent, args.if_revision, old) {
-        (true, ..) => Some(Compare::missing(key)),
-        (_, Some(revision), _) => Some(Compare::unchanged_since(key, Revision::new(revision))),
-        (_, _, Some(old)) => Some(Compare::new(key, Operator::Equal, Target::Value(old))),
-        _ => None,
-    };
-    let Answer { header, reply } = match guard {
+
+    let Answer { header, reply } = match put_guard(args) {
         None => client.put_with(put).map_err(Failure::Write)?,
         Some(guard) => {
             let transaction = Transaction::new([guard], [put.into()]);
@@ -44,10 +38,25 @@ pub(crate) fn put(
             })?
         }
     };
+
     written(match format {
-        Format::Json => output::json(out, &Changed::by_put(&header, args.put.prev, &reply)),
+        Format::Json => output::json(out, &JsonChange::of_put(&args.put, &reply).at(&header)),
         Format::Text | Format::Table => args.put.print(out, &reply),
     })
+}
+
+/// Returns the comparison that an `--if-...` flag asks for. At most one of them is set.
+fn put_guard(args: &PutArgs) -> Option<Compare<'_>> {
+    let key = args.put.key.as_bytes();
+    if args.if_absent {
+        return Some(Compare::missing(key));
+    }
+    if let Some(revision) = args.if_revision {
+        return Some(Compare::unchanged_since(key, Revision::new(revision)));
+    }
+
+    let old = args.if_value.as_ref()?;
+    Some(Compare::new(key, Operator::Equal, Target::Value(old.as_bytes())))
 }
 
 pub(crate) fn delete(
@@ -57,7 +66,8 @@ pub(crate) fn delete(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let range = args.delete.range()?;
-    let delete = args.delete.of(&range);
+    let delete = args.delete.with_range(&range);
+
     let Answer { header, reply } = match args.if_revision {
         None => client.delete_with(delete).map_err(Failure::Write)?,
         Some(revision) => {
@@ -69,8 +79,9 @@ pub(crate) fn delete(
             })?
         }
     };
+
     written(match format {
-        Format::Json => output::json(out, &Changed::by_delete(&header, args.delete.prev, &reply)),
+        Format::Json => output::json(out, &JsonChange::of_delete(&args.delete, &reply).at(&header)),
         Format::Text | Format::Table => args.delete.print(out, &reply),
     })
 }
@@ -81,12 +92,14 @@ fn unchanged(range: &Range, revision: Revision) -> Vec<Compare<'_>> {
     if !range_end.is_empty() {
         return vec![Compare::untouched_since(key, revision).up_to(range_end)];
     }
-    // One key needs no history, so its revision may be compacted long ago.
+
+    // A single key is checked without the history, so this works even for a compacted revision.
     let exists = Compare::new(key, Operator::Greater, Target::CreateRevision(Revision::ZERO));
     vec![exists, Compare::new(key, Operator::Less, Target::ModRevision(revision.next()))]
 }
 
-/// Carries out a change if its guard holds. Otherwise fails with what is at `key` instead.
+/// Executes a transaction with one operation, whose reply `expected` extracts. If the guard does
+/// not hold, fails with what is at `key` instead.
 fn guarded<T>(
     client: &mut Client,
     transaction: Transaction<'_>,
@@ -95,9 +108,10 @@ fn guarded<T>(
 ) -> Result<Answer<T>, Failure> {
     let transaction = transaction.or_else([Range::key(key).into()]);
     let Answer { header, reply } = client.transaction(&transaction).map_err(Failure::Write)?;
+
     match reply.replies.into_iter().next() {
         Some(OperationReply::Range(range)) if !reply.succeeded => {
-            Err(Failure::Comparison(found(key, range.kvs.first())))
+            Err(Failure::Comparison(describe_conflict(key, range.kvs.first())))
         }
         Some(done) => match expected(done) {
             Some(reply) => Ok(Answer { header, reply }),
@@ -107,9 +121,9 @@ fn guarded<T>(
     }
 }
 
-/// Describes what a guard has found.
-pub(crate) fn found(key: &[u8], pair: Option<&KeyValue>) -> String {
-    let key = String::from_utf8_lossy(&escape::shown(key)).into_owned();
+/// Describes the current state of a key whose guard did not hold.
+pub(crate) fn describe_conflict(key: &[u8], pair: Option<&KeyValue>) -> String {
+    let key = escape::cell(key);
     match pair {
         Some(pair) => format!("{key} exists, last modified at revision {}", pair.mod_revision),
         None => format!("{key} does not exist, or other keys have changed"),
@@ -129,11 +143,14 @@ impl PutChange {
             Some(_) => Ok(self.given_value().to_vec()),
             None => {
                 let is_piped = input == Input::Free && !io::stdin().is_terminal();
-                let piped = is_piped.then(|| input.read_value()).transpose()?;
-                // The usual cause of an empty one is an unset shell variable.
-                piped.filter(|value| !value.is_empty()).ok_or_else(|| {
-                    Failure::Usage("VALUE is missing: write put KEY VALUE, or pipe it in".into())
-                })
+                let value = if is_piped { input.read_value()? } else { Vec::new() };
+
+                // An empty value usually comes from an unset shell variable.
+                if value.is_empty() {
+                    let why = "VALUE is missing: write put KEY VALUE, or pipe it in";
+                    return Err(Failure::Usage(why.into()));
+                }
+                Ok(value)
             }
         }
     }
@@ -145,7 +162,7 @@ impl PutChange {
 
     pub(crate) fn print(&self, out: &mut impl Write, reply: &PutReply) -> io::Result<()> {
         match &reply.prev {
-            Some(prev) => Shown::Value.print(out, prev, io::stdout().is_terminal()),
+            Some(prev) => Shown::Value.print(out, prev, Destination::of_stdout()),
             None if self.prev => Ok(()),
             None => output::line(out, b"ok"),
         }
@@ -157,8 +174,8 @@ impl DeleteChange {
         let key = self.key.as_ref().map_or(&[][..], |key| key.as_bytes());
         match (self.all, key) {
             (true, _) => Ok(Range::prefix(b"")),
-            // The usual cause is an unset shell variable.
-            (false, []) if self.selection.is_of_many() => Err(Failure::Usage(
+            // An empty key usually comes from an unset shell variable.
+            (false, []) if self.selection.is_range() => Err(Failure::Usage(
                 "KEY is empty, so this could delete every key: specify a key, or use --all by \
                  itself"
                     .into(),
@@ -167,13 +184,13 @@ impl DeleteChange {
         }
     }
 
-    pub(crate) fn of<'a>(&self, range: &'a Range) -> Delete<'a> {
+    pub(crate) fn with_range<'a>(&self, range: &'a Range) -> Delete<'a> {
         Delete { key: &range.key, range_end: &range.range_end, prev: self.prev }
     }
 
     pub(crate) fn print(&self, out: &mut impl Write, reply: &DeleteReply) -> io::Result<()> {
         if self.prev {
-            return reply.prev.iter().try_for_each(|pair| Shown::Pair.print(out, pair, false));
+            return reply.prev.iter().try_for_each(|pair| print_pair(out, pair));
         }
         output::line(out, reply.deleted.to_string().as_bytes())
     }
@@ -181,7 +198,8 @@ impl DeleteChange {
 
 /// The result of a put or a delete as a JSON object.
 #[derive(Serialize)]
-pub(crate) struct Changed {
+pub(crate) struct JsonChange {
+    /// Missing inside a transaction, which has one revision for all its operations.
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
     deleted: u64,
@@ -190,23 +208,19 @@ pub(crate) struct Changed {
     prev: Option<Vec<JsonPair>>,
 }
 
-impl Changed {
-    fn by_put(header: &Header, prev: bool, reply: &PutReply) -> Self {
-        Self { revision: Some(header.revision.get()), ..Self::in_transaction(prev, 0, &reply.prev) }
+impl JsonChange {
+    pub(crate) fn of_put(args: &PutChange, reply: &PutReply) -> Self {
+        let prev = args.prev.then(|| reply.prev.iter().map(JsonPair::new).collect());
+        Self { revision: None, deleted: 0, prev }
     }
 
-    fn by_delete(header: &Header, prev: bool, reply: &DeleteReply) -> Self {
-        let revision = Some(header.revision.get());
-        Self { revision, ..Self::in_transaction(prev, reply.deleted, &reply.prev) }
+    pub(crate) fn of_delete(args: &DeleteChange, reply: &DeleteReply) -> Self {
+        let prev = args.prev.then(|| reply.prev.iter().map(JsonPair::new).collect());
+        Self { revision: None, deleted: reply.deleted, prev }
     }
 
-    /// Describes an operation of a transaction, whose revision stands elsewhere.
-    pub(crate) fn in_transaction<'a>(
-        prev: bool,
-        deleted: u64,
-        pairs: impl IntoIterator<Item = &'a KeyValue>,
-    ) -> Self {
-        let pairs = || pairs.into_iter().map(|pair| JsonPair::new(pair, true)).collect();
-        Self { revision: None, deleted, prev: prev.then(pairs) }
+    /// Adds the revision of the response.
+    fn at(self, header: &Header) -> Self {
+        Self { revision: Some(header.revision.get()), ..self }
     }
 }

@@ -24,9 +24,11 @@ pub(crate) fn text(out: &mut impl Write, event: &Event) -> io::Result<()> {
     out.write_all(b"\n")
 }
 
+/// As [`text`], without the newline.
 fn fields(out: &mut impl Write, event: &Event) -> io::Result<()> {
     write!(out, "{}\t{}\t", event.kv.mod_revision, name(event.kind))?;
     out.write_all(&escape::shown(&event.kv.key))?;
+
     if event.kind == EventKind::Put || event.prev.is_some() {
         out.write_all(b"\t")?;
         out.write_all(&escape::shown(&event.kv.value))?;
@@ -59,10 +61,15 @@ pub(crate) struct JsonEvent {
 
 impl From<&Event> for JsonEvent {
     fn from(event: &Event) -> Self {
+        let pair = match event.kind {
+            EventKind::Put => JsonPair::new(&event.kv),
+            EventKind::Delete => JsonPair::without_value(&event.kv),
+        };
+
         Self {
             event: name(event.kind),
-            pair: JsonPair::new(&event.kv, event.kind == EventKind::Put),
-            prev: event.prev.as_ref().map(|prev| JsonPair::new(prev, true)),
+            pair,
+            prev: event.prev.as_ref().map(JsonPair::new),
             author: None,
         }
     }
@@ -75,36 +82,44 @@ pub(crate) fn print(
     events: &[Event],
     authors: &HashMap<u64, Author>,
 ) -> io::Result<()> {
-    let author = |event: &Event| authors.get(&event.kv.mod_revision.get()).cloned();
-    let columns = |event| {
-        let Author { user, time } = author(event).unwrap_or_default();
-        [escape::cell(user.unwrap_or_default().as_bytes()), escape::cell(time.as_bytes())]
-    };
-    match (format, authors.is_empty()) {
-        (Format::Json, _) => {
-            let json = |event| JsonEvent { author: author(event), ..JsonEvent::from(event) };
-            output::json(out, &events.iter().map(json).collect::<Vec<_>>())
+    let author_of = |event: &Event| authors.get(&event.kv.mod_revision.get()).cloned();
+
+    match format {
+        Format::Json => {
+            let objects: Vec<_> = events
+                .iter()
+                .map(|event| JsonEvent { author: author_of(event), ..JsonEvent::from(event) })
+                .collect();
+            output::json(out, &objects)
         }
-        (Format::Text, true) => events.iter().try_for_each(|event| text(out, event)),
-        (Format::Text, false) => events.iter().try_for_each(|event| {
+        Format::Text if authors.is_empty() => events.iter().try_for_each(|event| text(out, event)),
+        Format::Text => events.iter().try_for_each(|event| {
             fields(out, event)?;
+
+            // A deletion gets an empty value, so that the user is always in the same column.
             let no_value = if event.kind == EventKind::Delete { "\t" } else { "" };
-            writeln!(out, "{no_value}\t{}", columns(event).join("\t"))
+            let [user, time] = author_cells(author_of(event));
+            writeln!(out, "{no_value}\t{user}\t{time}")
         }),
-        (Format::Table, true) => output::rows(
-            out,
-            format,
-            ["revision", "change", "key", "value"],
-            events.iter().map(row),
-        ),
-        (Format::Table, false) => {
+        Format::Table if authors.is_empty() => {
+            let rows = events.iter().map(row);
+            output::rows(out, format, ["revision", "change", "key", "value"], rows)
+        }
+        Format::Table => {
             let rows = events.iter().map(|event| {
-                let ([revision, change, key, value], [user, time]) = (row(event), columns(event));
+                let [revision, change, key, value] = row(event);
+                let [user, time] = author_cells(author_of(event));
                 [revision, change, key, value, user, time]
             });
             output::rows(out, format, ["revision", "change", "key", "value", "user", "time"], rows)
         }
     }
+}
+
+/// Returns the user and the time, which are empty if they are unknown.
+fn author_cells(author: Option<Author>) -> [String; 2] {
+    let Author { user, time } = author.unwrap_or_default();
+    [escape::cell(user.unwrap_or_default().as_bytes()), escape::cell(time.as_bytes())]
 }
 
 fn row(event: &Event) -> [String; 4] {

@@ -29,9 +29,22 @@ pub(crate) enum Format {
     Table,
 }
 
-/// Converts an error of standard output.
+/// Turns a failed write to standard output into the failure of the command.
 pub(crate) fn written(result: io::Result<()>) -> Result<(), Failure> {
     result.map_err(Failure::Output)
+}
+
+/// Prints a result that has no table: as `object` if the format is JSON, and otherwise as `text`.
+pub(crate) fn result(
+    out: &mut impl Write,
+    format: Format,
+    text: &str,
+    object: &impl Serialize,
+) -> Result<(), Failure> {
+    written(match format {
+        Format::Json => json(out, object),
+        Format::Text | Format::Table => writeln!(out, "{text}"),
+    })
 }
 
 /// Prints the bytes unchanged, and a newline.
@@ -48,10 +61,11 @@ pub(crate) fn json(out: &mut impl Write, value: &impl Serialize) -> io::Result<(
 
 /// Prints JSON without ending the line.
 pub(crate) fn json_part(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    Ok(value.serialize(&mut Serializer::with_formatter(out, WithoutControls))?)
+    let mut serializer = Serializer::with_formatter(out, WithoutControls);
+    Ok(value.serialize(&mut serializer)?)
 }
 
-/// Escapes the control characters that JSON allows as they are, because terminals obey those too.
+/// Also escapes the control characters that JSON permits, because terminals interpret those too.
 struct WithoutControls;
 
 impl Formatter for WithoutControls {
@@ -76,24 +90,11 @@ pub(crate) fn count(out: &mut impl Write, revision: Revision, count: u64) -> io:
         revision: u64,
         count: u64,
     }
+
     json(out, &Count { revision: revision.get(), count })
 }
 
-/// Prints the result of a compaction.
-pub(crate) fn compacted(
-    out: &mut impl Write,
-    revision: Revision,
-    compacted: Revision,
-) -> io::Result<()> {
-    #[derive(Serialize)]
-    struct Compacted {
-        revision: u64,
-        compacted: u64,
-    }
-    json(out, &Compacted { revision: revision.get(), compacted: compacted.get() })
-}
-
-/// Returns the width of the terminal, or `None` if the output is no terminal.
+/// Returns the width of the terminal, or `None` if standard output is not a terminal.
 pub(crate) fn terminal_columns() -> Option<usize> {
     let size = tcgetwinsize(io::stdout()).ok()?;
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
@@ -117,6 +118,7 @@ pub(crate) fn rows<const N: usize>(
     if format != Format::Table {
         return rows.try_for_each(|row| line(out, row.join("\t").as_bytes()));
     }
+
     let mut table = table(header);
     table.add_rows(rows);
     fit(&mut table, terminal_columns());
@@ -144,5 +146,5 @@ pub(crate) fn note(text: &str) {
 
 /// Prints a warning to standard error. A failure to do so does not stop the command.
 pub(crate) fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "kv-cli: warning: {}", crate::escape::visible(text.as_bytes()));
+    let _ = writeln!(io::stderr(), "kv-cli: warning: {}", escape::visible(text.as_bytes()));
 }

@@ -14,18 +14,19 @@ use crate::output::{self, Format, line};
 /// Prints the pairs of a list as they come. Only a table waits for the last one.
 pub(crate) struct PairPrinter {
     shown: Shown,
-    is_for_terminal: bool,
+    destination: Destination,
     layout: Layout,
 }
 
 enum Layout {
     Text,
+    /// `None` until the first page supplies the revision and the count.
     Json(Option<JsonList>),
     Table(Box<Table>),
 }
 
 impl PairPrinter {
-    /// Prints nothing yet.
+    /// Creates a printer, without printing anything yet.
     pub(crate) fn new(format: Format, shown: Shown) -> Self {
         let layout = match format {
             Format::Text => Layout::Text,
@@ -35,7 +36,7 @@ impl PairPrinter {
                 Layout::Table(Box::new(output::table(header)))
             }
         };
-        Self { shown, is_for_terminal: io::stdout().is_terminal(), layout }
+        Self { shown, destination: Destination::of_stdout(), layout }
     }
 
     /// Prints more pairs, of a list with `count` pairs in total.
@@ -48,11 +49,12 @@ impl PairPrinter {
     ) -> io::Result<()> {
         match &mut self.layout {
             Layout::Text => {
-                pairs.iter().try_for_each(|pair| self.shown.print(out, pair, self.is_for_terminal))
+                pairs.iter().try_for_each(|pair| self.shown.print(out, pair, self.destination))
             }
-            Layout::Json(list) => list
-                .get_or_insert_with(|| JsonList::begin(revision, count, self.shown != Shown::Key))
-                .add(out, pairs),
+            Layout::Json(list) => {
+                let list = list.get_or_insert_with(|| JsonList::begin(revision, count, self.shown));
+                list.add(out, pairs)
+            }
             Layout::Table(table) => {
                 for pair in pairs {
                     table.add_row(cells(pair));
@@ -62,6 +64,7 @@ impl PairPrinter {
         }
     }
 
+    /// Completes the output after the last page.
     pub(crate) fn end(self, out: &mut impl Write) -> io::Result<()> {
         match self.layout {
             Layout::Text | Layout::Json(None) => Ok(()),
@@ -87,12 +90,27 @@ fn cells(pair: &KeyValue) -> [String; 6] {
     ]
 }
 
+/// Where text goes. Only a terminal needs protection from the control characters in a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Destination {
+    Terminal,
+    FileOrPipe,
+}
+
+impl Destination {
+    pub(crate) fn of_stdout() -> Self {
+        if io::stdout().is_terminal() { Self::Terminal } else { Self::FileOrPipe }
+    }
+}
+
+/// The parts of a pair that a command prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     /// The exact bytes of the value, without a newline.
     Raw,
     /// The value and a newline.
     Value,
+    /// The key and a newline.
     Key,
     /// The key, a tab and the value.
     Pair,
@@ -105,53 +123,65 @@ impl Shown {
         self,
         out: &mut impl Write,
         pair: &KeyValue,
-        is_for_terminal: bool,
+        destination: Destination,
     ) -> io::Result<()> {
         match self {
             Self::Raw => out.write_all(&pair.value),
-            Self::Value if is_for_terminal => line(out, escape::visible(&pair.value).as_bytes()),
+            Self::Value if destination == Destination::Terminal => {
+                line(out, escape::visible(&pair.value).as_bytes())
+            }
             Self::Value => line(out, &pair.value),
             Self::Key => line(out, &escape::shown(&pair.key)),
-            Self::Pair => {
-                out.write_all(&escape::shown(&pair.key))?;
-                out.write_all(b"\t")?;
-                line(out, &escape::shown(&pair.value))
-            }
+            Self::Pair => print_pair(out, pair),
         }
     }
 }
 
+/// Prints the key, a tab and the value, escaped so that they take one line.
+pub(crate) fn print_pair(out: &mut impl Write, pair: &KeyValue) -> io::Result<()> {
+    out.write_all(&escape::shown(&pair.key))?;
+    out.write_all(b"\t")?;
+    line(out, &escape::shown(&pair.value))
+}
+
 /// Prints `{"revision":..,"count":..,"kvs":[..]}` in pieces.
 struct JsonList {
-    /// Text before the next pair.
-    before: String,
-    has_values: bool,
+    /// The text before the first pair, until it has been printed.
+    opening: Option<String>,
+    shown: Shown,
 }
 
 impl JsonList {
     /// Starts a list at `revision`, with `count` pairs in total. Prints nothing yet.
-    fn begin(revision: Revision, count: u64, has_values: bool) -> Self {
-        let before = format!("{{\"revision\":{revision},\"count\":{count},\"kvs\":[");
-        Self { before, has_values }
+    fn begin(revision: Revision, count: u64, shown: Shown) -> Self {
+        let opening = format!("{{\"revision\":{revision},\"count\":{count},\"kvs\":[");
+        Self { opening: Some(opening), shown }
     }
 
     fn add(&mut self, out: &mut impl Write, pairs: &[KeyValue]) -> io::Result<()> {
         for pair in pairs {
-            out.write_all(self.before.as_bytes())?;
-            output::json_part(out, &JsonPair::new(pair, self.has_values))?;
-            self.before = ",".into();
+            let object = match self.shown {
+                Shown::Key => JsonPair::without_value(pair),
+                Shown::Raw | Shown::Value | Shown::Pair => JsonPair::new(pair),
+            };
+
+            let separator = self.opening.as_deref().unwrap_or(",");
+            out.write_all(separator.as_bytes())?;
+            output::json_part(out, &object)?;
+            self.opening = None;
         }
         Ok(())
     }
 
     fn end(self, out: &mut impl Write) -> io::Result<()> {
-        if self.before != "," {
-            out.write_all(self.before.as_bytes())?;
+        if let Some(opening) = self.opening {
+            out.write_all(opening.as_bytes())?;
         }
         line(out, b"]}")
     }
 }
 
+/// A key with its value and metadata, as it appears in JSON output.
 #[derive(Serialize)]
 pub(crate) struct JsonPair {
     key: String,
@@ -182,17 +212,21 @@ pub(crate) fn json_text(bytes: &[u8]) -> (String, Option<&'static str>) {
 }
 
 impl JsonPair {
-    pub(crate) fn new(pair: &KeyValue, has_value: bool) -> Self {
+    pub(crate) fn new(pair: &KeyValue) -> Self {
+        let (value, encoding) = json_text(&pair.value);
+        Self { value: Some(value), encoding, ..Self::without_value(pair) }
+    }
+
+    pub(crate) fn without_value(pair: &KeyValue) -> Self {
         let (key, key_encoding) = json_text(&pair.key);
-        let (value, encoding) = has_value.then(|| json_text(&pair.value)).unzip();
         Self {
             key,
-            value,
+            value: None,
             create_revision: pair.create_revision.get(),
             mod_revision: pair.mod_revision.get(),
             version: pair.version,
             lease: pair.lease.map(|lease| lease.to_string()),
-            encoding: encoding.flatten(),
+            encoding: None,
             key_encoding,
         }
     }
@@ -215,7 +249,7 @@ mod tests {
 
     fn list(pages: &[&[KeyValue]]) -> io::Result<String> {
         let mut out = Vec::new();
-        let mut list = JsonList::begin(Revision::new(9), 2, true);
+        let mut list = JsonList::begin(Revision::new(9), 2, Shown::Pair);
         for page in pages {
             list.add(&mut out, page)?;
         }
@@ -225,13 +259,15 @@ mod tests {
 
     #[test]
     fn a_list_is_one_object_however_many_pages_it_came_in() -> io::Result<()> {
-        let (a, b) = (pair(b"a", b"1"), pair(b"b", b"\""));
+        let a = pair(b"a", b"1");
+        let b = pair(b"b", b"\"");
         let expected = concat!(
             r#"{"revision":9,"count":2,"kvs":["#,
             r#"{"key":"a","value":"1","create_revision":2,"mod_revision":3,"version":2},"#,
             r#"{"key":"b","value":"\"","create_revision":2,"mod_revision":3,"version":2}"#,
             "]}\n",
         );
+
         assert_eq!(list(&[&[a.clone(), b.clone()]])?, expected);
         assert_eq!(list(&[&[a], &[], &[b]])?, expected);
         assert_eq!(list(&[])?, "{\"revision\":9,\"count\":2,\"kvs\":[]}\n");
@@ -243,6 +279,7 @@ mod tests {
         let text = list(&[&[pair(b"k", b"\xff\x00")]])?;
         assert!(text.contains("\"key\":\"k\",\"value\":\"/wA=\""), "{text}");
         assert!(text.contains("\"encoding\":\"base64\"") && !text.contains("key_enc"), "{text}");
+
         let text = list(&[&[pair(b"\xff", b"v")]])?;
         assert!(text.contains("\"key\":\"/w==\",\"value\":\"v\""), "{text}");
         assert!(text.contains("\"key_encoding\":\"base64\""), "{text}");

@@ -1,60 +1,91 @@
-//! The progress line of commands that take long.
+//! Shows the progress of long commands on standard error.
+//!
+//! [`ProgressLine`] overwrites one line of the terminal with any text. [`ProgressBar`] fills that
+//! line for the commands that transfer data. Progress is optional, so write errors are ignored.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use crate::output::size;
 
-/// Interval between updates of the progress line.
-const SHOW_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum interval between two updates of the bar.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A progress line on standard error, which is overwritten in place and removed at the end.
-pub(crate) struct Progress {
-    is_shown: bool,
-    began: Instant,
-    shown: Option<Instant>,
-}
-
-impl Progress {
-    pub(crate) fn new(is_shown: bool) -> Self {
-        Self { is_shown, began: Instant::now(), shown: None }
-    }
-
-    pub(crate) fn show(&mut self, size_bytes: u64, done: u64, total: u64) {
-        let is_due = self.shown.is_none_or(|shown| shown.elapsed() >= SHOW_INTERVAL);
-        if !self.is_shown || !is_due {
-            return;
-        }
-        self.shown = Some(Instant::now());
-        let line = line(size_bytes, done, total, self.began.elapsed());
-        // The progress line is optional, so errors are ignored.
-        let _ = write!(io::stderr(), "\r{line}\x1b[K");
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.shown.is_some() {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
-    }
-}
-
+/// The number of `=` in a full bar.
 const BAR_WIDTH: u8 = 30;
 
-/// `[=====>      ]  42%  12.3 MiB  40.1 MiB/s`
-fn line(size_bytes: u64, done: u64, total: u64, took: Duration) -> String {
-    let part = |of: u64| u128::from(done.min(total)) * u128::from(of) / u128::from(total.max(1));
-    let filled = usize::try_from(part(u64::from(BAR_WIDTH))).unwrap_or_default();
+/// The control sequence that erases from the cursor to the end of the line.
+const ERASE_TO_END: &str = "\x1b[K";
+
+/// A line on the terminal that is overwritten in place, and erased on drop.
+pub(crate) struct ProgressLine {
+    drawn_at: Option<Instant>,
+}
+
+impl ProgressLine {
+    /// Returns `None` if standard error is not a terminal.
+    pub(crate) fn on_terminal() -> Option<Self> {
+        io::stderr().is_terminal().then(|| Self { drawn_at: None })
+    }
+
+    pub(crate) fn draw(&mut self, text: &str) {
+        self.drawn_at = Some(Instant::now());
+        let _ = write!(io::stderr(), "\r{text}{ERASE_TO_END}");
+    }
+
+    fn is_due(&self) -> bool {
+        self.drawn_at.is_none_or(|drawn_at| drawn_at.elapsed() >= REDRAW_INTERVAL)
+    }
+}
+
+impl Drop for ProgressLine {
+    fn drop(&mut self) {
+        if self.drawn_at.is_some() {
+            let _ = write!(io::stderr(), "\r{ERASE_TO_END}");
+        }
+    }
+}
+
+/// The progress of a transfer: `[=====>      ]  42%  12.3 MiB  40.1 MiB/s`.
+pub(crate) struct ProgressBar {
+    /// `None` if the bar is hidden.
+    line: Option<ProgressLine>,
+    began: Instant,
+}
+
+impl ProgressBar {
+    /// Returns a bar that is visible if standard error is a terminal.
+    pub(crate) fn on_terminal() -> Self {
+        Self { line: ProgressLine::on_terminal(), began: Instant::now() }
+    }
+
+    pub(crate) fn hidden() -> Self {
+        Self { line: None, began: Instant::now() }
+    }
+
+    /// Reports that `size_bytes` have been transferred. `done` and `total` can have any one unit.
+    pub(crate) fn show(&mut self, size_bytes: u64, done: u64, total: u64) {
+        if let Some(line) = &mut self.line
+            && line.is_due()
+        {
+            line.draw(&bar_text(size_bytes, done, total, self.began.elapsed()));
+        }
+    }
+}
+
+fn bar_text(size_bytes: u64, done: u64, total: u64, elapsed: Duration) -> String {
+    let done = u128::from(done.min(total));
+    let total = u128::from(total.max(1));
+    let percent = done * 100 / total;
+
+    let filled = usize::try_from(done * u128::from(BAR_WIDTH) / total).unwrap_or_default();
     let bar = format!("{}>", "=".repeat(filled));
-    let per_second = u128::from(size_bytes) * 1000 / took.as_millis().max(1);
-    let rate = size(u64::try_from(per_second).unwrap_or(u64::MAX));
-    format!(
-        "[{bar:<width$}] {:>3}%  {}  {rate}/s",
-        part(100),
-        size(size_bytes),
-        width = usize::from(BAR_WIDTH) + 1
-    )
+    let width = usize::from(BAR_WIDTH) + 1;
+
+    let bytes_per_second = u128::from(size_bytes) * 1000 / elapsed.as_millis().max(1);
+    let rate = size(u64::try_from(bytes_per_second).unwrap_or(u64::MAX));
+
+    format!("[{bar:<width$}] {percent:>3}%  {}  {rate}/s", size(size_bytes))
 }
 
 #[cfg(test)]
@@ -65,7 +96,8 @@ mod tests {
     fn the_bar_fills_from_left_to_right_and_always_has_one_length() {
         let second = Duration::from_secs(1);
         let lines = [(0, 0), (0, 9), (5, 10), (10, 10), (11, 10), (u64::MAX, u64::MAX)]
-            .map(|(done, total)| line(1 << 20, done, total, second));
+            .map(|(done, total)| bar_text(1 << 20, done, total, second));
+
         assert!(lines.iter().all(|line| line.find(']') == Some(32)), "{lines:?}");
         assert!(lines[1].contains("  0%") && lines[2].contains(" 50%"), "{lines:?}");
         assert!(lines[3].starts_with("[==============================>] 100%  1.0 MiB  1.0 MiB/s"));

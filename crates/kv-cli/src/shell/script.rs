@@ -4,7 +4,8 @@ use std::io::{self, BufRead, Write};
 
 use log::warn;
 
-use crate::args::commands::{self, Action, Parsed};
+use crate::args::commands::Action;
+use crate::args::line::{self, Parsed};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::input::lines::Lines;
@@ -12,10 +13,11 @@ use crate::input::statements::{self, Statement};
 use crate::interrupt;
 use crate::shell::session::Session;
 
+/// What happens after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Continue. Contains the exit code of the command.
-    Go(u8),
+    /// Read the next command. Contains the exit code of the one that has finished.
+    Continue(u8),
     /// Leave the prompt or stop the script.
     Quit,
 }
@@ -23,10 +25,10 @@ pub(crate) enum Next {
 /// Runs the commands of `input`, also after a failure. Returns the highest exit code of all, so
 /// that a missing key does not hide a write with an unknown outcome.
 pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
-    let mut is_text = true;
+    let mut has_warned = false;
     let mut lines = (1_u64..).zip(Lines::new(input)).map(|(number, line)| {
-        if is_text && line.as_ref().is_ok_and(|line| str::from_utf8(line).is_err()) {
-            is_text = false;
+        if !has_warned && line.as_ref().is_ok_and(|line| str::from_utf8(line).is_err()) {
+            has_warned = true;
             warn!(
                 "line {number} is not valid UTF-8 and is used byte for byte: if it is meant to be \
                  text, save the script as UTF-8"
@@ -46,10 +48,11 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
         };
 
         match command.and_then(|command| execute(session, command)) {
-            Ok(Next::Go(code)) => highest = highest.max(code),
+            Ok(Next::Continue(code)) => highest = highest.max(code),
             Ok(Next::Quit) => break,
             Err(failure) => highest = highest.max(failure.report_line(number)),
         }
+
         if interrupt::is_pending() {
             break;
         }
@@ -58,20 +61,24 @@ pub(crate) fn run(session: &mut Session, input: impl BufRead) -> u8 {
     highest
 }
 
+/// Parses a statement. Returns `None` for a blank line or a comment.
 pub(super) fn parse(words: Vec<Vec<u8>>) -> Result<Option<Parsed>, Failure> {
-    (!words.is_empty()).then(|| commands::parse(words)).transpose()
+    if words.is_empty() {
+        return Ok(None);
+    }
+    line::parse(words).map(Some)
 }
 
 pub(super) fn execute(session: &mut Session, command: Option<Parsed>) -> Result<Next, Failure> {
     match command {
-        None => Ok(Next::Go(0)),
+        None => Ok(Next::Continue(0)),
         Some(Parsed::Action(Action::Quit, _)) => Ok(Next::Quit),
         Some(Parsed::Action(action, overrides)) => {
-            session.run_with(overrides, action, Input::Taken).map(Next::Go)
+            session.run_with(overrides, action, Input::Taken).map(Next::Continue)
         }
         Some(Parsed::Help(help)) => {
             writeln!(io::stdout(), "{}", help.trim_end()).map_err(Failure::Output)?;
-            Ok(Next::Go(0))
+            Ok(Next::Continue(0))
         }
     }
 }

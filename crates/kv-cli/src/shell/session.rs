@@ -1,35 +1,34 @@
-//! Runs commands over one client connection.
+//! [`Session`]: dispatches each command to its module, and keeps the client between commands.
 
 use std::io::{self, Write};
 use std::mem;
 use std::os::unix::ffi::OsStrExt;
 
-use kv_client::kv_proto::{Compact, Consistency, Revision};
+use kv_client::kv_proto::Consistency;
 use kv_client::{BackupOptions, Client, Config, Kv};
 use kv_connect::password::LoginArgs;
 use kv_connect::tls::TlsArgs;
 use kv_connect::{ConnectArgs, Environment};
-use kv_undo::Revisions;
 
-use crate::args::commands::{
-    Action, CertAction, CompactArgs, CopyArgs, Overrides, SnapshotAction, UndoArgs,
-};
+use crate::args::commands::{Action, CertAction, CopyArgs, SnapshotAction, UndoArgs};
 use crate::args::context::ContextAction;
 use crate::args::invocation::Invocation;
+use crate::args::line::Overrides;
 use crate::args::{Args, context};
 use crate::auth::{self, audit, roles, users};
 use crate::bench;
 use crate::cluster::{
-    alarm, certificate, demo, doctor, keyring, leader, listed, members, refresh, settings, status,
-    top, trace,
+    alarm, certificate, demo, doctor, endpoints_file, keyring, leader, members, refresh, settings,
+    status, top, trace,
 };
 use crate::console;
 use crate::coordination::{lease, lock, supervisor};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::keys::copy::{self, Verb};
-use crate::keys::{diff, edit, history, read, retained, rollback, tree, txn, watch, write};
-use crate::output::{self, Format, written};
+use crate::keys::history::{self, Scope};
+use crate::keys::{compact, diff, edit, read, tree, txn, undo, watch, write};
+use crate::output::{Format, written};
 use crate::transfer::{export, import, snapshot};
 
 /// The client and the output format of a series of commands.
@@ -42,19 +41,20 @@ pub(crate) struct Session {
     connect: ConnectArgs,
     /// The cluster's name for the prompt. It is `None` after a `context use` that has selected no
     /// cluster, because the following commands are not meant for the previous one.
-    pub(crate) place: Option<String>,
+    pub(crate) cluster_name: Option<String>,
+    /// How the commands that this session suggests begin.
     pub(crate) invocation: Invocation,
-    /// The last output has no newline at its end.
-    is_in_line: bool,
-    /// The only command needs no cluster.
+    /// Whether the last output has no newline at its end.
+    has_unfinished_line: bool,
+    /// Whether the session runs a single command that needs no cluster.
     is_offline: bool,
 }
 
 impl Session {
-    /// Opens no connection yet.
+    /// Prepares the client, without opening a connection yet.
     pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
-        // For `cert check`, the files are what it examines, so they may be unusable. The
-        // helpers of `lock` do not connect either.
+        // `cert check` examines the TLS files, so they may be unusable. `context` and the helper
+        // processes of `lock` do not connect either.
         let is_offline = matches!(
             args.action,
             Some(
@@ -64,13 +64,17 @@ impl Session {
                     | Action::RunWithParent { .. }
             )
         );
+
         let connect = &args.connect;
-        let usage = Failure::Usage;
-        let mut config =
-            if is_offline { Config::default() } else { connect.config().map_err(usage)? };
-        // These must neither prompt for a password nor fail for a login that has expired.
+        let mut config = if is_offline {
+            Config::default()
+        } else {
+            connect.config().map_err(Failure::Usage)?
+        };
+
+        // `login` and `logout` must neither prompt here nor fail for a login that has expired.
         if !is_offline && !matches!(args.action, Some(Action::Login { .. } | Action::Logout)) {
-            config.credentials = connect.credentials().map_err(usage)?;
+            config.credentials = connect.credentials().map_err(Failure::Usage)?;
         }
 
         let mut session = Self::with_config(connect, config, args.output, args.invocation.clone())?;
@@ -84,26 +88,26 @@ impl Session {
         format: Format,
         invocation: Invocation,
     ) -> Result<Self, Failure> {
-        let usage = Failure::Usage;
-        let client = Client::with_config(connect.endpoints().map_err(usage)?, config)?;
+        let client = Client::with_config(connect.endpoints().map_err(Failure::Usage)?, config)?;
         Ok(Self {
             client,
             login: connect.login.clone(),
             format,
-            environment: connect.environment().map_err(usage)?,
+            environment: connect.environment().map_err(Failure::Usage)?,
             tls: connect.tls.clone(),
             connect: connect.clone(),
-            place: Some(connect.place().map_err(usage)?),
+            cluster_name: Some(connect.place().map_err(Failure::Usage)?),
             invocation,
-            is_in_line: false,
+            has_unfinished_line: false,
             is_offline: false,
         })
     }
 
     /// Runs `context use` at the prompt or in a script.
     fn switch(&mut self, name: Option<String>, format: Format) -> Result<(), Failure> {
+        // If the switch fails, the following commands must not go to the previous cluster.
         if name.is_some() || self.connect.context.is_some() {
-            self.place = None;
+            self.cluster_name = None;
         }
 
         if let Some(name) = &name {
@@ -120,14 +124,14 @@ impl Session {
     /// Warns if the credentials list too few nodes. `code` is the session's exit code.
     pub(crate) fn check_endpoints(&self, code: u8) {
         if !self.is_offline {
-            listed::check(&self.connect, &self.client, code);
+            endpoints_file::check(&self.connect, &self.client, code);
         }
     }
 
     /// Starts a new line on the terminal if the last output did not end with one, because the
     /// prompt would overwrite it.
     pub(crate) fn end_line(&mut self) {
-        if mem::take(&mut self.is_in_line) {
+        if mem::take(&mut self.has_unfinished_line) {
             println!();
         }
     }
@@ -140,12 +144,14 @@ impl Session {
         input: Input,
     ) -> Result<u8, Failure> {
         let format = overrides.output.unwrap_or(self.format);
+
+        // Without a selected cluster, only the commands that manage contexts may run.
         match action {
             Action::Context { action: ContextAction::Use { name } } => {
                 return self.switch(name, format).map(|()| 0);
             }
             Action::Context { action: ContextAction::List | ContextAction::Remove { .. } } => {}
-            _ if self.place.is_none() => {
+            _ if self.cluster_name.is_none() => {
                 let why = "the last 'context use' selected no cluster: run 'context use NAME'";
                 return Err(Failure::Usage(why.into()));
             }
@@ -153,9 +159,9 @@ impl Session {
         }
 
         let usual_format = mem::replace(&mut self.format, format);
-        // These replace the client for good.
-        let is_lasting = matches!(action, Action::Login { .. } | Action::Logout);
-        let usual_client = match overrides.timeout.filter(|_| !is_lasting) {
+        // `login` and `logout` replace the client permanently, which restoring it would revert.
+        let replaces_client = matches!(action, Action::Login { .. } | Action::Logout);
+        let usual_client = match overrides.timeout.filter(|_| !replaces_client) {
             None => None,
             Some(timeout) => {
                 let config = self.client.config().with_timeout(timeout);
@@ -163,7 +169,9 @@ impl Session {
                 Some(mem::replace(&mut self.client, client))
             }
         };
+
         let code = self.run(action, input);
+
         self.format = usual_format;
         if let Some(client) = usual_client {
             self.client = client;
@@ -174,14 +182,18 @@ impl Session {
     /// Runs a command and prints its result.
     pub(crate) fn run(&mut self, action: Action, input: Input) -> Result<u8, Failure> {
         let mut out = io::BufWriter::new(io::stdout().lock());
-        let (client, format) = (&mut self.client, self.format);
-        let code = match action {
+        let client = &mut self.client;
+        let format = self.format;
+
+        let result = match action {
             Action::Get { mut args, end } => {
-                (self.is_in_line, args.selection.to) = (args.raw, args.selection.to.or(end));
+                self.has_unfinished_line = args.raw;
+                args.selection.to = args.selection.to.or(end);
                 read::get(&args, client, format, &mut out)
             }
             Action::Put(args) => {
-                write::put(&args, &args.put.read_value(input)?, client, format, &mut out)
+                let value = args.put.read_value(input)?;
+                write::put(&args, &value, client, format, &mut out)
             }
             Action::Delete(args) => write::delete(&args, client, format, &mut out),
             Action::Cp(args) => self.copy(Verb::Copy, &args, &mut out),
@@ -189,31 +201,30 @@ impl Session {
             Action::List(args) => read::list(&args, client, format, &mut out),
             Action::Tree(args) => tree::tree(&args, client, format, &mut out),
             Action::Du(args) => tree::usage(&args, client, format, &mut out),
-            Action::Edit { key } => edit::run(key.as_bytes(), client, (format, input), &mut out),
+            Action::Edit { key } => edit::run(key.as_bytes(), client, format, input, &mut out),
             Action::Txn(args) => txn::run(args, client, format, input, &mut out),
-            Action::History { key, prefix } => history::history(
-                (key.as_bytes(), prefix),
-                &self.kv()?,
-                &self.client,
-                format,
-                &mut out,
-            ),
+
+            Action::History { key, prefix } => {
+                let scope = if prefix { Scope::Prefix } else { Scope::Key };
+                history::run(key.as_bytes(), scope, &self.kv()?, &self.client, format, &mut out)
+            }
             Action::Undo(args) => {
-                history::explain_single_revision(&args);
+                undo::explain_single_revision(&args);
                 self.undo(&args, &mut out)
             }
             Action::Rollback(args) => self.undo(&args.into(), &mut out),
             Action::Diff(args) => {
-                diff::diff(&args, (&self.kv()?, &mut self.client), format, &mut out)
+                diff::diff(&args, &self.kv()?, &mut self.client, format, &mut out)
             }
             Action::Export(args) => export::export(&args, &self.kv()?, &mut out),
             Action::Import(args) => {
-                let style = (format, &self.invocation);
-                import::run(&args, (&self.kv()?, &mut self.client), style, input, &mut out)
+                let kv = self.kv()?;
+                import::run(&args, &kv, &mut self.client, format, &self.invocation, input, &mut out)
             }
             Action::Watch(args) => {
                 watch::run(&args, &self.kv()?, &self.environment, format, &mut out)
             }
+
             Action::Lease { action } => lease::run(&action, client, format, &mut out),
             Action::Lock(args) => {
                 lock::lock(&args, &self.kv()?, &self.environment, format, &mut out)
@@ -225,6 +236,7 @@ impl Session {
             Action::RunWithParent { parent, command } => {
                 Err(supervisor::run_with_parent(parent, &command))
             }
+
             Action::Demo { words } => demo::run(&words, &mut out),
             Action::Doctor => doctor::run(client, format, &mut out),
             Action::Console(args) => console::run(&args, client, format, &mut out),
@@ -244,15 +256,17 @@ impl Session {
             Action::Trace { action } => trace::run(&action, client, format, &mut out),
             Action::TransferLeader { id } => leader::run(id, client, format, &mut out),
             Action::Member { action } => members::run(&action, client, format, &mut out),
-            Action::User { action } => users::run(action, client, (format, input), &mut out),
+
+            Action::User { action } => users::run(action, client, format, input, &mut out),
             Action::Role { action } => roles::run(action, client, format, &mut out),
             Action::Audit(args) => audit::run(&args, client, format, &mut out),
             Action::Auth { action } => auth::run(&action, client, format, &mut out),
             Action::Login { name } => {
-                auth::login(&name, (&self.login, &self.tls), client, (format, input), &mut out)
+                auth::login(&name, &self.login, &self.tls, client, format, input, &mut out)
             }
             Action::Logout => auth::logout(client, format, &mut out),
-            Action::Compact(args) => self.compact(args, &mut out),
+
+            Action::Compact(args) => compact::run(args, client, format, &mut out),
             Action::Snapshot { action: SnapshotAction::Save { file, force, stale } } => {
                 let consistency = if stale { Consistency::Stale } else { Consistency::default() };
                 let args =
@@ -262,9 +276,13 @@ impl Session {
             Action::Bench(args) => bench::run(&args, client, format, &mut out),
             Action::Quit => Ok(()),
         };
-        // Printed before any message on standard error.
+
+        // The output must appear before any message on standard error.
         written(out.flush())?;
-        code.map(|()| 0).map_err(|failure| alarm::explain(failure, &mut self.client))
+        match result {
+            Ok(()) => Ok(0),
+            Err(failure) => Err(alarm::explain(failure, &mut self.client)),
+        }
     }
 
     /// Returns a client for commands that need threads in the background.
@@ -275,45 +293,12 @@ impl Session {
 
     fn undo(&mut self, args: &UndoArgs, out: &mut impl Write) -> Result<(), Failure> {
         let kv = self.kv()?;
-        let since = args.since.map(|since| retained::revision_at(since, &mut self.client));
-        let chosen =
-            since.transpose()?.map(|it| Revisions::From(it.next())).or(args.revision.clone());
-
-        let style = (self.format, &self.invocation);
-        if args.prefix {
-            rollback::run(args, chosen, (&kv, &mut self.client), style, out)
-        } else {
-            history::undo(args, chosen.as_ref(), &kv, style, out)
-        }
+        undo::run(args, &kv, &mut self.client, self.format, &self.invocation, out)
     }
 
     fn copy(&mut self, verb: Verb, args: &CopyArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let style = (self.format, &self.invocation);
-        copy::run((verb, args), (&self.kv()?, &mut self.client), style, out)
-    }
-
-    fn compact(&mut self, args: CompactArgs, out: &mut impl Write) -> Result<(), Failure> {
-        let compact = match (args.revision.or(args.before), args.keep) {
-            (Some(revision), _) => Compact::Revision(Revision::new(revision)),
-            (None, Some(keep)) => Compact::Keep(keep),
-            (None, None) => return Err(Failure::Usage("specify --revision or --keep".into())),
-        };
-        let mut answer = self.client.compact(compact).map_err(Failure::Write)?;
-        let compacted = answer.reply.compacted;
-        // Each command discards a limited number of versions, so that other clients never wait for
-        // long.
-        let mut before = u64::MAX;
-        while (1..before).contains(&answer.reply.overdue) {
-            before = answer.reply.overdue;
-            // Not reported as a failed write: the first command has already succeeded.
-            answer = self.client.compact(Compact::Keep(u64::MAX))?;
-        }
-        written(match self.format {
-            Format::Text | Format::Table => {
-                writeln!(out, "the oldest revision that can be read is {compacted}")
-            }
-            Format::Json => output::compacted(out, answer.header.revision, compacted),
-        })
+        let kv = self.kv()?;
+        copy::run(verb, args, &kv, &mut self.client, self.format, &self.invocation, out)
     }
 }
 

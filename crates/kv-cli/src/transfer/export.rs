@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 
+use kv_client::Kv;
 use kv_client::kv_proto::{KeyValue, LeaseId, LeaseQuery, LeaseReply, Range, Revision};
-use kv_client::{Error, Kv};
 use serde::Serialize;
 
 use crate::args::commands::ExportArgs;
@@ -16,9 +16,10 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
 use crate::output::pairs::json_text;
-use crate::output::progress::Progress;
+use crate::output::progress::ProgressBar;
 use crate::output::{self, written};
 
+/// One line of an export.
 #[derive(Debug, Serialize)]
 pub(super) struct Record {
     key: String,
@@ -54,7 +55,7 @@ impl Record {
         pair: &KeyValue,
         ttls: &mut HashMap<LeaseId, Option<u64>>,
         kv: &Kv,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, Failure> {
         if let Some(id) = pair.lease
             && !ttls.contains_key(&id)
         {
@@ -64,6 +65,7 @@ impl Record {
             };
             ttls.insert(id, ttl);
         }
+
         let lease_ttl_ms = pair.lease.and_then(|id| *ttls.get(&id)?);
         Ok(Self::new(&pair.key, &pair.value, pair.lease, lease_ttl_ms))
     }
@@ -76,36 +78,43 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
         // The smallest key after this one.
         range.key = [after.as_bytes(), b"\0"].concat();
     }
+
     // The first page chooses the revision, and its node keeps that for the following pages.
     let first = kv.range(&range)?;
     let revision = *range.options.revision.get_or_insert(first.header.revision);
     let total = first.reply.count;
     let rest = first.reply.next_key.map(|key| kv.pairs(Range { key: key.to_vec(), ..range }));
-    let is_shown = io::stderr().is_terminal() && !io::stdout().is_terminal();
-    let mut progress = Progress::new(is_shown);
-    let (mut done, mut bytes) = (0, 0);
-    let mut last: Option<Vec<u8>> = None;
-    let to_continue = |last: &Option<Vec<u8>>| {
-        let after = last
-            .as_ref()
-            .map_or_else(String::new, |key| format!(" --after {}", escape::for_shell(key)));
-        format!("to resume, add: --revision {revision}{after}")
-    };
+    let pairs = first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten());
+
+    // On a terminal, the records would overwrite the bar.
+    let mut progress =
+        if io::stdout().is_terminal() { ProgressBar::hidden() } else { ProgressBar::on_terminal() };
+    let mut done = 0;
+    let mut bytes = 0;
+    let mut last_key: Option<Vec<u8>> = None;
     let mut ttls = HashMap::new();
-    for pair in first.reply.kvs.into_iter().map(Ok).chain(rest.into_iter().flatten()) {
-        let read = pair.and_then(|pair| Ok((Record::of_pair(&pair, &mut ttls, kv)?, pair)));
-        let (record, pair) = match read {
-            Ok(_) if interrupt::is_pending() => {
-                return Err(Failure::Partial(Box::new(Failure::Interrupted), to_continue(&last)));
-            }
-            Ok(read) => read,
-            Err(error) => return Err(Failure::Partial(Box::new(error.into()), to_continue(&last))),
-        };
+
+    for pair in pairs {
+        let resumable = |failure| with_resume_advice(failure, revision, last_key.as_deref());
+        let pair = pair.map_err(Failure::Client).map_err(resumable)?;
+        let record = Record::of_pair(&pair, &mut ttls, kv).map_err(resumable)?;
+        interrupt::check().map_err(resumable)?;
+
         written(output::json(out, &record))?;
+
         done += 1;
         bytes += (pair.key.len() + pair.value.len()) as u64;
         progress.show(bytes, done, total);
-        last = Some(pair.key.to_vec());
+        last_key = Some(pair.key.to_vec());
     }
     Ok(())
+}
+
+/// Adds the flags that continue the export after the last key that was written.
+fn with_resume_advice(failure: Failure, revision: Revision, last_key: Option<&[u8]>) -> Failure {
+    let after = match last_key {
+        Some(key) => format!(" --after {}", escape::for_shell(key)),
+        None => String::new(),
+    };
+    failure.with_advice(format!("to resume, add: --revision {revision}{after}"))
 }

@@ -8,7 +8,7 @@
 //! 3. Only the owner can read the file.
 //! 4. Progress is shown only on a terminal.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use durable_fs::{AtomicWrite, Draft};
@@ -17,7 +17,7 @@ use kv_store::snapshot::{SnapshotError, Summary, Verifier};
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::output::progress::Progress;
+use crate::output::progress::ProgressBar;
 use crate::output::{self, Format, size};
 
 #[derive(Debug)]
@@ -27,9 +27,11 @@ pub(crate) struct SaveArgs {
     pub(crate) backup: BackupOptions,
 }
 
+/// A backup that has been received and verified.
 struct Saved {
     summary: Summary,
     size_bytes: u64,
+    /// The node that has sent the backup.
     address: String,
 }
 
@@ -51,10 +53,15 @@ pub(crate) fn run(
             file.display()
         )));
     }
-    let mut partial = Partial::create(file)?;
-    let is_shown = format != Format::Json && io::stderr().is_terminal();
-    let saved = fetch(client, args, &mut partial, Progress::new(is_shown))?;
+
+    let mut partial = PartialFile::create(file)?;
+    let progress = match format {
+        Format::Text | Format::Table => ProgressBar::on_terminal(),
+        Format::Json => ProgressBar::hidden(),
+    };
+    let saved = fetch(client, args, &mut partial, progress)?;
     partial.draft.commit().map_err(|error| write_failed(&error))?;
+
     let written = match format {
         Format::Text | Format::Table => print(out, file, &saved),
         Format::Json => output::json(out, &JsonSaved::new(file, &saved)),
@@ -62,14 +69,16 @@ pub(crate) fn run(
     written.map_err(Failure::Output)
 }
 
+/// Streams a backup into the partial file, and verifies it on the way.
 fn fetch(
     client: &Client,
     args: &SaveArgs,
-    partial: &mut Partial,
-    mut progress: Progress,
+    partial: &mut PartialFile,
+    mut progress: ProgressBar,
 ) -> Result<Saved, Failure> {
     let backup = client.backup(args.backup)?;
     let address = backup.address().to_owned();
+
     let mut verifier = Verifier::default();
     let mut size_bytes = 0;
     for piece in backup {
@@ -79,6 +88,7 @@ fn fetch(
         size_bytes += piece.bytes.len() as u64;
         progress.show(size_bytes, piece.done, piece.total);
     }
+
     let summary = verifier.finish().map_err(|error| invalid_snapshot(&address, &error))?;
     Ok(Saved { summary, size_bytes, address })
 }
@@ -104,7 +114,7 @@ fn partial_name(target: &Path, number: u32) -> PathBuf {
     PathBuf::from(path)
 }
 
-/// Errors are ignored: the save succeeds without this warning.
+/// Says that another save has the `first` name. A failure to print does not stop this save.
 fn warn_about_other_save(first: &Path, own: &Path) {
     let _ = writeln!(
         io::stderr(),
@@ -116,12 +126,12 @@ fn warn_about_other_save(first: &Path, own: &Path) {
 }
 
 /// A partial file, deleted on drop unless it was renamed to its target.
-struct Partial {
+struct PartialFile {
     draft: Draft<'static>,
     unsynced_bytes: usize,
 }
 
-impl Partial {
+impl PartialFile {
     fn create(target: &Path) -> Result<Self, Failure> {
         let first = partial_name(target, 1);
         for number in 1..=MAX_PARTIALS {
@@ -140,6 +150,7 @@ impl Partial {
                 }
             }
         }
+
         Err(Failure::Usage(format!(
             "{} and {} similar files belong to saves that are still running or were killed: remove \
              the ones that are no longer in use",
@@ -150,6 +161,7 @@ impl Partial {
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.draft.write_all(bytes).map_err(|error| write_failed(&error))?;
+
         self.unsynced_bytes += bytes.len();
         if self.unsynced_bytes >= SYNC_BYTES {
             self.unsynced_bytes = 0;

@@ -1,4 +1,4 @@
-//! A key and its value, in whatever format they came.
+//! [`Entry`]: one key to import, independent of the file format that it came from.
 
 use std::os::unix::ffi::OsStrExt;
 
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// A valid put, with `--prefix` applied.
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// Its line in the file, from 1.
+    /// The line in the file, counted from 1.
     pub(super) line: u64,
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
@@ -29,8 +29,10 @@ impl Entry {
         value: Vec<u8>,
         args: &ImportArgs,
     ) -> Result<Self, String> {
-        let key = [args.prefix.as_deref().unwrap_or_default().as_bytes(), key].concat();
+        let prefix = args.prefix.as_deref().unwrap_or_default();
+        let key = [prefix.as_bytes(), key].concat();
         let entry = Self { line, key, value, lease: None, ttl_millis: None };
+
         let limits = Limits::highest();
         Command::Put(entry.put()).validate(&limits).map_err(|error| entry.invalid(&error))?;
         Ok(entry)
@@ -57,6 +59,8 @@ impl Entry {
         put
     }
 
+    /// Returns the command that creates the entry's lease, if the file has its TTL.
+    ///
     /// The lease keeps its id. So its owner can renew it in this cluster, a resumed import finds it
     /// again, and a lock that is imported where it is still held stays with its holder.
     pub(super) fn grant(&self) -> Option<LeaseCommand> {

@@ -1,5 +1,8 @@
 //! Reads JSON that is not one record per line: a listing of records, or any other document.
 //!
+//! A *record* is an object with a `key` and a `value`. A *listing* is the result of a query to
+//! Quorate, etcd or Consul. In any other *document*, each field becomes a key.
+//!
 //! Values stay raw text until their meaning is known. So numbers keep their digits, repeated names
 //! are noticed, and every value knows its line.
 
@@ -46,12 +49,13 @@ impl<'a> Fields<'a> {
     }
 
     fn get(&self, name: &str) -> Option<&'a RawValue> {
-        self.0.iter().find(|field| field.0 == name).map(|field| field.1)
+        self.0.iter().find(|(field, _)| field == name).map(|(_, value)| *value)
     }
 
-    /// A misspelt record counts too, so that it is rejected and not imported as a document.
+    /// Returns whether there is a field `key`. Its case is ignored, so that a misspelt record is
+    /// rejected and not imported as a document.
     fn is_record(&self) -> bool {
-        self.0.iter().any(|field| field.0.eq_ignore_ascii_case("key"))
+        self.0.iter().any(|(name, _)| name.eq_ignore_ascii_case("key"))
     }
 }
 
@@ -74,29 +78,46 @@ struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
+    /// Returns `None` if the value is an ordinary document.
     fn of(value: &'a RawValue) -> Option<Self> {
         if let Ok(records) = serde_json::from_str::<Vec<&RawValue>>(value.get()) {
-            let first = records.first().copied().map(Fields::of);
-            if first.as_ref().is_some_and(|first| !first.is_record()) {
-                return None;
-            }
-            let flags = first.and_then(|first| first.get("flags").or(first.get("Flags")));
-            let origin = flags.map(|_| Origin::Consul);
-            return Some(Self { records, origin, count: 0 });
+            return Self::of_array(records);
         }
+
         let fields = Fields::of(value);
         if fields.is_record() {
             return Some(Self { records: vec![value], origin: None, count: 0 });
         }
-        let names = ["header", "revision", "count", "more", "kvs"];
+        Self::of_range_response(&fields)
+    }
+
+    /// Reads an array of records, as Consul writes it. The first item decides.
+    fn of_array(records: Vec<&'a RawValue>) -> Option<Self> {
+        let first = records.first().copied().map(Fields::of);
+        if first.as_ref().is_some_and(|first| !first.is_record()) {
+            return None;
+        }
+
+        let flags = first.and_then(|first| first.get("flags").or(first.get("Flags")));
+        let origin = flags.is_some().then_some(Origin::Consul);
+        Some(Self { records, origin, count: 0 })
+    }
+
+    /// Reads an object with its records in `kvs`, as `etcdctl get` and `kv-cli get` write it.
+    fn of_range_response(fields: &Fields<'a>) -> Option<Self> {
+        const RESPONSE_FIELDS: [&str; 5] = ["header", "revision", "count", "more", "kvs"];
+
         let header = fields.get("header").map(Fields::of);
         let origin = if header.is_some_and(|header| header.get("revision").is_some()) {
             Some(Origin::Etcd)
+        } else if fields.get("revision").is_some() && fields.get("count").is_some() {
+            Some(Origin::Quorate)
         } else {
-            fields.get("revision").and(fields.get("count")).map(|_| Origin::Quorate)
+            None
         };
+
         // Any other field belongs to a document, and must not be dropped.
-        let is_bare = fields.0.iter().all(|field| names.contains(&&*field.0));
+        let is_bare = fields.0.iter().all(|(name, _)| RESPONSE_FIELDS.contains(&name.as_str()));
         let records = match fields.get("kvs") {
             Some(records) if origin.is_some() || is_bare => {
                 serde_json::from_str(records.get()).ok()?
@@ -105,8 +126,10 @@ impl<'a> Listing<'a> {
             None if origin.is_some() && is_bare => Vec::new(),
             _ => return None,
         };
+
         // etcd's HTTP gateway puts numbers in quotes.
-        let count = fields.get("count").and_then(|it| it.get().trim_matches('"').parse().ok());
+        let count =
+            fields.get("count").and_then(|count| count.get().trim_matches('"').parse().ok());
         Some(Self { records, origin, count: count.unwrap_or(0) })
     }
 }
@@ -120,8 +143,12 @@ pub(super) fn read(
     let file = File { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
     let values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let values = values.collect::<Result<Vec<_>, _>>().map_err(|error| file.invalid(&error))?;
+
     let is_document = args.format == Some(FileFormat::Json);
-    let (mut records, mut entries) = (Records::new(args), Vec::new());
+    let mut records = Records::new(args);
+    let mut entries = Vec::new();
+
+    // The file is either one document, or any number of listings.
     for &value in &values {
         let line = file.line_of(value);
         let listing = if is_document { None } else { Listing::of(value) };
@@ -148,6 +175,7 @@ pub(super) fn read(
             }
             None => return tree::flatten(file.element(value, 0)?, "json", args),
         };
+
         let Listing { records: listed, origin, count } = listing;
         if listed.is_empty() && args.format.is_none() {
             warnings.push(
@@ -159,10 +187,12 @@ pub(super) fn read(
             let listed = listed.len();
             warnings.push(format!("the file has only {listed} of the {count} keys of its query"));
         }
+
         for record in listed {
             entries.extend(records.add(file.line_of(record), record.get(), origin)?);
         }
     }
+
     records.finish(warnings)?;
     Ok(entries)
 }
@@ -177,8 +207,10 @@ pub(super) fn reason(error: &serde_json::Error) -> String {
     message.rsplit_once(" at line ").map_or(&*message, |(reason, _)| reason).to_owned()
 }
 
+/// The text of a JSON file, with an index that maps values to line numbers.
 struct File<'a> {
     text: &'a str,
+    /// The offset of every newline.
     line_ends: Vec<usize>,
 }
 
@@ -189,13 +221,17 @@ impl File<'_> {
         self.line_ends.partition_point(|end| *end < offset) as u64 + 1
     }
 
+    /// Describes a syntax error, with a guess at the cause.
     fn invalid(&self, error: &serde_json::Error) -> String {
         if error.is_eof() {
             return "the JSON ends too early, so the file is incomplete".into();
         }
-        let (number, column) = (error.line(), error.column());
+
+        let number = error.line();
+        let column = error.column();
         let line = self.text.lines().nth(number.saturating_sub(1)).unwrap_or_default();
         let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
+
         let why = match rest.chars().next() {
             Some('/' | '#') => "comments are not allowed".into(),
             Some('\'' | '“' | '„') => "strings need straight double quotes".into(),
@@ -207,18 +243,23 @@ impl File<'_> {
         format!("line {number} is not valid JSON at column {column}: {why}")
     }
 
+    /// Converts a value at this nesting depth into a tree.
     fn element(&self, value: &RawValue, depth: usize) -> Result<Element, String> {
-        let (text, line) = (value.get(), self.line_of(value));
+        let text = value.get();
+        let line = self.line_of(value);
         if depth > MAX_DEPTH {
             return Err(tree::too_deep(line));
         }
+
         // The first pass has checked everything but the escapes for surrogates.
         let invalid = |error| format!("line {line} is not valid JSON: {}", reason(&error));
         let mut children = Vec::new();
         match text.bytes().next() {
             Some(b'{') => {
-                for (name, value) in serde_json::from_str::<Fields<'_>>(text).map_err(invalid)?.0 {
-                    let (line, element) = (self.line_of(value), self.element(value, depth + 1)?);
+                let Fields(fields) = serde_json::from_str(text).map_err(invalid)?;
+                for (name, value) in fields {
+                    let line = self.line_of(value);
+                    let element = self.element(value, depth + 1)?;
                     children.push(Child { name: name.into_bytes(), line, element });
                 }
                 Element::map(children)
@@ -234,6 +275,7 @@ impl File<'_> {
                 Ok(Element::Scalar(serde_json::from_str::<String>(text).map_err(invalid)?.into()))
             }
             Some(b'n') => Ok(Element::Null),
+            // Numbers and booleans keep their spelling.
             _ => Ok(Element::Scalar(text.into())),
         }
     }

@@ -3,7 +3,7 @@
 //! 1. [`source`] decodes the file and detects its format.
 //! 2. [`records`] reads what `export`, `get`, Consul and etcdctl write, one per line or inside
 //!    [`json`]. Other JSON and [`yaml`] become a [`tree`], and [`mod@env`] reads `.env` files.
-//! 3. Each of them yields one [`entry`] per key, which [`store`] writes.
+//! 3. Each of them yields one [`entry`] per key, which the [`writer`] stores.
 //!
 //! Where a file has two plausible meanings, the import fails and names the flag that chooses one.
 //! Everything is checked before the first write, except for lines from a pipe, which are streamed.
@@ -15,18 +15,18 @@ mod env;
 mod json;
 mod records;
 mod source;
-mod store;
 mod text;
 mod tree;
+mod writer;
 mod yaml;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 
 use kv_client::{Client, Kv};
 use serde::Serialize;
 
 use self::source::Source;
-use self::store::Store;
+use self::writer::Writer;
 use super::export::Record;
 use super::migrate;
 use crate::args::import::ImportArgs;
@@ -35,9 +35,10 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::keys::receipt::Receipt;
-use crate::output::progress::Progress;
+use crate::output::progress::ProgressBar;
 use crate::output::{self, Format, written};
 
+/// What an import counts: the lines of a file with one record per line, or the keys of a document.
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Imported {
@@ -47,61 +48,71 @@ enum Imported {
 
 pub(crate) fn run(
     args: &ImportArgs,
-    (kv, client): (&Kv, &mut Client),
-    (format, invocation): (Format, &Invocation),
+    kv: &Kv,
+    client: &mut Client,
+    format: Format,
+    invocation: &Invocation,
     input: Input,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let Some(path) = &args.file else {
-        return migrate::run(&args.takeover, client, format, input, out);
+        return migrate::run(&args.migration, client, format, input, out);
     };
+
     let source = Source::open(path, args, input, client)?;
     if args.dry_run {
         return preview(source, args, format, out);
     }
+
     let mut receipt = Receipt::default();
-    let imported = write(source, args, Store::new(client, &mut receipt)).inspect_err(|_| {
+    let imported = write(source, args, Writer::new(client, &mut receipt)).inspect_err(|_| {
         receipt.print("the part that is known to be stored", kv, invocation);
     })?;
+
     let (Imported::Lines(count) | Imported::Keys(count)) = imported;
-    written(match format {
-        Format::Json => output::json(out, &imported),
-        Format::Text | Format::Table => writeln!(out, "{count}"),
-    })?;
+    output::result(out, format, &count.to_string(), &imported)?;
     written(out.flush())?;
     receipt.print("this import", kv, invocation);
     Ok(())
 }
 
-fn write(source: Source, args: &ImportArgs, mut store: Store<'_>) -> Result<Imported, Failure> {
-    let (total, is_document) = (source.size_bytes(), source.is_document());
-    let mut progress = Progress::new(total > 0 && io::stderr().is_terminal());
+/// Stores all entries. A failure says how to resume.
+fn write(source: Source, args: &ImportArgs, mut writer: Writer<'_>) -> Result<Imported, Failure> {
+    let total = source.size_bytes();
+    let is_document = source.is_document();
+    // The size of a pipe is unknown.
+    let mut progress = if total > 0 { ProgressBar::on_terminal() } else { ProgressBar::hidden() };
+
     // The number of lines that are certainly stored.
     let mut stored = args.skip;
     let mut keys = 0;
     let read = source.for_each(args, |entry, read_bytes| {
         let line = entry.line;
         keys += 1;
-        if store.add(entry)? {
+        let has_flushed = writer.add(entry)?;
+        if has_flushed {
             stored = line - 1;
             progress.show(read_bytes, read_bytes, total);
         }
         Ok(())
     });
-    let read = read.and_then(|summary| store.flush().map(|()| summary));
+    let read = read.and_then(|summary| writer.flush().map(|()| summary));
+    // Erases the bar before the warnings are printed.
     drop(progress);
-    store.report_leases();
+
+    writer.report_leases();
     let summary = read.map_err(|failure| {
-        let rest = if is_document {
+        let rest: String = if is_document {
             "the import is incomplete: run the same command again".into()
         } else {
             format!("to resume, add: --skip {stored}")
         };
-        Failure::Partial(Box::new(failure), rest)
+        failure.with_advice(rest)
     })?;
+
     summary.warn();
     Ok(if is_document {
-        Imported::Keys(keys - store.expired as u64)
+        Imported::Keys(keys - writer.expired as u64)
     } else {
         Imported::Lines(summary.lines.saturating_sub(args.skip))
     })
@@ -114,10 +125,14 @@ fn preview(
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let (mut rows, mut keys, mut leased) = (Vec::new(), 0_u64, 0_u64);
+    let mut rows = Vec::new();
+    let mut keys = 0_u64;
+    let mut leased = 0_u64;
+
     let summary = source.for_each(args, |entry, _| {
         keys += 1;
         leased += u64::from(entry.lease.is_some());
+
         let cells = || [escape::cell(&entry.key), escape::cell(&entry.value)];
         written(match format {
             Format::Text => writeln!(out, "{}", cells().join("\t")),
@@ -131,10 +146,12 @@ fn preview(
             }
         })
     })?;
+
     if !rows.is_empty() {
         written(output::rows(out, format, ["key", "value"], rows.into_iter()))?;
     }
     written(out.flush())?;
+
     summary.warn();
     if leased > 0 {
         output::warn(&format!(

@@ -45,6 +45,7 @@ impl Origin {
         }
     }
 
+    /// Returns the error for a record that may or may not come from this program.
     fn ambiguous(self, line: u64) -> String {
         let (program, parts, format) = match self {
             Self::Consul => ("consul kv export", "values", "consul"),
@@ -57,6 +58,7 @@ impl Origin {
     }
 }
 
+/// The fields of a record, before any decoding.
 #[derive(Deserialize)]
 #[serde(expecting = "an object")]
 struct Record {
@@ -74,13 +76,15 @@ struct Record {
 impl Record {
     fn parse(text: &str) -> Result<Self, String> {
         const EXPECTED: &str = r#"expected one object per line, like {"key":"a","value":"1"}"#;
+
         let record: Self = serde_json::from_str(text)
             .or_else(|error| Self::of_consul_api(text).ok_or(error))
             .map_err(|error| format!("{}; {EXPECTED}", json::reason(&error)))?;
         if record.value.as_ref().is_some_and(|value| !value.is_string()) {
             return Err(format!("its value is not a string, so put it in quotes; {EXPECTED}"));
         }
-        // If this were ignored like other fields, base64 would be stored as text.
+
+        // If a misspelt encoding were ignored like other fields, base64 would be stored as text.
         let is_misspelt = |name: &&String| {
             matches!(&*name.to_lowercase().replace(['_', '-'], ""), "encoding" | "keyencoding")
         };
@@ -94,20 +98,25 @@ impl Record {
     /// Reads a record of Consul's HTTP API, whose fields differ from those of its export.
     fn of_consul_api(text: &str) -> Option<Self> {
         let fields: BTreeMap<String, Value> = serde_json::from_str(text).ok()?;
-        // Without these, the names are more likely misspelt.
-        fields.get("Flags").and(fields.get("ModifyIndex"))?;
-        let kept = fields.into_iter().filter(|(name, _)| !name.ends_with("Index"));
-        // An empty value is null.
-        let text = |value: Value| if value.is_null() { "".into() } else { value };
-        let fields = kept.map(|(name, value)| (name.to_lowercase(), text(value)));
-        serde_json::from_value(Value::Object(fields.collect())).ok()
+        // Without Consul's own fields, `Key` and `Value` are more likely misspelt.
+        if !fields.contains_key("Flags") || !fields.contains_key("ModifyIndex") {
+            return None;
+        }
+
+        let mut exported = serde_json::Map::new();
+        for (name, value) in fields.into_iter().filter(|(name, _)| !name.ends_with("Index")) {
+            // Consul writes an empty value as null.
+            let value = if value.is_null() { "".into() } else { value };
+            exported.insert(name.to_lowercase(), value);
+        }
+        serde_json::from_value(Value::Object(exported)).ok()
     }
 
     fn value(&self) -> Option<&str> {
         self.value.as_ref()?.as_str()
     }
 
-    /// Returns the other program whose fields it has.
+    /// Returns the other program whose fields this record has.
     fn resembles(&self) -> Option<Origin> {
         let has = |name| self.others.contains_key(name);
         if has("create_revision") || has("mod_revision") {
@@ -119,26 +128,22 @@ impl Record {
 
     /// Returns the key and the value.
     fn decode(&self, origin: Origin) -> Result<[Vec<u8>; 2], String> {
-        let bytes = |part, text: &str, encoding: Option<&str>, is_implied| match encoding {
-            None if is_implied => STANDARD.decode(text).map_err(|_| {
-                format!("its {part} is not base64; if it is decoded already, use --format quorate")
-            }),
-            None => Ok(text.as_bytes().to_vec()),
-            Some("base64") => {
-                STANDARD.decode(text).map_err(|error| format!("its {part} is not base64: {error}"))
-            }
-            Some(other) => Err(format!(
-                "unknown encoding {}: only base64 is supported",
-                escape::abridged(other.as_bytes())
-            )),
+        let value = match self.value() {
+            Some(value) => value,
+            // etcdctl leaves out an empty value.
+            None if origin == Origin::Etcd => "",
+            None => return Err("it has no \"value\", as in the output of --keys-only".into()),
         };
-        // etcdctl leaves out an empty value.
-        let value = self.value().or((origin == Origin::Etcd).then_some(""));
-        let value = value.ok_or("it has no \"value\", as in the output of --keys-only")?;
-        Ok([
-            bytes("key", &self.key, self.key_encoding.as_deref(), origin == Origin::Etcd)?,
-            bytes("value", value, self.encoding.as_deref(), origin != Origin::Quorate)?,
-        ])
+
+        let key = match self.key_encoding.as_deref() {
+            None if origin == Origin::Etcd => decode_implied("key", &self.key)?,
+            encoding => decode_labelled("key", &self.key, encoding)?,
+        };
+        let value = match self.encoding.as_deref() {
+            None if origin != Origin::Quorate => decode_implied("value", value)?,
+            encoding => decode_labelled("value", value, encoding)?,
+        };
+        Ok([key, value])
     }
 
     fn lease(&self, origin: Origin) -> Option<LeaseId> {
@@ -152,9 +157,31 @@ impl Record {
     }
 }
 
+/// Decodes a `part` of a record that its origin always writes in base64.
+fn decode_implied(part: &str, text: &str) -> Result<Vec<u8>, String> {
+    STANDARD.decode(text).map_err(|_| {
+        format!("its {part} is not base64; if it is decoded already, use --format quorate")
+    })
+}
+
+/// Decodes a `part` of a record, which is text unless the record names an encoding.
+fn decode_labelled(part: &str, text: &str, encoding: Option<&str>) -> Result<Vec<u8>, String> {
+    match encoding {
+        None => Ok(text.as_bytes().to_vec()),
+        Some("base64") => {
+            STANDARD.decode(text).map_err(|error| format!("its {part} is not base64: {error}"))
+        }
+        Some(other) => Err(format!(
+            "unknown encoding {}: only base64 is supported",
+            escape::abridged(other.as_bytes())
+        )),
+    }
+}
+
 /// Turns the records of a file into entries.
 pub(super) struct Records<'a> {
     args: &'a ImportArgs,
+    /// The number of records so far.
     count: u64,
     /// The kinds of records that have turned out to be text.
     plain: BTreeSet<Origin>,
@@ -162,7 +189,9 @@ pub(super) struct Records<'a> {
     doubts: BTreeMap<Origin, u64>,
     /// The entries since the first doubt.
     held: Vec<Entry>,
+    /// The names of fields that are not imported, for a warning.
     ignored: BTreeSet<String>,
+    /// Whether any record has a `value` field.
     has_values: bool,
     /// Whether a record of unknown origin has a value that is not base64.
     has_plain_value: bool,
@@ -202,9 +231,11 @@ impl<'a> Records<'a> {
         };
         let invalid = |why| format!("line {line} is not a valid record: {why}{hint}");
         let record = Record::parse(text).map_err(invalid)?;
+
         if known.is_none() {
-            self.weigh(line, &record)?;
+            self.infer_encoding(line, &record)?;
         }
+
         let origin = known.unwrap_or(Origin::Quorate);
         let [key, value] = record.decode(origin).map_err(invalid)?;
         let mut entry = Entry::new(line, &key, value, args)?;
@@ -214,16 +245,20 @@ impl<'a> Records<'a> {
             None if record.lease.as_ref().is_some_and(|lease| *lease != 0) => self.ignore("lease"),
             None => {}
         }
+
         for (name, value) in &record.others {
-            // Nothing is lost with these: a key gets new revisions, and 0 means no flags.
+            // These fields need no warning: a key gets new revisions, and 0 means no flags.
             let is_expected = matches!(&**name, "create_revision" | "mod_revision" | "version")
                 || name == "flags" && *value == 0;
             if known.is_none() || !is_expected {
                 self.ignore(name);
             }
         }
+
         self.count += 1;
         self.has_values |= record.value.is_some();
+
+        // While any encoding is in doubt, all entries wait, so that they keep their order.
         self.held.push(entry);
         if self.held.len() > MAX_HELD {
             self.expect_no_doubt()?;
@@ -232,7 +267,7 @@ impl<'a> Records<'a> {
     }
 
     /// Notes what a record of unknown origin shows about the encoding of the file.
-    fn weigh(&mut self, line: u64, record: &Record) -> Result<(), String> {
+    fn infer_encoding(&mut self, line: u64, record: &Record) -> Result<(), String> {
         let is_labelled = record.encoding.is_some() || record.key_encoding.is_some();
         if !self.has_plain_value {
             match STANDARD.decode(record.value().unwrap_or_default()) {
@@ -240,14 +275,16 @@ impl<'a> Records<'a> {
                 _ => self.has_plain_value = true,
             }
         }
-        let Some(origin) = record.resembles().filter(|it| !self.plain.contains(it)) else {
+
+        // One record that cannot be from the program it resembles settles the doubt for its kind.
+        let Some(origin) = record.resembles().filter(|origin| !self.plain.contains(origin)) else {
             return Ok(());
         };
         if is_labelled || record.decode(origin).is_err() {
             self.plain.insert(origin);
             self.doubts.remove(&origin);
         } else if record.value.is_none() {
-            // It cannot be held back as text.
+            // A record without a value is invalid as text, so it cannot be held back.
             return Err(origin.ambiguous(line));
         } else if origin == Origin::Etcd || record.value() != Some("") {
             self.doubts.entry(origin).or_insert(line);
@@ -262,12 +299,16 @@ impl<'a> Records<'a> {
     }
 
     fn expect_no_doubt(&self) -> Result<(), String> {
-        self.doubts.first_key_value().map_or(Ok(()), |(origin, line)| Err(origin.ambiguous(*line)))
+        match self.doubts.first_key_value() {
+            Some((origin, line)) => Err(origin.ambiguous(*line)),
+            None => Ok(()),
+        }
     }
 
     /// Fails if the file is still ambiguous at its end.
     pub(super) fn finish(self, warnings: &mut Vec<String>) -> Result<(), String> {
         self.expect_no_doubt()?;
+
         if self.count > 0 && !self.has_values {
             let what = "no key has a value, as in the output of 'etcdctl get --keys-only'";
             if self.args.format.is_none() {
@@ -275,6 +316,7 @@ impl<'a> Records<'a> {
             }
             warnings.push(what.into());
         }
+
         // This is also what an export of such values looks like, so it must not be an error.
         if self.has_encoded_text && !self.has_plain_value {
             warnings.push(
@@ -284,6 +326,7 @@ impl<'a> Records<'a> {
                     .into(),
             );
         }
+
         if !self.ignored.is_empty() {
             let names = Vec::from_iter(self.ignored).join(", ");
             warnings.push(format!("some fields are ignored ({names})"));
@@ -292,8 +335,10 @@ impl<'a> Records<'a> {
     }
 }
 
-/// A word that is valid base64 by chance almost never decodes to this.
+/// Returns whether decoded bytes are readable text. A word that is valid base64 only by chance
+/// almost never decodes to that.
 fn is_readable(bytes: &[u8]) -> bool {
-    let is_text = |text: &str| text.chars().all(|it| !it.is_control() || it.is_ascii_whitespace());
+    let is_text =
+        |text: &str| text.chars().all(|char| !char.is_control() || char.is_ascii_whitespace());
     !bytes.is_empty() && str::from_utf8(bytes).is_ok_and(is_text)
 }

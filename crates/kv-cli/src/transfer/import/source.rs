@@ -15,11 +15,12 @@ use crate::args::import::{FileFormat, ImportArgs};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::input::lines::Lines;
-use crate::transfer::kind::Kind;
+use crate::transfer::file_kind::FileKind;
 use crate::{escape, interrupt, output};
 
 type AnyLines = Box<dyn Iterator<Item = Result<Vec<u8>, Failure>>>;
 
+/// The opened input of an import.
 pub(super) enum Source {
     /// One record per line. These files can be of any size, so they are streamed.
     Lines { lines: AnyLines, size_bytes: u64 },
@@ -51,30 +52,35 @@ impl Source {
         input: Input,
         client: &mut Client,
     ) -> Result<Self, Failure> {
-        let unchanged =
-            |failure| Failure::Partial(Box::new(failure), "nothing was imported".into());
+        let unchanged = |failure: Failure| failure.with_advice("nothing was imported");
         let mut sizes = SizeCheck::new(client);
+
         if path.as_os_str() == "-" {
             input.expect_free("the file", "kv-cli import - < FILE")?;
             let mut reader = BufReader::new(io::stdin());
-            Kind::Export.expect(path, reader.fill_buf().map_err(Failure::Input)?)?;
+            FileKind::Export.expect(path, reader.fill_buf().map_err(Failure::Input)?)?;
             return Self::read(reader, path, args, &mut sizes).map_err(unchanged);
         }
+
         let failed = |error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
         let mut file = File::open(path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
         let mut reader = BufReader::new(file.try_clone().map_err(failed)?);
-        Kind::Export.expect(path, reader.fill_buf().map_err(failed)?)?;
+        FileKind::Export.expect(path, reader.fill_buf().map_err(failed)?)?;
+
         let source = Self::read(reader, path, args, &mut sizes).map_err(unchanged)?;
         if source.is_document() || !metadata.is_file() {
             return Ok(source);
         }
+
+        // A regular file can be read twice, so a first pass checks every record before any write.
         source.for_each(args, |entry, _| sizes.check(&entry)).map_err(unchanged)?;
         file.rewind().map_err(failed)?;
         let lines = Box::new(Lines::new(BufReader::new(file)));
         Ok(Self::Lines { lines, size_bytes: metadata.len() })
     }
 
+    /// Detects the kind of input. A document is read completely, and records are left to stream.
     fn read(
         reader: impl BufRead + 'static,
         path: &Path,
@@ -90,22 +96,27 @@ impl Source {
             }
             return Ok(Self::Lines { lines: Box::new(lines), size_bytes: 0 });
         }
+
         // The first line with content decides, whatever the name of the file.
-        let (mut blanks, mut first) = (0, lines.next().transpose()?);
-        while first.as_ref().is_some_and(|line| text::unmarked(line).trim_ascii().is_empty()) {
+        let mut blanks = 0;
+        let mut first = lines.next().transpose()?;
+        while first.as_ref().is_some_and(|line| text::without_bom(line).trim_ascii().is_empty()) {
             blanks += 1;
             first = lines.next().transpose()?;
         }
-        let is_records = first.as_ref().is_none_or(|line| json::is_record(text::unmarked(line)));
-        // A terminal would wait for more input after its end.
+        let is_records = first.as_ref().is_none_or(|line| json::is_record(text::without_bom(line)));
+
+        // Puts the consumed lines back. Input that has ended is not read again, because a terminal
+        // would wait for more.
         let rest = first.is_some().then_some(lines).into_iter().flatten();
         let lines = iter::repeat_n(Vec::new(), blanks).chain(first).map(Ok).chain(rest);
         if may_be_records && is_records {
             return Ok(Self::Lines { lines: Box::new(lines), size_bytes: 0 });
         }
+
         let mut warnings = Vec::new();
-        let entries = document(&text::document(lines)?, path, args, &mut warnings);
-        let entries = entries.map_err(Failure::Usage)?;
+        let text = text::document(lines)?;
+        let entries = parse_document(&text, path, args, &mut warnings).map_err(Failure::Usage)?;
         entries.iter().try_for_each(|entry| sizes.check(entry))?;
         Ok(Self::Document { entries, warnings })
     }
@@ -128,14 +139,16 @@ impl Source {
         args: &ImportArgs,
         mut take: impl FnMut(Entry, u64) -> Result<(), Failure>,
     ) -> Result<Summary, Failure> {
-        let check = || if interrupt::is_pending() { Err(Failure::Interrupted) } else { Ok(()) };
-        let (mut summary, mut read_bytes, mut is_empty) = (Summary::default(), 0, true);
+        let mut summary = Summary::default();
+        let mut read_bytes = 0;
+        let mut is_empty = true;
+
         match self {
             Self::Document { entries, warnings } => {
                 summary.warnings = warnings;
                 is_empty = entries.is_empty();
                 for entry in entries {
-                    check()?;
+                    interrupt::check()?;
                     read_bytes += size_bytes(&entry);
                     take(entry, read_bytes)?;
                 }
@@ -143,14 +156,17 @@ impl Source {
             Self::Lines { lines, .. } => {
                 let mut records = Records::new(args);
                 for line in lines {
-                    check()?;
+                    interrupt::check()?;
                     let line = line?;
                     summary.lines += 1;
                     read_bytes += line.len() as u64;
-                    let (number, line) = (summary.lines, text::unmarked(&line).trim_ascii());
+
+                    let number = summary.lines;
+                    let line = text::without_bom(&line).trim_ascii();
                     if number <= args.skip || line.is_empty() {
                         continue;
                     }
+
                     is_empty = false;
                     let line = str::from_utf8(line).map_err(|_| text::not_utf8(number));
                     let entries = line.and_then(|line| records.add(number, line, None));
@@ -161,6 +177,7 @@ impl Source {
                 records.finish(&mut summary.warnings).map_err(Failure::Usage)?;
             }
         }
+
         if is_empty {
             let after = if args.skip > 0 { " after the skipped lines" } else { "" };
             summary.warnings.push(format!("the file has no keys{after}"));
@@ -173,20 +190,31 @@ fn size_bytes(entry: &Entry) -> u64 {
     (entry.key.len() + entry.value.len()) as u64
 }
 
-fn document(
+/// Returns the entries of a document, in the format that `--format` names or that is detected.
+fn parse_document(
     text: &str,
     path: &Path,
     args: &ImportArgs,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Entry>, String> {
-    let format = args.format.map_or_else(|| detect(text, path), Ok)?;
+    let format = match args.format {
+        Some(format) => format,
+        None => detect(text, path)?,
+    };
     let entries = match format {
         FileFormat::Env => env::read(text, args)?,
         FileFormat::Yaml => yaml::read(text, args)?,
         _ => json::read(text, args, warnings)?,
     };
+
+    expect_no_conflicts(&entries, format)?;
+    Ok(entries)
+}
+
+/// Fails if two entries give one key different values.
+fn expect_no_conflicts(entries: &[Entry], format: FileFormat) -> Result<(), String> {
     let mut seen = HashMap::new();
-    for entry in &entries {
+    for entry in entries {
         if let Some(first) = seen.insert(&entry.key, entry)
             && first.value != entry.value
         {
@@ -204,7 +232,7 @@ fn document(
             ));
         }
     }
-    Ok(entries)
+    Ok(())
 }
 
 /// Tells the format from the name of the file, or else from its first line with content.
@@ -213,6 +241,7 @@ fn detect(text: &str, path: &Path) -> Result<FileFormat, String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     let first = text.lines().find(|line| !env::is_comment(line)).unwrap_or_default().trim_start();
+
     Ok(match extension {
         // JSON is valid YAML, but as that, the base64 of a listing would not be decoded.
         _ if first.starts_with(['{', '[']) && json::is_valid(text) => FileFormat::Json,
@@ -257,10 +286,12 @@ mod tests {
         let args = Command::parse_from(["import", "-"]).args;
         let reader = BufReader::with_capacity(buffer_bytes, io::Cursor::new(file.to_vec()));
         let mut pairs = Vec::new();
+
         // Small entries need no request.
         let mut client =
             Client::new(["127.0.0.1:1"], kv_client::Options::default()).expect("valid");
         let sizes = &mut SizeCheck::new(&mut client);
+
         let read = Source::read(reader, Path::new("-"), &args, sizes).and_then(|source| {
             source.for_each(&args, |entry, _| {
                 pairs.push([entry.key, entry.value]);
@@ -279,6 +310,7 @@ mod tests {
         let listed = |record: &dyn Fn(String, String) -> serde_json::Value| {
             each(&|key, value| record(key.into(), value.into()).to_string(), ",\n")
         };
+
         match format {
             0 => each(&|key, value| json!({"key": key, "value": value}).to_string(), "\n"),
             1 => format!(

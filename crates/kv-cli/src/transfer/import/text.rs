@@ -8,11 +8,12 @@ use crate::interrupt;
 const MAX_DOCUMENT_BYTES: usize = 256 << 20;
 
 /// Returns a line without its byte order mark.
-pub(super) fn unmarked(line: &[u8]) -> &[u8] {
+pub(super) fn without_bom(line: &[u8]) -> &[u8] {
     line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
-/// The bytes alone do not tell Latin-1 from other legacy encodings, so none is guessed.
+/// Returns the error for a line that is not UTF-8. No encoding is guessed, because the bytes alone
+/// do not tell Latin-1 from other legacy encodings.
 pub(super) fn not_utf8(line: u64) -> String {
     format!(
         "line {line} is not UTF-8: save the file as UTF-8, or convert it, for example from Latin-1 \
@@ -24,18 +25,22 @@ pub(super) fn not_utf8(line: u64) -> String {
 pub(super) fn document(
     lines: impl Iterator<Item = Result<Vec<u8>, Failure>>,
 ) -> Result<String, Failure> {
-    let (mut text, mut number) = (String::new(), 0);
+    let mut text = String::new();
+    let mut number = 0;
+
     for line in lines {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt::check()?;
         let line = line?;
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        for line in line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\r') {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+
+        // With CR alone as the line end, many lines arrive as one.
+        for line in line.split(|byte| *byte == b'\r') {
             number += 1;
-            text.push_str(checked(number, unmarked(line)).map_err(Failure::Usage)?);
+            text.push_str(checked(number, without_bom(line)).map_err(Failure::Usage)?);
             text.push('\n');
         }
+
         if text.len() > MAX_DOCUMENT_BYTES {
             return Err(Failure::Usage(format!(
                 "the file is larger than {} MiB: split it, or write one record per line",
@@ -46,8 +51,10 @@ pub(super) fn document(
     Ok(text)
 }
 
+/// Returns a line as text, unless it shows that the file is damaged or wrongly encoded.
 fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
     let line = str::from_utf8(line).map_err(|_| not_utf8(number))?;
+
     // The YAML parser would take a zero for the end of the file.
     if let Some(byte) = line.bytes().find(|byte| *byte < b' ' && *byte != b'\t') {
         return Err(format!(
@@ -55,12 +62,14 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
              as UTF-8 if it has another encoding"
         ));
     }
+
     if line.starts_with("\u{ef}\u{bb}\u{bf}") {
         return Err(format!(
             "line {number} starts with a garbled byte order mark: the file was converted to UTF-8 \
              twice, so import the original"
         ));
     }
+
     if number == 1 && line.starts_with("```") {
         return Err("line 1 is a Markdown code fence: remove it, and the closing one".into());
     }
@@ -71,13 +80,17 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
 /// it is copied from a web page or a word processor.
 pub(super) fn check_unquoted(text: &str) -> Result<(), String> {
     const QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
+
     if text.strip_prefix(QUOTES).is_some_and(|rest| rest.ends_with(QUOTES)) {
         return Err("has typographic quotes: replace them with straight ones, or add straight \
                     ones around them"
             .into());
     }
+
+    // An unusual space is an error only where a plain one would be syntax, or would be trimmed.
     for (at, space) in text.char_indices().filter(|(_, it)| is_unusual_space(*it)) {
-        let (before, after) = (&text[..at], &text[at + space.len_utf8()..]);
+        let before = &text[..at];
+        let after = &text[at + space.len_utf8()..];
         if matches!(before, "" | "-")
             || before.ends_with(':')
             || after.is_empty()

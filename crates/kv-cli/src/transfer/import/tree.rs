@@ -35,7 +35,7 @@ impl Child {
 }
 
 impl Element {
-    /// Fails if a name occurs twice, since programs disagree on which one counts.
+    /// Creates a map. Fails if a name occurs twice, since programs disagree on which one counts.
     pub(super) fn map(fields: Vec<Child>) -> Result<Self, String> {
         let mut lines = HashMap::new();
         for Child { name, line, .. } in &fields {
@@ -75,11 +75,13 @@ pub(super) fn flatten(
                 .into());
         }
     };
+
     let mut entries = Vec::new();
     add(children, &[], args, &mut entries)?;
     Ok(entries)
 }
 
+/// Appends an entry for every leaf under `children`, with `path` in front of its key.
 fn add(
     children: Vec<Child>,
     path: &[u8],
@@ -90,11 +92,12 @@ fn add(
         let key = [path, &name].concat();
         let value = match (element, args.null) {
             (Element::Scalar(value), _) => value,
-            // Without a key of their own, these would vanish.
+            // Empty lists and maps have no leaves, so they would vanish without a key of their own.
             (Element::List(items), _) if items.is_empty() => b"[]".to_vec(),
             (Element::Map(fields), _) if fields.is_empty() => b"{}".to_vec(),
             (Element::List(children) | Element::Map(children), _) => {
-                add(children, &[&key, args.separator.as_bytes()].concat(), args, entries)?;
+                let path = [&key, args.separator.as_bytes()].concat();
+                add(children, &path, args, entries)?;
                 continue;
             }
             (Element::Null, Some(NullAction::Empty)) => Vec::new(),
@@ -107,6 +110,7 @@ fn add(
                 ));
             }
         };
+
         entries.push(Entry::new(line, &key, value, args)?);
     }
     Ok(())

@@ -3,6 +3,7 @@
 //! The tree is built from the parser's events, because they have each scalar as it is spelled: `no`
 //! does not become `false`, nor `010` a number.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::str::Chars;
 
@@ -20,17 +21,24 @@ use crate::escape;
 /// The maximum memory for copies of anchored elements. Aliases of aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 
+/// Returns whether the last line with content opens a block scalar, as `key: |` does.
 fn ends_with_block_header(text: &str) -> bool {
     let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
     line.split(" #").next().unwrap_or(line).trim_end().ends_with(['|', '>'])
 }
 
+/// Returns the entries of the only document, or of the one that `--document` selects.
 pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> {
-    // At the very end of its input, the parser gives an empty block scalar a line feed.
-    let ended = text.ends_with('\n').then(|| format!("{text}...\n"));
-    let text = ended.as_deref().filter(|_| ends_with_block_header(text)).unwrap_or(text);
-    let parser = Parser::new_from_str(text);
-    let mut reader = Reader { text, parser, anchors: HashMap::new(), copied_bytes: 0 };
+    // At the very end of its input, the parser gives an empty block scalar a line feed. An explicit
+    // end of the document prevents that.
+    let text = if text.ends_with('\n') && ends_with_block_header(text) {
+        Cow::Owned(format!("{text}...\n"))
+    } else {
+        Cow::Borrowed(text)
+    };
+
+    let parser = Parser::new_from_str(&text);
+    let mut reader = Reader { text: &text, parser, anchors: HashMap::new(), copied_bytes: 0 };
     let mut documents = Vec::new();
     loop {
         match reader.next()? {
@@ -41,6 +49,7 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
     }
     // A `---` at the end of a file starts a document without content.
     documents.retain(|document| !matches!(document, Element::Null));
+
     let count = documents.len();
     let root = match args.document {
         None if count > 1 => {
@@ -57,10 +66,13 @@ pub(super) fn read(text: &str, args: &ImportArgs) -> Result<Vec<Entry>, String> 
     tree::flatten(root, "yaml", args)
 }
 
+/// Builds elements from the parser's events, by recursive descent.
 struct Reader<'a> {
     text: &'a str,
     parser: Parser<Chars<'a>>,
+    /// The completed elements that have an anchor (`&name`), by the parser's number for it.
     anchors: HashMap<usize, Element>,
+    /// The memory that counts towards [`MAX_COPIED_BYTES`].
     copied_bytes: usize,
 }
 
@@ -85,6 +97,7 @@ impl Reader<'_> {
         if depth > MAX_DEPTH {
             return Err(tree::too_deep(line));
         }
+
         let (element, anchor) = match event {
             Event::Scalar(text, style, anchor, tag) => (scalar(text, style, tag, line)?, anchor),
             Event::SequenceStart(anchor, tag) => {
@@ -96,13 +109,14 @@ impl Reader<'_> {
                 (self.map(depth)?, anchor)
             }
             Event::Alias(anchor) => {
-                let element = self.anchors.get(&anchor);
-                let element =
-                    element.ok_or_else(|| format!("line {line}: an alias contains itself"))?;
+                let Some(element) = self.anchors.get(&anchor) else {
+                    return Err(format!("line {line}: an alias contains itself"));
+                };
                 return copy(element, line, depth, &mut self.copied_bytes);
             }
             _ => return Err(format!("line {line} is not valid YAML: expected a value")),
         };
+
         // The parser numbers anchors from 1.
         if anchor > 0 {
             self.anchors.insert(anchor, copy(&element, line, depth, &mut self.copied_bytes)?);
@@ -117,13 +131,18 @@ impl Reader<'_> {
             if event == Event::SequenceEnd {
                 return Ok(Element::List(items));
             }
-            items.push(Child::item(items.len(), line, self.element(event, line, depth + 1)?));
+
+            let element = self.element(event, line, depth + 1)?;
+            items.push(Child::item(items.len(), line, element));
         }
     }
 
     fn map(&mut self, depth: usize) -> Result<Element, String> {
-        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut merged = Vec::new();
+
         loop {
+            // Reads a field's name. Only an unquoted, untagged `<<` is the merge key.
             let (event, line) = self.next()?;
             let plain = match &event {
                 Event::MappingEnd => break,
@@ -142,6 +161,7 @@ impl Reader<'_> {
                     ));
                 }
             };
+
             let (event, value_line) = self.next()?;
             let element = self.element(event, value_line, depth + 1)?;
             if is_merge {
@@ -150,6 +170,7 @@ impl Reader<'_> {
                 fields.push(Child { name, line, element });
             }
         }
+
         // A map's own fields override merged ones, and earlier merged ones override later ones.
         if !merged.is_empty() {
             let mut names: HashSet<_> = fields.iter().map(|field| field.name.clone()).collect();
@@ -194,6 +215,7 @@ fn copy(
             }
         }
     }
+
     if *copied_bytes > MAX_COPIED_BYTES {
         let limit = MAX_COPIED_BYTES >> 20;
         return Err(format!("line {line}: anchors and aliases expand to more than {limit} MiB"));
@@ -211,14 +233,16 @@ fn scalar(
     if is_plain {
         check_unquoted(&text).map_err(|why| format!("line {line} {why}"))?;
     }
+
     Ok(match standard_tag(tag, line)?.as_deref() {
         None if is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") => Element::Null,
         Some("null") => Element::Null,
         Some("binary") => {
-            let bytes = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
-            Element::Scalar(
-                bytes.map_err(|_| format!("line {line}: !!binary is not valid base64"))?,
-            )
+            let digits: String = text.split_ascii_whitespace().collect();
+            let bytes = STANDARD
+                .decode(digits)
+                .map_err(|_| format!("line {line}: !!binary is not valid base64"))?;
+            Element::Scalar(bytes)
         }
         _ => Element::Scalar(text.into_bytes()),
     })
@@ -229,10 +253,12 @@ fn scalar(
 fn standard_tag(tag: Option<Tag>, line: u64) -> Result<Option<String>, String> {
     const KNOWN: [&str; 9] =
         ["str", "int", "float", "bool", "null", "binary", "timestamp", "seq", "map"];
+
     let Some(Tag { handle, suffix }) = tag else { return Ok(None) };
     if handle == "tag:yaml.org,2002:" && KNOWN.contains(&suffix.as_str()) {
         return Ok(Some(suffix));
     }
+
     Err(format!(
         "line {line} has the tag {}, which only its application can resolve: remove it, or put the \
          value in quotes if it starts with !",

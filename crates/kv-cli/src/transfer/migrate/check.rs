@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision, RpcError};
 
-use super::source::{Pair, Selection, Source};
+use super::source::{Pair, Scan, Selection, Source};
 use crate::escape;
 use crate::failure::Failure;
 
@@ -17,8 +17,13 @@ const SHOWN_KEYS: usize = 10;
 /// Fails with the names of the keys that cannot be imported.
 pub(super) fn sizes(pairs: &[Pair], limits: &Limits) -> Result<(), Failure> {
     let mut buffer = Vec::new();
-    let problem = |pair: &Pair| Some((pair.key.clone(), problem(pair, limits, &mut buffer)?));
-    let problems: Vec<_> = pairs.iter().filter_map(problem).collect();
+    let mut problems = Vec::new();
+    for pair in pairs {
+        if let Some(problem) = problem(pair, limits, &mut buffer) {
+            problems.push((pair.key.clone(), problem));
+        }
+    }
+
     if problems.is_empty() {
         return Ok(());
     }
@@ -30,26 +35,30 @@ pub(super) fn sizes(pairs: &[Pair], limits: &Limits) -> Result<(), Failure> {
     )))
 }
 
+/// Returns why an import of only this pair would be rejected. `buffer` is scratch space.
 fn problem(pair: &Pair, limits: &Limits, buffer: &mut Vec<u8>) -> Option<String> {
     let revision = Revision::new(pair.modified);
     let change = ImportedChange::new(revision, 0, &pair.key, Some(pair.imported()));
     let import = Import::new([change], revision);
+
     buffer.clear();
     if let Err(error) = import.validate(limits).and_then(|()| import.encode(buffer)) {
         return Some(RpcError::from(error).to_string());
     }
-    let excess =
-        (buffer.len() + REQUEST_OVERHEAD_BYTES).saturating_sub(limits.max_request_bytes as usize);
+
+    let request_bytes = buffer.len() + REQUEST_OVERHEAD_BYTES;
+    let excess = request_bytes.saturating_sub(limits.max_request_bytes as usize);
     (excess > 0)
         .then(|| format!("the key and its value are {excess} bytes too large for a request"))
 }
 
 /// Formats the first few keys with their problems, one per line.
 pub(super) fn list(problems: &[(Vec<u8>, impl AsRef<str>)]) -> String {
-    let shown = problems.iter().take(SHOWN_KEYS);
-    let lines =
-        shown.map(|(key, what)| format!("\n  {}: {}", escape::abridged(key), what.as_ref()));
-    lines.collect()
+    let mut text = String::new();
+    for (key, what) in problems.iter().take(SHOWN_KEYS) {
+        text.extend(["\n  ", &escape::abridged(key), ": ", what.as_ref()]);
+    }
+    text
 }
 
 /// Returns the revision of `source` if clients have changed it since `revision`, when it had `keys`
@@ -63,16 +72,21 @@ pub(super) fn missed_writes(
     if latest <= revision {
         return Ok(None);
     }
-    let (mut deleted, mut is_written) = (keys.clone(), false);
-    let all = Selection { at: latest, since: 0, keys_only: true };
-    let is_read = source.pairs(all, &mut |pair| {
+
+    let mut deleted = keys.clone();
+    let mut is_written = false;
+    let scan = source.pairs(Selection::all_keys(latest), &mut |pair| {
         is_written |= pair.modified > revision;
         deleted.remove(&pair.key);
         Ok(())
     })?;
+
+    // A key without a lease, or whose lease still exists, can only have been deleted by a client.
     let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
     let is_deleted = deleted.values().any(|lease| *lease == 0 || living.contains(lease));
-    Ok((is_read.is_none() || is_written || is_deleted).then_some(latest))
+
+    let may_have_missed = scan == Scan::Compacted || is_written || is_deleted;
+    Ok(may_have_missed.then_some(latest))
 }
 
 #[cfg(test)]
@@ -88,13 +102,11 @@ mod tests {
             Ok(9)
         }
 
-        fn pairs(&mut self, _: Selection, take: &mut TakePair<'_>) -> Result<Option<()>, Failure> {
-            let pair = |&(key, modified): &(&str, u64)| Pair {
-                key: key.into(),
-                modified,
-                ..Pair::default()
-            };
-            self.0.iter().map(pair).try_for_each(take).map(Some)
+        fn pairs(&mut self, _: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
+            for &(key, modified) in self.0 {
+                take(Pair { key: key.into(), modified, ..Pair::default() })?;
+            }
+            Ok(Scan::Complete)
         }
 
         fn leases(&mut self) -> Result<Vec<Lease>, Failure> {
@@ -111,6 +123,7 @@ mod tests {
         let keys = [("plain", 0), ("held", 1), ("expired", 2)].map(|(key, id)| (key.into(), id));
         let missed =
             |later| missed_writes(&keys.clone().into(), 5, &mut Later(later)).expect("read");
+
         assert_eq!(missed(&[("held", 3), ("plain", 2)]), None);
         assert_eq!(missed(&[("held", 3), ("plain", 8)]), Some(9));
         assert_eq!(missed(&[("held", 3)]), Some(9));

@@ -1,4 +1,4 @@
-//! Reads a running etcd.
+//! [`Etcd`]: reads a running etcd through its gRPC API, as the source of a migration.
 
 use std::io::{self, Seek, Write};
 
@@ -13,16 +13,18 @@ use kv_client::tls::{ClientTls, KeyFiles, Options};
 use prost::Message;
 
 use super::grpc::{Channel, Status};
-use super::source::{Lease, Pair, Selection, Source, TakePair};
+use super::source::{Lease, Pair, Scan, Selection, Source, TakePair};
 use crate::args::import::EtcdArgs;
 use crate::auth::password;
 use crate::escape;
 use crate::failure::Failure;
 
-/// A response should have about this many bytes.
+/// The target size of a page of pairs.
 const PAGE_BYTES: i64 = 4 << 20;
 
-const MOST_PAIRS: i64 = 10_000;
+/// The number of pairs in the first page, and the maximum in later ones.
+const FIRST_PAGE_PAIRS: i64 = 100;
+const MAX_PAGE_PAIRS: i64 = 10_000;
 
 pub(super) struct Etcd {
     /// As `HOST:PORT`.
@@ -51,29 +53,31 @@ impl Etcd {
         };
         let address: Address = (address.trim_end_matches('/').parse())
             .map_err(|error| Failure::Usage(format!("--from-etcd: {error}")))?;
-        let mut options = Options::default();
-        let key_files = |cert| KeyFiles::new(cert, args.etcd_key.as_ref().unwrap_or(cert));
-        options.identity = args.etcd_cert.as_ref().map(key_files);
-        options.trusted_ca_file.clone_from(&args.etcd_cacert);
-        options.alpn_protocols = vec![b"h2".to_vec()];
-        let tls = has_tls.then(|| ClientTls::load(options)).transpose();
-        let tls = tls.map_err(|why| Failure::Usage(why.to_string()))?;
-        let file = args.etcd_password_file.as_deref();
-        let login =
-            args.etcd_user.as_ref().map(|user| password::for_etcd(user, file)).transpose()?;
-        let login = login.map(|(name, password)| AuthenticateRequest { name, password });
+
+        let tls = if has_tls { Some(load_tls(args)?) } else { None };
+        let login = match &args.etcd_user {
+            Some(user) => {
+                let (name, password) =
+                    password::for_etcd(user, args.etcd_password_file.as_deref())?;
+                Some(AuthenticateRequest { name, password })
+            }
+            None => None,
+        };
+
         Ok(Self { address: address.to_string(), tls, login, session: None, known_auth: None })
     }
 
+    /// Connects and logs in. There is no token if no user is given, or etcd needs none.
     fn connect(&self) -> Result<(Channel, Option<String>), Status> {
         let channel = Channel::open(&self.address, self.tls.as_ref()).map_err(Status::broken)?;
+
         let mut token = None;
         if let Some(login) = &self.login {
             let mut take = |response: AuthenticateResponse| {
                 token = Some(response.token);
                 Ok(())
             };
-            match channel.call(("Auth/Authenticate", None), login, &mut take) {
+            match channel.call("Auth/Authenticate", None, login, &mut take) {
                 Err(status) if status.message.ends_with("authentication is not enabled") => {}
                 result => result?,
             }
@@ -81,36 +85,40 @@ impl Etcd {
         Ok((channel, token))
     }
 
-    /// Makes one attempt. After a failure, the next one connects and logs in again.
+    /// Calls a method once, and passes each response to `take`. After a failure, the next call
+    /// connects and logs in again.
     fn stream<T: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
         take: &mut dyn FnMut(T) -> Result<(), Status>,
     ) -> Result<(), Status> {
-        let (channel, token) = self.session.take().map_or_else(|| self.connect(), Ok)?;
-        channel.call((method, token.as_deref()), request, take)?;
+        let (channel, token) = match self.session.take() {
+            Some(session) => session,
+            None => self.connect()?,
+        };
+
+        channel.call(method, token.as_deref(), request, take)?;
         self.session = Some((channel, token));
         Ok(())
     }
 
+    /// Calls a method that has one response. Retries once if the session has become unusable.
     fn call<T: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
     ) -> Result<T, Status> {
-        let (was_connected, mut response) = (self.session.is_some(), None);
+        let was_connected = self.session.is_some();
+        let mut response = None;
         let mut take = |message| {
             response = Some(message);
             Ok(())
         };
+
         match self.stream(method, request, &mut take) {
             // The connection or the token may have expired between two rounds.
-            Err(Status { code, message })
-                if was_connected
-                    && (matches!(code, Status::UNAVAILABLE | Status::UNAUTHENTICATED)
-                        || message.ends_with("revision of auth store is old")) =>
-            {
+            Err(status) if was_connected && needs_new_session(&status) => {
                 self.stream(method, request, &mut take)?;
             }
             result => result?,
@@ -118,6 +126,7 @@ impl Etcd {
         response.ok_or_else(|| Status::broken("the response is empty"))
     }
 
+    /// As [`call`](Self::call), with the error explained for the user.
     fn ask<T: Message + Default>(
         &mut self,
         method: &str,
@@ -136,11 +145,12 @@ impl Etcd {
         } else {
             ""
         };
+
         let message = escape::visible(message.as_bytes());
         Failure::Source(format!("cannot read etcd at {}: {message}{remedy}", self.address))
     }
 
-    /// Only a snapshot has the hashes of the passwords.
+    /// Downloads a snapshot for its users and roles: no other method returns the password hashes.
     fn read_auth_from_snapshot(&mut self) -> Result<Auth, Failure> {
         let cannot_store = |why: io::Error| {
             format!(
@@ -148,45 +158,67 @@ impl Etcd {
             )
         };
         let unreadable = |why: String| Failure::Source(format!("cannot read etcd's users: {why}"));
+
         let mut file = tempfile::tempfile().map_err(|why| unreadable(cannot_store(why)))?;
         let mut store = |piece: SnapshotResponse| {
             file.write_all(&piece.blob)
                 .map_err(|why| Status { code: 0, message: cannot_store(why) })
         };
-        self.stream("Maintenance/Snapshot", &(), &mut store).map_err(|it| self.failed(&it))?;
+        self.stream("Maintenance/Snapshot", &(), &mut store)
+            .map_err(|status| self.failed(&status))?;
+
         file.rewind().map_err(|why| unreadable(why.to_string()))?;
         Reader::open(file).and_then(|mut it| it.auth()).map_err(|why| unreadable(why.to_string()))
     }
 }
 
+fn load_tls(args: &EtcdArgs) -> Result<ClientTls, Failure> {
+    let mut options = Options::default();
+    options.identity = args.etcd_cert.as_ref().map(|cert| {
+        let key = args.etcd_key.as_ref().unwrap_or(cert);
+        KeyFiles::new(cert, key)
+    });
+    options.trusted_ca_file.clone_from(&args.etcd_cacert);
+    options.alpn_protocols = vec![b"h2".to_vec()];
+
+    ClientTls::load(options).map_err(|why| Failure::Usage(why.to_string()))
+}
+
+fn needs_new_session(status: &Status) -> bool {
+    matches!(status.code, Status::UNAVAILABLE | Status::UNAUTHENTICATED)
+        || status.message.ends_with("revision of auth store is old")
+}
+
 impl Source for Etcd {
     fn revision(&mut self) -> Result<u64, Failure> {
-        let request = all(0, Selection { at: 0, since: 0, keys_only: true });
+        // To etcd, revision 0 means the current one.
+        let request = range_request(0, Selection::all_keys(0));
         let response: RangeResponse =
             self.ask("KV/Range", &RangeRequest { count_only: true, ..request })?;
         Ok(response.header.unwrap_or_default().revision.cast_unsigned())
     }
 
-    fn pairs(
-        &mut self,
-        selected: Selection,
-        take: &mut TakePair<'_>,
-    ) -> Result<Option<()>, Failure> {
-        let mut request = all(100, selected);
+    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
+        let mut request = range_request(FIRST_PAGE_PAIRS, selected);
         loop {
             let response: RangeResponse = match self.call("KV/Range", &request) {
                 Ok(response) => response,
-                Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(None),
+                Err(Status { code: Status::OUT_OF_RANGE, .. }) => return Ok(Scan::Compacted),
                 Err(status) => return Err(self.failed(&status)),
             };
-            let last = response.kvs.last().map(|pair| [&pair.key[..], &b"\0"[..]].concat());
+
+            let after_last = response.kvs.last().map(|pair| [&pair.key[..], &b"\0"[..]].concat());
             let bytes = (response.encoded_len() as u64).cast_signed();
             for pair in response.kvs {
                 take(pair.into())?;
             }
-            let Some(next) = last.filter(|_| response.more) else { return Ok(Some(())) };
+
+            let Some(next) = after_last.filter(|_| response.more) else {
+                return Ok(Scan::Complete);
+            };
             request.key = next.into();
-            request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MOST_PAIRS);
+            // The limit counts pairs, so it is scaled to bring the next page near the target size.
+            request.limit = (request.limit * PAGE_BYTES / bytes).clamp(1, MAX_PAGE_PAIRS);
         }
     }
 
@@ -204,24 +236,30 @@ impl Source for Etcd {
     }
 
     fn auth(&mut self) -> Result<Auth, Failure> {
-        // etcd 3.4 lacks this method.
+        // An unchanged status saves downloading another snapshot. etcd 3.4 lacks this method.
         let status = self.call::<AuthStatusResponse>("Auth/AuthStatus", &()).ok();
-        if let (Some(known), Some(status)) = (&self.known_auth, status)
-            && (known.revision, known.is_enabled) == (status.auth_revision, status.enabled)
+        if let Some(known) = &self.known_auth
+            && let Some(status) = status
+            && known.revision == status.auth_revision
+            && known.is_enabled == status.enabled
         {
             return Ok(known.clone());
         }
+
         let AuthUserListResponse { users, .. } = self.ask("Auth/UserList", &())?;
         let AuthRoleListResponse { roles, .. } = self.ask("Auth/RoleList", &())?;
         if users.is_empty() && roles.is_empty() {
             return Ok(Auth::default());
         }
+
         let auth = self.read_auth_from_snapshot()?;
-        Ok(self.known_auth.insert(auth).clone())
+        self.known_auth = Some(auth.clone());
+        Ok(auth)
     }
 }
 
-fn all(limit: i64, selected: Selection) -> RangeRequest {
+/// Returns a request for the whole key space. A `limit` of 0 means none.
+fn range_request(limit: i64, selected: Selection) -> RangeRequest {
     RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),

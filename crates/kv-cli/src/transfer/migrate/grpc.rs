@@ -21,9 +21,10 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A message follows a compression flag and its length.
+/// The size of what precedes each message: a compression flag, and the length as a big-endian u32.
 const PREFIX_BYTES: usize = 5;
 
+/// The gRPC status of a failed call.
 #[derive(Debug)]
 pub(super) struct Status {
     pub(super) code: u32,
@@ -40,9 +41,11 @@ impl Status {
         Self { code: Self::UNAVAILABLE, message: why.to_string() }
     }
 
+    /// Reads the result of a call from its headers or trailers.
     fn of(headers: &HeaderMap) -> Result<(), Self> {
-        let code = headers.get("grpc-status").and_then(|it| it.to_str().ok()?.parse().ok());
-        let message = headers.get("grpc-message").map_or(&b""[..], |it| it.as_bytes());
+        let code = headers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
+        let message = headers.get("grpc-message").map_or(&b""[..], |text| text.as_bytes());
+
         match code {
             Some(0) => Ok(()),
             Some(code) => {
@@ -74,7 +77,8 @@ impl Channel {
     /// Calls `method` of etcd's API, such as `KV/Range`, and passes each response to `take`.
     pub(super) fn call<T: Message + Default>(
         &self,
-        (method, token): (&str, Option<&str>),
+        method: &str,
+        token: Option<&str>,
         request: &impl Message,
         take: &mut dyn FnMut(T) -> Result<(), Status>,
     ) -> Result<(), Status> {
@@ -85,41 +89,57 @@ impl Channel {
             head = head.header("token", token);
         }
         let head = head.body(()).map_err(Status::broken)?;
+
         let length = u32::try_from(request.encoded_len()).map_err(Status::broken)?.to_be_bytes();
         let message = [&[0], &length[..], &request.encode_to_vec()].concat();
+
         self.runtime.block_on(async {
             let mut requests = self.wait(self.connection.ready()).await?;
             let sent = requests.send_request(head, false);
             let (response, mut sender) = sent.map_err(|why| self.broken(&why))?;
             // If the server has ended the stream already, its status says why.
             let _ = sender.send_data(message.into(), true);
+
+            // A call that fails before its first message has its status in the headers.
             let (head, mut body) = self.wait(response).await?.into_parts();
             if head.headers.contains_key("grpc-status") || !head.status.is_success() {
                 return Status::of(&head.headers);
             }
+
             let mut arrived = BytesMut::new();
             while let Some(data) = self.wait(async { body.data().await.transpose() }).await? {
                 body.flow_control().release_capacity(data.len()).map_err(Status::broken)?;
                 arrived.extend_from_slice(&data);
-                while let Some(length) = arrived.get(1..PREFIX_BYTES).map(|mut it| it.get_u32())
-                    && arrived.len() - PREFIX_BYTES >= length as usize
-                {
-                    arrived.advance(PREFIX_BYTES);
-                    take(T::decode(arrived.split_to(length as usize)).map_err(Status::broken)?)?;
+                while let Some(message) = split_message(&mut arrived) {
+                    take(T::decode(message).map_err(Status::broken)?)?;
                 }
             }
-            Status::of(&self.wait(body.trailers()).await?.unwrap_or_default())
+
+            let trailers = self.wait(body.trailers()).await?;
+            Status::of(&trailers.unwrap_or_default())
         })
     }
 
+    /// Awaits one step of a call, for at most [`TIMEOUT`].
     async fn wait<T>(&self, step: impl Future<Output = Result<T, h2::Error>>) -> Result<T, Status> {
-        let result = tokio::time::timeout(TIMEOUT, step).await;
-        result
-            .map_err(|_| Status::broken("no response for a minute"))?
-            .map_err(|it| self.broken(&it))
+        match tokio::time::timeout(TIMEOUT, step).await {
+            Ok(result) => result.map_err(|why| self.broken(&why)),
+            Err(_) => Err(Status::broken("no response for a minute")),
+        }
     }
 
     fn broken(&self, why: &h2::Error) -> Status {
         Status::broken(self.connection.cause(why))
     }
+}
+
+/// Removes the first message from `buffer`, if all of it has arrived.
+fn split_message(buffer: &mut BytesMut) -> Option<BytesMut> {
+    let length = buffer.get(1..PREFIX_BYTES)?.get_u32() as usize;
+    if buffer.len() - PREFIX_BYTES < length {
+        return None;
+    }
+
+    buffer.advance(PREFIX_BYTES);
+    Some(buffer.split_to(length))
 }

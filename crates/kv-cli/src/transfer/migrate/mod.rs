@@ -1,10 +1,10 @@
-//! `import --from-etcd` and `import --from-snapshot`: takes over the content of an etcd with its
-//! revisions, versions, leases and users.
+//! `import --from-etcd` and `import --from-snapshot`: copy the content of an etcd, the *source*,
+//! with its revisions, versions, leases and users.
 //!
-//! 1. A *round* imports everything that has changed since the last revision that the store has.
-//! 2. Rounds repeat until the operator has switched the clients over. The store refuses their
+//! 1. A *round* imports everything that has changed since the last revision that the cluster has.
+//! 2. Rounds repeat until the operator has switched the clients over. The cluster rejects their
 //!    writes until then.
-//! 3. After a last round, both contents are compared, and the import ends.
+//! 3. After a last round, both contents are compared, and the import finishes.
 //!
 //! No key or lease is written before the first round has read and checked every key.
 //!
@@ -13,6 +13,7 @@
 //! memory.
 
 mod check;
+mod compare;
 mod etcd;
 mod grpc;
 mod source;
@@ -31,34 +32,38 @@ use kv_client::kv_proto::{
 use serde::Serialize;
 
 use self::etcd::Etcd;
-use self::source::{Pair, Selection, Snapshot, Source};
+use self::source::{Pair, Scan, Selection, Snapshot, Source};
 use self::users::Users;
-use crate::args::import::TakeoverArgs;
+use crate::args::import::MigrationArgs;
 use crate::failure::Failure;
 use crate::input::Input;
-use crate::output::progress::Progress;
+use crate::output::progress::ProgressBar;
 use crate::output::{self, Format, written};
 
-const MOST_CHANGES: usize = 1000;
+/// The maximum number of changes in one request.
+const MAX_BATCH_CHANGES: usize = 1000;
 
-/// The most bytes of keys and values in one import, unless a single pair is larger.
-const MOST_BYTES: usize = 512 << 10;
+/// The maximum size of the keys and values in one request, unless a single pair is larger.
+const MAX_BATCH_BYTES: usize = 512 << 10;
 
-/// The shortest pause between two rounds. Each round reads all keys of the other store, so a pause
-/// is also ten times as long as the last round took.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The minimum pause between two rounds. Each round reads all keys of the source, so a pause is
+/// also at least ten times as long as the last round took.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Number of attempts for one round. An attempt fails if etcd compacts the revision that it reads.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
+
+/// The first sub-revision of a resumed import, which lies after those of the earlier process.
+const RESUMED_SUB_REVISION: u32 = 1 << 20;
 
 #[derive(Serialize)]
-struct TakenOver {
+struct Migrated {
     revision: u64,
     keys: usize,
 }
 
 pub(crate) fn run(
-    args: &TakeoverArgs,
+    args: &MigrationArgs,
     client: &mut Client,
     format: Format,
     input: Input,
@@ -70,6 +75,7 @@ pub(crate) fn run(
     if args.from_etcd.is_some() && !args.now && !io::stdin().is_terminal() {
         input.expect_free("the final Enter", "kv-cli import --from-etcd HOST:PORT")?;
     }
+
     let mut source: Box<dyn Source> = match (&args.from_etcd, &args.from_snapshot) {
         (Some(address), _) => Box::new(Etcd::new(address, &args.etcd)?),
         (None, Some(path)) => Box::new(Snapshot::read(path)?),
@@ -77,31 +83,33 @@ pub(crate) fn run(
             return Err(Failure::Usage("specify FILE, --from-etcd or --from-snapshot".into()));
         }
     };
+
     // A user that cannot be imported is named before anything is written.
     Users::plan(&source.auth()?)?.check(client)?;
-    let mut takeover = Takeover::begin(client)?;
-    let users = match takeover.run(&mut *source, args) {
+
+    let mut migration = Migration::begin(client)?;
+    let users = match migration.run(&mut *source, args) {
         Ok(users) => users,
-        Err(failure) if takeover.has_started => return Err(Failure::Unfinished(Box::new(failure))),
+        Err(failure) if migration.has_started => {
+            return Err(Failure::Unfinished(Box::new(failure)));
+        }
         Err(failure) => return Err(failure),
     };
-    users.enable(takeover.client)?;
-    let revision = takeover.revision;
-    if let Some(latest) = check::missed_writes(&takeover.keys, revision, &mut *source)? {
+    users.enable(migration.client)?;
+
+    let revision = migration.revision;
+    if let Some(latest) = check::missed_writes(&migration.keys, revision, &mut *source)? {
         return Err(Failure::Source(format!(
             "the import finished at revision {revision} and the cluster is serving clients, but \
              etcd is still receiving writes and is at revision {latest}: those changes were not \
              imported"
         )));
     }
-    let keys = takeover.keys.len();
-    written(match format {
-        Format::Json => output::json(out, &TakenOver { revision, keys }),
-        Format::Text | Format::Table => writeln!(
-            out,
-            "{keys} keys imported at revision {revision}; both stores have the same content"
-        ),
-    })
+
+    let keys = migration.keys.len();
+    let text =
+        format!("{keys} keys imported at revision {revision}; both stores have the same content");
+    output::result(out, format, &text, &Migrated { revision, keys })
 }
 
 #[derive(Serialize)]
@@ -111,20 +119,23 @@ struct Aborted {
 
 /// Runs `import --abort`: deletes what an unfinished import has copied, and ends it.
 fn abort(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let mut takeover = Takeover::begin(client)?;
-    // This is only for the message. The store itself rejects the deletions outside an import.
-    let health = takeover.client.health(takeover.client.endpoints().current())?.reply;
+    let mut migration = Migration::begin(client)?;
+
+    // This check only improves the message. The cluster rejects the deletions outside an import.
+    let health = migration.client.health(migration.client.endpoints().current())?.reply;
     if health.is_some_and(|health| !health.is_importing) {
         return Err(Failure::Usage("no import is in progress, so nothing was changed".into()));
     }
-    let keys = std::mem::take(&mut takeover.keys);
+
+    let keys = std::mem::take(&mut migration.keys);
     // A key cannot change twice in one revision.
-    let revision = takeover.revision + u64::from(!keys.is_empty());
-    takeover.import(revision, keys.keys().map(|key| (revision, key.as_slice(), None)))?;
-    takeover
-        .client
-        .import(&Import::new([], Revision::new(revision)).last())
-        .map_err(Failure::Write)?;
+    let revision = migration.revision + u64::from(!keys.is_empty());
+    let deletions = keys.keys().map(|key| Change::deletion(key, revision));
+    migration.import(revision, deletions)?;
+
+    let last = Import::new([], Revision::new(revision)).last();
+    migration.client.import(&last).map_err(Failure::Write)?;
+
     let deleted = keys.len();
     written(match format {
         Format::Json => output::json(out, &Aborted { deleted }),
@@ -139,25 +150,49 @@ fn abort(client: &mut Client, format: Format, out: &mut impl Write) -> Result<()
     })
 }
 
-struct Takeover<'a> {
-    client: &'a mut Client,
+/// A put or a deletion to import.
+struct Change<'a> {
     revision: u64,
-    /// The keys of the store, each with its lease or 0.
+    key: &'a [u8],
+    /// `None` for a deletion.
+    pair: Option<&'a Pair>,
+}
+
+impl<'a> Change<'a> {
+    fn put(pair: &'a Pair) -> Self {
+        Self { revision: pair.modified, key: &pair.key, pair: Some(pair) }
+    }
+
+    fn deletion(key: &'a [u8], revision: u64) -> Self {
+        Self { revision, key, pair: None }
+    }
+}
+
+/// A migration in progress, with what the cluster has received so far.
+struct Migration<'a> {
+    client: &'a mut Client,
+    /// The revision that the cluster has reached.
+    revision: u64,
+    /// The keys of the cluster, each with its lease or 0.
     keys: BTreeMap<Vec<u8>, u64>,
-    /// The keys that changed at that revision, because an import can end in the middle of one.
+    /// The keys that an interrupted import has written at `revision`, which it may have left
+    /// incomplete. Empty once that revision is known to be complete.
     last_keys: BTreeSet<Vec<u8>>,
-    /// The leases of the store that come from the other one.
+    /// The leases that have been copied from the source.
     leases: BTreeSet<u64>,
-    /// The place of the next change within the revision.
-    sub: u32,
-    /// Whether this process has put the store into the importing state.
+    /// The position of the next change within `revision`.
+    sub_revision: u32,
+    /// Whether this process has put the cluster into the importing state.
     has_started: bool,
 }
 
-impl<'a> Takeover<'a> {
-    /// Learns what the store has already, which is nothing unless an import was interrupted.
+impl<'a> Migration<'a> {
+    /// Reads what the cluster has already, which is nothing unless an import was interrupted.
     fn begin(client: &'a mut Client) -> Result<Self, Failure> {
-        let (mut keys, mut last_keys, mut revision) = (BTreeMap::new(), BTreeSet::new(), 0);
+        let mut keys = BTreeMap::new();
+        let mut last_keys = BTreeSet::new();
+        let mut revision = 0;
+
         let mut range = Range::prefix(b"");
         range.options.keys_only = true;
         for page in client.pages(range) {
@@ -170,65 +205,64 @@ impl<'a> Takeover<'a> {
                 keys.insert(pair.key.to_vec(), pair.lease.map_or(0, LeaseId::get));
             }
         }
-        // Behind all changes of an earlier process.
-        let sub = if last_keys.is_empty() { 0 } else { 1 << 20 };
+
+        let sub_revision = if last_keys.is_empty() { 0 } else { RESUMED_SUB_REVISION };
         let leases = keys.values().copied().filter(|lease| *lease != 0).collect();
-        Ok(Self { client, revision, keys, last_keys, leases, sub, has_started: false })
+        Ok(Self { client, revision, keys, last_keys, leases, sub_revision, has_started: false })
     }
 
-    /// Returns the users, which exist by then.
-    fn run(&mut self, source: &mut dyn Source, args: &TakeoverArgs) -> Result<Users, Failure> {
+    /// Copies and verifies everything. Returns the users, so that authentication can be enabled.
+    fn run(&mut self, source: &mut dyn Source, args: &MigrationArgs) -> Result<Users, Failure> {
         if args.from_etcd.is_some() {
             // Reading a running etcd takes a while, and one stray write in that time would make the
             // cluster unusable for the import. An etcd that cannot be read leaves it untouched.
             source.revision()?;
             self.start()?;
         }
+
         self.round(source)?;
         if args.from_etcd.is_some() && !args.now {
             self.follow(source)?;
         }
+
         self.compare(source)?;
-        // A cluster that is in use must not get them, and only this step rejects an empty import.
+
+        // A cluster that is in use must not get the users. If no round had anything to write, only
+        // this step detects such a cluster.
         self.start()?;
-        // They may have changed while the keys were mirrored.
+        // The users are read again, because they may have changed while the keys were mirrored.
         let users = Users::plan(&source.auth()?)?;
         users.create(self.client)?;
-        self.end(source).map(|()| users)
+
+        self.finish(source)?;
+        Ok(users)
     }
 
     /// Repeats rounds until the operator switches the clients over.
     fn follow(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
         let is_shown = io::stderr().is_terminal();
-        let (switch, switched) = mpsc::channel();
-        thread::Builder::new()
-            .name("switch".into())
-            .spawn(move || {
-                let mut line = Vec::new();
-                let _ = io::stdin().lock().read_until(b'\n', &mut line);
-                // Finishing cannot be undone, so a closed input, as under nohup, does not count.
-                if line.ends_with(b"\n") {
-                    let _ = switch.send(());
-                }
-            })
-            .map_err(Failure::Input)?;
+        let switched = listen_for_enter().map_err(Failure::Input)?;
+
         eprintln!(
             "The cluster is now mirroring etcd. Stop the applications that write to etcd, press \
              Enter, and restart them with the new address."
         );
-        let mut is_unattended = false;
+
+        let mut has_warned = false;
         loop {
             let started = Instant::now();
             self.round(source)?;
             if is_shown {
                 eprint!("\rat revision {} with {} keys ", self.revision, self.keys.len());
             }
-            let pause = PAUSE.max(started.elapsed() * 10);
+
+            let pause = MIN_PAUSE.max(started.elapsed() * 10);
             match switched.recv_timeout(pause) {
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(()) => break,
                 Err(RecvTimeoutError::Disconnected) => {
-                    if !std::mem::replace(&mut is_unattended, true) {
+                    if !has_warned {
+                        has_warned = true;
                         output::warn(
                             "standard input is closed, so the import keeps mirroring etcd; to \
                              finish, stop this command and run it again with --now",
@@ -238,15 +272,17 @@ impl<'a> Takeover<'a> {
                 }
             }
         }
+
         if is_shown {
             eprintln!();
         }
+        // The applications have stopped by now, so this round copies their last writes.
         self.round(source)
     }
 
-    /// Imports everything up to the current revision of the other store.
+    /// Imports everything up to the current revision of the source.
     fn round(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let revision = source.revision()?;
             if revision < self.revision {
                 return Err(Failure::Source(format!(
@@ -255,13 +291,13 @@ impl<'a> Takeover<'a> {
                     self.revision
                 )));
             }
-            if revision == self.revision && self.last_keys.is_empty() {
-                return Ok(());
-            }
-            if self.take(revision, source)?.is_some() {
+
+            let is_up_to_date = revision == self.revision && self.last_keys.is_empty();
+            if is_up_to_date || self.copy_up_to(revision, source)? == Scan::Complete {
                 return Ok(());
             }
         }
+
         Err(Failure::Source(
             "etcd compacts faster than its keys can be read: compact it less often, or import a \
              snapshot"
@@ -269,7 +305,7 @@ impl<'a> Takeover<'a> {
         ))
     }
 
-    /// Makes the store reject other writes. A cluster that is in use rejects this instead.
+    /// Makes the cluster reject other writes, with an empty import. Fails if the cluster is in use.
     fn start(&mut self) -> Result<(), Failure> {
         if !self.has_started {
             self.send(&mut Vec::new(), None)?;
@@ -278,27 +314,30 @@ impl<'a> Takeover<'a> {
         Ok(())
     }
 
-    /// Creates the leases that `pairs` or the other store have.
-    fn prepare(&mut self, pairs: &[Pair], source: &mut dyn Source) -> Result<(), Failure> {
+    /// Grants the leases of `pairs` and of the source that the cluster lacks.
+    fn grant_leases(&mut self, pairs: &[Pair], source: &mut dyn Source) -> Result<(), Failure> {
         let mut ttls: BTreeMap<u64, u64> = BTreeMap::new();
         // A lease may have expired since the revision that was read. Its keys still need it, until
-        // a later round deletes them or `end` revokes it.
+        // a later round deletes them or `finish` revokes it.
         ttls.extend(pairs.iter().filter(|pair| pair.lease != 0).map(|pair| (pair.lease, 1)));
         ttls.extend(source.leases()?.iter().map(|lease| (lease.id, lease.ttl_seconds)));
+
         let [_, settings] = self.client.settings()?.reply;
-        let (count, limit) = (ttls.len(), settings.limit(Setting::MaxLeases));
+        let count = ttls.len();
+        let limit = settings.limit(Setting::MaxLeases);
         if count as u64 > limit {
             return Err(Failure::Usage(format!(
                 "etcd has {count} leases, and this cluster allows {limit}: raise the limit with \
                  'kv-cli config set max-leases'"
             )));
         }
+
         // Outside an import, a short lease could expire before its keys arrive.
         self.start()?;
         for (id, ttl_seconds) in ttls {
             if self.leases.insert(id) {
                 let ttl_millis = ttl_seconds.saturating_mul(1000).min(lease::MAX_TTL_MILLIS);
-                // An earlier process may have created it already.
+                // An earlier process may have granted the lease already, which is not an error.
                 let grant = LeaseCommand::Grant { id: Some(LeaseId::new(id)), ttl_millis };
                 self.client.change_leases(&grant).map_err(Failure::Write)?;
             }
@@ -306,78 +345,91 @@ impl<'a> Takeover<'a> {
         Ok(())
     }
 
-    /// Imports the changes up to `revision`. `None` if that can no longer be read.
-    fn take(&mut self, revision: u64, source: &mut dyn Source) -> Result<Option<()>, Failure> {
+    /// Imports the changes up to `revision`, unless the source has compacted that revision.
+    fn copy_up_to(&mut self, revision: u64, source: &mut dyn Source) -> Result<Scan, Failure> {
         let mut pairs = Vec::new();
         let newer = Selection { at: revision, since: self.revision, keys_only: false };
-        let is_read = source.pairs(newer, &mut |pair| {
-            // Without such keys, nothing of the last revision is missing.
+        let changes_scan = source.pairs(newer, &mut |pair| {
+            // An interrupted import may have missed some keys of its last revision.
             let is_missing = !self.last_keys.is_empty() && !self.last_keys.contains(&pair.key);
             if pair.modified > self.revision || is_missing {
                 pairs.push(pair);
             }
             Ok(())
         })?;
+
+        // The source does not report deletions, so they are the keys that only the cluster has.
         let mut deleted: BTreeSet<_> = self.keys.keys().cloned().collect();
-        let is_listed = if deleted.is_empty() {
-            Some(())
+        let keys_scan = if deleted.is_empty() {
+            Scan::Complete
         } else {
-            let all = Selection { at: revision, since: 0, keys_only: true };
-            source.pairs(all, &mut |pair| {
+            source.pairs(Selection::all_keys(revision), &mut |pair| {
                 deleted.remove(&pair.key);
                 Ok(())
             })?
         };
-        let (Some(()), Some(())) = (is_read, is_listed) else { return Ok(None) };
+        if changes_scan == Scan::Compacted || keys_scan == Scan::Compacted {
+            return Ok(Scan::Compacted);
+        }
+
         let [_, settings] = self.client.settings()?.reply;
         check::sizes(&pairs, &Limits::of(&settings))?;
-        self.prepare(&pairs, source)?;
-        // The order of changes within a revision is not known; that of their keys is as good.
+        self.grant_leases(&pairs, source)?;
+
+        // The order of changes within a revision is unknown, so they are ordered by key.
         pairs.sort_by(|one, other| (one.modified, &one.key).cmp(&(other.modified, &other.key)));
-        // Nor is it known when a key was deleted. It was not changed at this revision otherwise.
-        let deletions = deleted.iter().map(|key| (revision, key.as_slice(), None));
-        let changes = pairs.iter().map(|pair| (pair.modified, pair.key.as_slice(), Some(pair)));
-        self.import(revision, changes.chain(deletions))?;
+        let puts = pairs.iter().map(Change::put);
+        // The revision of a deletion is unknown too. At `revision`, the key has no other change.
+        let deletions = deleted.iter().map(|key| Change::deletion(key, revision));
+        self.import(revision, puts.chain(deletions))?;
+
         for key in &deleted {
             self.keys.remove(key);
         }
         self.keys.extend(pairs.into_iter().map(|pair| (pair.key, pair.lease)));
-        Ok(Some(()))
+        Ok(Scan::Complete)
     }
 
+    /// Sends changes, which are sorted by revision, in batches. The cluster ends up at `revision`.
     fn import<'b>(
         &mut self,
         revision: u64,
-        changes: impl Iterator<Item = (u64, &'b [u8], Option<&'b Pair>)>,
+        changes: impl Iterator<Item = Change<'b>>,
     ) -> Result<(), Failure> {
-        let mut progress = Progress::new(io::stderr().is_terminal());
+        let mut progress = ProgressBar::on_terminal();
         let total = changes.size_hint().1.unwrap_or_default() as u64;
-        let (mut batch, mut batch_bytes, mut done, mut done_bytes) = (Vec::new(), 0, 0, 0);
-        for (modified, key, pair) in changes {
+        let mut done_bytes = 0;
+
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        for (done, Change { revision: modified, key, pair }) in (0..).zip(changes) {
             let bytes = key.len() + pair.map_or(0, |pair| pair.value.len());
-            if batch.len() == MOST_CHANGES || !batch.is_empty() && batch_bytes + bytes > MOST_BYTES
-            {
+            let is_full = batch.len() == MAX_BATCH_CHANGES || batch_bytes + bytes > MAX_BATCH_BYTES;
+            if is_full && !batch.is_empty() {
                 self.send(&mut batch, None)?;
                 batch_bytes = 0;
                 progress.show(done_bytes, done, total);
             }
+
             if modified > self.revision {
-                (self.revision, self.sub) = (modified, 0);
+                self.revision = modified;
+                self.sub_revision = 0;
             }
             let put = pair.map(Pair::imported);
-            batch.push(ImportedChange::new(Revision::new(modified), self.sub, key, put));
-            self.sub += 1;
+            batch.push(ImportedChange::new(Revision::new(modified), self.sub_revision, key, put));
+
+            self.sub_revision += 1;
             batch_bytes += bytes;
-            done += 1;
             done_bytes += bytes as u64;
         }
+
         self.send(&mut batch, Some(revision))?;
-        // Everything of this revision is there.
+        // The cluster now has every change of its latest revision.
         self.last_keys.clear();
         Ok(())
     }
 
-    /// Imports a batch. The store is at `revision` afterwards, or at that of the last change.
+    /// Imports a batch. The cluster is at `revision` afterwards, or at that of the last change.
     fn send(
         &mut self,
         batch: &mut Vec<ImportedChange<'_>>,
@@ -386,6 +438,7 @@ impl<'a> Takeover<'a> {
         let revision = revision.unwrap_or(self.revision);
         let import = Import::new(&**batch, Revision::new(revision));
         self.client.import(&import).map_err(Failure::Write)?;
+
         self.revision = revision;
         batch.clear();
         Ok(())
@@ -393,30 +446,12 @@ impl<'a> Takeover<'a> {
 
     /// Fails unless both stores have the same content.
     fn compare(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
-        let selected = Selection { at: self.revision, since: 0, keys_only: false };
-        let mut differences = Vec::new();
-        let mut ours = Pairs::new(self.client);
-        let is_read = source.pairs(selected, &mut |theirs| {
-            while let Some(pair) = ours.next_up_to(&theirs.key)? {
-                if pair.key != theirs.key {
-                    differences.push((pair.key, "present only in the new store"));
-                } else if pair == theirs {
-                    return Ok(());
-                } else {
-                    differences.push((pair.key, "its value or its metadata differs"));
-                    return Ok(());
-                }
-            }
-            differences.push((theirs.key, "missing from the new store"));
-            Ok(())
-        })?;
-        if is_read.is_none() {
-            // Too much time has passed since the last round: another one shows what is missing.
-            return self.round(source).and_then(|()| self.compare(source));
-        }
-        while let Some(pair) = ours.next()? {
-            differences.push((pair.key, "present only in the new store"));
-        }
+        let Some(differences) = compare::differences(self.client, source, self.revision)? else {
+            // The source has compacted the revision of the last round, so a newer one is needed.
+            self.round(source)?;
+            return self.compare(source);
+        };
+
         if differences.is_empty() {
             return Ok(());
         }
@@ -428,60 +463,35 @@ impl<'a> Takeover<'a> {
         )))
     }
 
-    /// Ends the import: from now on, the store accepts the writes of all clients.
-    fn end(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
+    /// Finishes the import: from now on, the cluster accepts the writes of all clients.
+    fn finish(&mut self, source: &mut dyn Source) -> Result<(), Failure> {
         // Leases without keys are created without a new revision, so no round has noticed them.
-        self.prepare(&[], source)?;
+        self.grant_leases(&[], source)?;
         let living: BTreeSet<u64> = source.leases()?.iter().map(|lease| lease.id).collect();
+
         let import = Import::new([], Revision::new(self.revision)).last();
         self.client.import(&import).map_err(Failure::Write)?;
+
         for id in self.leases.difference(&living) {
-            // It has ended in the other store. If this fails, it ends here by itself.
+            // The lease is gone from the source. If revoking it fails, it expires by itself.
             let _ = self.client.change_leases(&LeaseCommand::Revoke { id: LeaseId::new(*id) });
         }
         Ok(())
     }
 }
 
-/// The pairs of the new store, in the order of their keys.
-struct Pairs<'a> {
-    pages: kv_client::Pages<'a>,
-    page: std::vec::IntoIter<kv_client::kv_proto::KeyValue>,
-    next: Option<Pair>,
-}
+/// Returns a channel that receives a message when the operator presses Enter. It disconnects
+/// without one if standard input closes first.
+fn listen_for_enter() -> io::Result<mpsc::Receiver<()>> {
+    let (sender, receiver) = mpsc::channel();
 
-impl<'a> Pairs<'a> {
-    fn new(client: &'a mut Client) -> Self {
-        Self { pages: client.list(b""), page: Vec::new().into_iter(), next: None }
-    }
-
-    fn next(&mut self) -> Result<Option<Pair>, Failure> {
-        if let Some(pair) = self.next.take() {
-            return Ok(Some(pair));
+    thread::Builder::new().name("switch".into()).spawn(move || {
+        let mut line = Vec::new();
+        let _ = io::stdin().lock().read_until(b'\n', &mut line);
+        // Finishing cannot be undone, so a closed input, as under nohup, does not count.
+        if line.ends_with(b"\n") {
+            let _ = sender.send(());
         }
-        loop {
-            if let Some(pair) = self.page.next() {
-                return Ok(Some(Pair {
-                    key: pair.key.to_vec(),
-                    value: pair.value.to_vec(),
-                    created: pair.create_revision.get(),
-                    modified: pair.mod_revision.get(),
-                    version: pair.version,
-                    lease: pair.lease.map_or(0, LeaseId::get),
-                }));
-            }
-            let Some(page) = self.pages.next() else { return Ok(None) };
-            self.page = page?.reply.kvs.into_iter();
-        }
-    }
-
-    /// Returns the next pair, unless its key is behind `key`.
-    fn next_up_to(&mut self, key: &[u8]) -> Result<Option<Pair>, Failure> {
-        let pair = self.next()?;
-        if pair.as_ref().is_some_and(|pair| *pair.key > *key) {
-            self.next = pair;
-            return Ok(None);
-        }
-        Ok(pair)
-    }
+    })?;
+    Ok(receiver)
 }

@@ -1,4 +1,4 @@
-//! What is taken over: the content of another store, read from it or from its snapshot.
+//! [`Source`]: what a migration needs from etcd, and its implementation for a [`Snapshot`] file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +10,7 @@ use kv_client::kv_proto::{ImportedPut, LeaseId, Revision};
 
 use crate::failure::Failure;
 use crate::output;
-use crate::transfer::kind::Kind;
+use crate::transfer::file_kind::FileKind;
 
 /// A key with its value and its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,9 @@ pub(super) struct Pair {
     pub(super) key: Vec<u8>,
     /// Empty if only the keys were requested.
     pub(super) value: Vec<u8>,
+    /// The revision that created the key.
     pub(super) created: u64,
+    /// The revision of the key's last change.
     pub(super) modified: u64,
     pub(super) version: u64,
     /// 0 without a lease.
@@ -33,13 +35,14 @@ impl Pair {
     }
 }
 
-/// A lease, with its time to live in seconds.
+/// A lease, with the TTL that it was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) id: u64,
     pub(super) ttl_seconds: u64,
 }
 
+/// Which pairs to read from a source.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Selection {
     /// The state of the store at this revision.
@@ -49,25 +52,40 @@ pub(super) struct Selection {
     pub(super) keys_only: bool,
 }
 
+impl Selection {
+    /// Selects every key at a revision, without the values.
+    pub(super) fn all_keys(at: u64) -> Self {
+        Self { at, since: 0, keys_only: true }
+    }
+}
+
+/// How a read of a source's pairs has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scan {
+    Complete,
+    /// The selected revision can no longer be read, so pairs may be missing.
+    Compacted,
+}
+
 /// Receives pairs in the order of their keys.
 pub(super) type TakePair<'a> = dyn FnMut(Pair) -> Result<(), Failure> + 'a;
 
-/// Another store.
+/// The store that a migration copies.
 pub(super) trait Source {
+    /// Returns the current revision.
     fn revision(&mut self) -> Result<u64, Failure>;
 
-    /// Calls `take` with the selected pairs. `None` if that revision can no longer be read.
-    fn pairs(
-        &mut self,
-        selected: Selection,
-        take: &mut TakePair<'_>,
-    ) -> Result<Option<()>, Failure>;
+    /// Calls `take` with the selected pairs.
+    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure>;
 
+    /// Returns the leases that exist now.
     fn leases(&mut self) -> Result<Vec<Lease>, Failure>;
 
+    /// Returns the users and roles, with the password hashes.
     fn auth(&mut self) -> Result<Auth, Failure>;
 }
 
+/// The latest state in an etcd snapshot, held in memory.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     revision: u64,
@@ -81,9 +99,11 @@ impl Snapshot {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let failed = |error: ReadError| Failure::Usage(format!("{}: {error}", path.display()));
         let file = File::open(path).map_err(|error| failed(error.into()))?;
+
         let mut start = Vec::new();
         (&file).take(32).read_to_end(&mut start).map_err(|error| failed(error.into()))?;
-        Kind::EtcdSnapshot.expect(path, &start)?;
+        FileKind::EtcdSnapshot.expect(path, &start)?;
+
         let mut reader = Reader::open(file).map_err(failed)?;
         if !reader.has_checksum() {
             output::warn(&format!(
@@ -93,6 +113,8 @@ impl Snapshot {
             ));
         }
         let auth = reader.auth().map_err(failed)?;
+
+        // Replays the history, so that only the latest version of each key remains.
         let mut pairs = BTreeMap::new();
         let mut revision = reader.compacted().map_err(failed)?.max(1);
         reader
@@ -110,15 +132,20 @@ impl Snapshot {
                         };
                         pairs.insert(version.key.to_vec(), pair);
                     }
-                    None => drop(pairs.remove(version.key)),
+                    None => {
+                        pairs.remove(version.key);
+                    }
                 }
                 Ok(())
             })
             .map_err(failed)?;
+
         let leases = reader.leases().map_err(failed)?;
-        let lease =
-            |lease: &etcd_file::Lease| Lease { id: lease.id, ttl_seconds: lease.ttl_seconds };
-        Ok(Self { revision, pairs, leases: leases.iter().map(lease).collect(), auth })
+        let leases = leases
+            .iter()
+            .map(|lease| Lease { id: lease.id, ttl_seconds: lease.ttl_seconds })
+            .collect();
+        Ok(Self { revision, pairs, leases, auth })
     }
 }
 
@@ -127,13 +154,11 @@ impl Source for Snapshot {
         Ok(self.revision)
     }
 
-    fn pairs(
-        &mut self,
-        selected: Selection,
-        take: &mut TakePair<'_>,
-    ) -> Result<Option<()>, Failure> {
-        let mut pairs = self.pairs.values().filter(|pair| pair.modified >= selected.since);
-        pairs.try_for_each(|pair| take(pair.clone())).map(Some)
+    fn pairs(&mut self, selected: Selection, take: &mut TakePair<'_>) -> Result<Scan, Failure> {
+        for pair in self.pairs.values().filter(|pair| pair.modified >= selected.since) {
+            take(pair.clone())?;
+        }
+        Ok(Scan::Complete)
     }
 
     fn leases(&mut self) -> Result<Vec<Lease>, Failure> {

@@ -1,4 +1,4 @@
-//! Takes over the users and roles of an etcd, with their passwords.
+//! Copies the users and roles of an etcd, with their passwords.
 
 use etcd_file::{Auth, Unsupported};
 use kv_client::Client;
@@ -12,6 +12,7 @@ use crate::output;
 /// The changes that create the users and roles of another store.
 pub(super) struct Users {
     changes: Vec<AuthCommand>,
+    /// Whether the source has authentication enabled.
     is_enabled: bool,
 }
 
@@ -32,10 +33,13 @@ impl Users {
         if self.changes.is_empty() {
             return Ok(());
         }
+
         for role in client.roles()?.into_iter().filter(|role| role != ROOT) {
+            // Only a role that exists in both stores can affect the imported users.
             if !self.changes.contains(&AuthCommand::AddRole { name: role.clone() }) {
                 continue;
             }
+
             let grant =
                 |permission| AuthCommand::GrantPermission { role: role.clone(), permission };
             let mut grants = client.permissions_of(&role)?.into_iter().map(grant);
@@ -72,17 +76,20 @@ impl Users {
         Ok(())
     }
 
-    /// Enables authentication if the other store had. This comes last: the client has no password.
+    /// Enables authentication if the source had it enabled. This must be the last write, because
+    /// this client has no password.
     pub(super) fn enable(&self, client: &mut Client) -> Result<(), Failure> {
         if !self.is_enabled {
             return Ok(());
         }
+
         let Err(error) = client.change_auth(AuthCommand::Enable) else {
             eprintln!("Authentication is enabled, with etcd's users and passwords.");
             return Ok(());
         };
+
         let rest = "all keys and users were imported, but the cluster may be open to everyone: run \
                     'kv-cli auth enable'";
-        Err(Failure::Partial(Box::new(Failure::Client(error)), rest.into()))
+        Err(Failure::Client(error).with_advice(rest))
     }
 }

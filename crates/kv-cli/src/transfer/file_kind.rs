@@ -7,13 +7,13 @@ use crate::failure::Failure;
 
 /// The kinds of files that hold a copy of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FileKind {
     Export,
     Backup,
     EtcdSnapshot,
 }
 
-impl Kind {
+impl FileKind {
     /// Fails with the right command if the file at `path`, which begins with `start`, is of another
     /// known kind.
     pub(super) fn expect(self, path: &Path, start: &[u8]) -> Result<(), Failure> {
@@ -29,6 +29,7 @@ impl Kind {
         if kind == self {
             return Ok(());
         }
+
         let file = match path.as_os_str().as_encoded_bytes() {
             b"-" => {
                 return Err(Failure::Usage(format!("the input is {what}: use '{command} FILE'")));

@@ -34,24 +34,30 @@ pub(super) struct Latest {
 struct Change {
     revision: Revision,
     keys: Vec<Bytes>,
+    /// The total size of the keys and values.
     bytes: usize,
 }
 
-/// Returns `None` if no key with the prefix has changed after `oldest`.
+/// Finds the latest change. Returns `None` if no key with the prefix has changed after `oldest`.
 pub(super) fn find(
     kv: &Kv,
     prefix: &[u8],
     oldest: Revision,
     max_operations: usize,
 ) -> Result<Option<Latest>, Failure> {
-    let (now, mut window) = (kv.revision()?.get(), WINDOW);
-    // The history can be read only forwards, and all of it may be large.
+    let now = kv.revision()?.get();
+
+    // The history can be read only forwards and may be large, so a window grows back from its end.
+    let mut window = WINDOW;
     loop {
         let after = Revision::new(now.saturating_sub(window)).max(oldest);
-        let changes = changes(kv.changes(Watch::prefix(prefix).from_revision(after.next()))?)?;
+        let events = kv.changes(Watch::prefix(prefix).from_revision(after.next()))?;
+        let changes = group_by_revision(events)?;
+
         let own = parts(&changes, kv, max_operations);
         let earlier = &changes[..own.first().copied().unwrap_or_default()];
         let previous = parts(earlier, kv, max_operations).first().copied();
+
         // A command that begins among the first changes of the window may begin before it.
         if after == oldest || previous.is_some_and(|at| at > MAX_BETWEEN) {
             return Ok(changes.last().map(|last| Latest {
@@ -64,16 +70,16 @@ pub(super) fn find(
     }
 }
 
-fn changes(
+fn group_by_revision(
     events: impl Iterator<Item = Result<Event, kv_client::Error>>,
 ) -> Result<Vec<Change>, Failure> {
     let mut changes: Vec<Change> = Vec::new();
     for event in events {
-        if interrupt::is_pending() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt::check()?;
         let pair = event?.kv;
-        let (revision, bytes) = (pair.mod_revision, pair.key.len() + pair.value.len());
+        let revision = pair.mod_revision;
+        let bytes = pair.key.len() + pair.value.len();
+
         match changes.last_mut().filter(|last| last.revision == revision) {
             Some(last) => {
                 last.keys.push(pair.key);
@@ -88,32 +94,45 @@ fn changes(
 /// Returns the positions of the command that may have made the last change, in ascending order.
 fn parts(changes: &[Change], kv: &Kv, max_operations: usize) -> Vec<usize> {
     let Some((last, earlier)) = changes.split_last() else { return Vec::new() };
-    let is_full = |it: &Change, next: &Change| {
-        batch::may_be_full(it.keys.len(), it.bytes + next.bytes, max_operations)
-    };
     let mut keys: HashSet<_> = last.keys.iter().collect();
     let mut parts = vec![earlier.len()];
-    for (at, it) in earlier.iter().enumerate().rev() {
+
+    for (at, change) in earlier.iter().enumerate().rev() {
         let next_at = parts[parts.len() - 1];
-        let next = &changes[next_at];
-        // The prefix may have only a part of the transaction's keys.
-        if !it.keys.iter().any(|key| keys.contains(key))
-            && (is_full(it, next) || whole(kv, it.revision).is_some_and(|it| is_full(&it, next)))
-        {
-            keys.extend(&it.keys);
+        let repeats_key = change.keys.iter().any(|key| keys.contains(key));
+        if !repeats_key && may_continue_in(change, &changes[next_at], kv, max_operations) {
+            keys.extend(&change.keys);
             parts.push(at);
-        } else if it.keys.len() > 1 || last.keys.len() == 1 || next_at - at > MAX_BETWEEN {
+            continue;
+        }
+
+        // The search passes over a few single writes, which other clients may have interleaved.
+        let may_be_interleaved =
+            change.keys.len() == 1 && last.keys.len() > 1 && next_at - at <= MAX_BETWEEN;
+        if !may_be_interleaved {
             break;
         }
     }
+
     parts.reverse();
     parts
 }
 
+/// Returns whether the transaction of `change` was so full that `next` may be its continuation.
+fn may_continue_in(change: &Change, next: &Change, kv: &Kv, max_operations: usize) -> bool {
+    let is_full = |change: &Change| {
+        batch::may_be_full(change.keys.len(), change.bytes + next.bytes, max_operations)
+    };
+
+    // The prefix may have only a part of the transaction's keys.
+    is_full(change) || store_wide_change(kv, change.revision).is_some_and(|all| is_full(&all))
+}
+
 /// Warns if a revision has also changed keys that were not reverted, as `mv` does.
 pub(super) fn warn_of_others(kv: &Kv, revision: Revision, is_reverted: impl Fn(&[u8]) -> bool) {
-    let mut others = whole(kv, revision).map(|it| it.keys).unwrap_or_default();
+    let Some(Change { keys: mut others, .. }) = store_wide_change(kv, revision) else { return };
     others.retain(|key| !is_reverted(key));
+
     if let Some(example) = others.first() {
         output::warn(&format!(
             "revision {revision} has also changed keys that were not reverted: {}, such as {}",
@@ -124,8 +143,9 @@ pub(super) fn warn_of_others(kv: &Kv, revision: Revision, is_reverted: impl Fn(&
 }
 
 /// Returns the change of a revision in the whole store, if the user may read that.
-fn whole(kv: &Kv, revision: Revision) -> Option<Change> {
+fn store_wide_change(kv: &Kv, revision: Revision) -> Option<Change> {
     let events = kv.changes(Watch::prefix(b"").from_revision(revision)).ok()?;
-    let own = events.take_while(|it| it.as_ref().is_ok_and(|it| it.kv.mod_revision == revision));
-    changes(own).ok()?.pop()
+    let own = events
+        .take_while(|event| event.as_ref().is_ok_and(|event| event.kv.mod_revision == revision));
+    group_by_revision(own).ok()?.pop()
 }

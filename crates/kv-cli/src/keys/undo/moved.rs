@@ -1,4 +1,4 @@
-//! Explains why `undo` does not revert only the second half of a move.
+//! Stops an `undo` that would revert the destination of a move without restoring its source.
 
 use kv_undo::{LostMove, Revisions};
 
@@ -22,8 +22,9 @@ pub(super) fn expect_none(
          {from}, so only the history would have that value; to accept that, add --force"
     );
 
-    // With exact revisions, the user has most likely run the command that moves the values back.
-    if matches!(revisions, Revisions::From(_)) && lost.iter().all(|it| it.is_reversible) {
+    // Suggests moving the values back, except after exact revisions: with those, the user has most
+    // likely run that very command.
+    if matches!(revisions, Revisions::From(_)) && lost.iter().all(|moved| moved.is_reversible) {
         let mut back = Receipt::default();
         for LostMove { revision, keys, .. } in lost {
             back.add(*revision, keys.iter().map(|key| &**key));

@@ -1,6 +1,6 @@
 //! The write of `undo`: gives keys their earlier values, unless another client is faster.
 
-use kv_client::kv_proto::{self, Compare, Operation, Revision, Transaction};
+use kv_client::kv_proto::{self, Compare, Operation, Put, Revision, Transaction};
 use kv_client::{Client, Error};
 use kv_undo::Difference;
 
@@ -9,41 +9,51 @@ use crate::{escape, output};
 /// Reverts these keys atomically. Returns the new revision, or `None` if one of them has changed
 /// since it was read.
 pub(super) fn write(batch: &[Difference], client: &mut Client) -> Result<Option<Revision>, Error> {
-    let guards: Vec<_> =
-        batch.iter().map(|it| Compare::unchanged_since(it.key(), it.later_revision())).collect();
+    let guards: Vec<_> = batch
+        .iter()
+        .map(|step| Compare::unchanged_since(step.key(), step.later_revision()))
+        .collect();
     let operations: Vec<_> = batch.iter().map(Difference::revert).collect();
     let transaction = Transaction::new(guards, operations);
 
     client.with_long_values(|client| match (client.transaction(&transaction), &*transaction.then) {
         // A value that has filled the request of a plain put leaves no space for a comparison.
         (Err(Error::Server(kv_proto::Error::TooLarge { .. })), [Operation::Put(put)]) => {
-            let checked = client.transaction(&Transaction::new(&*transaction.compare, []))?;
-            if !checked.reply.succeeded {
-                return Ok(None);
-            }
-            let revision = client.put_with(*put)?.header.revision;
-            if revision != checked.header.revision.next() {
-                output::warn(&format!(
-                    "the value of {} is too large for a guarded write: see 'history' for a change \
-                     that another client may have made at the same moment",
-                    escape::abridged(put.key)
-                ));
-            }
-            Ok(Some(revision))
+            compare_then_put(&transaction.compare, *put, client)
         }
-        (answer, _) => answer.map(|it| it.reply.succeeded.then_some(it.header.revision)),
+        (Ok(response), _) => Ok(response.reply.succeeded.then_some(response.header.revision)),
+        (Err(error), _) => Err(error),
     })
+}
+
+/// Checks the guards and writes in two requests. Warns if any other write came between them.
+fn compare_then_put(
+    guards: &[Compare<'_>],
+    put: Put<'_>,
+    client: &mut Client,
+) -> Result<Option<Revision>, Error> {
+    let checked = client.transaction(&Transaction::new(guards, []))?;
+    if !checked.reply.succeeded {
+        return Ok(None);
+    }
+
+    let revision = client.put_with(put)?.header.revision;
+    if revision != checked.header.revision.next() {
+        output::warn(&format!(
+            "the value of {} is too large for a guarded write: see 'history' for a change that \
+             another client may have made at the same moment",
+            escape::abridged(put.key)
+        ));
+    }
+    Ok(Some(revision))
 }
 
 /// Says which of these keys have regained a lease. An application's own kind of lock looks like any
 /// other key, so only the user can tell whether that is right.
 pub(super) fn warn_of_leases(reverted: &[Difference]) {
-    let mut leased = reverted.iter().filter(|it| it.regains_lease());
+    let mut leased = reverted.iter().filter(|step| step.regains_lease());
     if let Some(example) = leased.next() {
-        let others = match leased.count() {
-            0 => String::new(),
-            count => format!(" (and {count} more)"),
-        };
+        let others = and_more(leased.count());
         output::warn(&format!(
             "{} gets its earlier lease again{others}: it expires with that, and if it is a lock, \
              its earlier holder has it",
@@ -57,14 +67,16 @@ pub(super) fn warn_of_kubernetes(steps: &[Difference]) {
     let mut objects = steps.iter().filter(|step| step.is_kubernetes_object());
     let Some(example) = objects.next() else { return };
 
-    let others = match objects.count() {
-        0 => String::new(),
-        count => format!(" (and {count} more)"),
-    };
+    let others = and_more(objects.count());
     output::warn(&format!(
         "{}{others} belongs to Kubernetes, and undo bypasses the API server: Kubernetes may delete \
          a restored object again, and with a namespace everything in it; use kubectl, or follow \
          docs/repair/deleted-namespace.md",
         escape::abridged(example.key())
     ));
+}
+
+/// Returns the text that follows an example key if there are `count` others.
+fn and_more(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(" (and {count} more)") }
 }

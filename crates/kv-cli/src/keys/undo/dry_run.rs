@@ -24,7 +24,10 @@ struct JsonStep {
 }
 
 /// Prints what would happen to each key, in the order of the keys.
+///
+/// In a step, `before` is the pair to restore, and `after` is the current one.
 pub(super) fn print(steps: &[Difference], format: Format, out: &mut impl Write) -> io::Result<()> {
+    // A step has no key if the key exists neither before nor after.
     let mut steps: Vec<_> = steps.iter().filter(|step| !step.key().is_empty()).collect();
     steps.sort_by_key(|step| step.key());
     let restored = steps.iter().filter(|step| step.before.is_some()).count();
@@ -33,8 +36,8 @@ pub(super) fn print(steps: &[Difference], format: Format, out: &mut impl Write) 
     if format == Format::Json {
         let changes = steps.iter().map(|step| JsonStep {
             action: action(step),
-            current: step.after.as_ref().map(|pair| JsonPair::new(pair, true)),
-            restored: step.before.as_ref().map(|pair| JsonPair::new(pair, true)),
+            current: step.after.as_ref().map(JsonPair::new),
+            restored: step.before.as_ref().map(JsonPair::new),
         });
         output::json(out, &JsonPlan { restored, deleted, changes: changes.collect() })?;
     } else {

@@ -42,11 +42,11 @@ impl History for RemoteHistory<'_> {
 
         for event in self.0.changes(watch.from_revision(first))? {
             let event = event?;
-            if interrupt::is_pending() {
-                return Err(Failure::Interrupted);
-            } else if event.kv.mod_revision > last {
+            interrupt::check()?;
+            if event.kv.mod_revision > last {
                 break;
-            } else if revisions.contains(event.kv.mod_revision) {
+            }
+            if revisions.contains(event.kv.mod_revision) {
                 visit(event);
             }
         }

@@ -8,27 +8,30 @@ use kv_client::{Client, Kv};
 use kv_undo::{Difference, Plan, Reason, Request, Revisions, Rewrites, Spans};
 use serde_json::json;
 
+use super::latest::{self, Latest};
+use super::remote_history::RemoteHistory;
+use super::{dry_run, moved, restore};
 use crate::args::commands::UndoArgs;
 use crate::args::invocation::Invocation;
 use crate::failure::Failure;
 use crate::keys::diff::differences;
-use crate::keys::latest::{self, Latest};
 use crate::keys::receipt::Receipt;
-use crate::keys::remote_history::RemoteHistory;
-use crate::keys::{batch, dry_run, moved, readable, restore, retained};
+use crate::keys::{batch, readable, retained};
 use crate::output::{self, Format, written};
 use crate::{escape, interrupt};
 
 /// Runs `undo --prefix`. Without `chosen` revisions, it reverts the latest one.
-pub(crate) fn run(
+pub(super) fn run(
     args: &UndoArgs,
     chosen: Option<Revisions>,
-    (kv, client): (&Kv, &mut Client),
-    (format, invocation): (Format, &Invocation),
+    kv: &Kv,
+    client: &mut Client,
+    format: Format,
+    invocation: &Invocation,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let prefix = args.key.as_bytes();
-    // The usual cause is an unset shell variable.
+    // An empty prefix usually comes from an unset shell variable.
     if prefix.is_empty() && !matches!(chosen, Some(Revisions::Only(_))) {
         return Err(Failure::Usage("the prefix is empty, so this could change every key".into()));
     }
@@ -46,7 +49,8 @@ pub(crate) fn run(
 
     warn_of_skipped(&plan);
     if !args.force {
-        moved::expect_none(&plan.lost_moves(&history, &request)?, &request.revisions, invocation)?;
+        let lost = plan.lost_moves(&history, &request)?;
+        moved::expect_none(&lost, &request.revisions, invocation)?;
     }
     restore::warn_of_kubernetes(&plan.steps);
 
@@ -62,11 +66,14 @@ pub(crate) fn run(
         None => request.revisions.clone(),
     };
     let retry = Retry { args, revisions, invocation };
-    let receipt = revert(&plan.batches(max_operations, batch::MAX_BYTES), &retry, kv, client)?;
+    let batches = plan.batches(max_operations, batch::MAX_BYTES);
+    let receipt = revert(&batches, &retry, kv, client)?;
 
     written(print_counts(&plan, &request.revisions, format, out))?;
     restore::warn_of_leases(&plan.steps);
-    if let Some(latest) = latest.filter(|_| !plan.steps.is_empty()) {
+    if let Some(latest) = latest
+        && !plan.steps.is_empty()
+    {
         latest::warn_of_others(kv, latest.revision, |key| key.starts_with(prefix));
         explain(&latest, prefix, kv, invocation);
     }
@@ -97,12 +104,15 @@ fn request(
         (chosen, None)
     } else {
         let latest = latest::find(kv, prefix, oldest, max_operations)?;
-        let latest = expect_whole(latest, prefix, oldest, kv, invocation)?;
+        let latest = expect_single_revision(latest, prefix, oldest, kv, invocation)?;
         (Revisions::From(latest.revision), Some(latest))
     };
 
     // A write that arrives after the latest change was found is no part of that change.
-    let now = latest.as_ref().map_or_else(|| kv.revision(), |latest| Ok(latest.revision))?;
+    let now = match &latest {
+        Some(latest) => latest.revision,
+        None => kv.revision()?,
+    };
 
     let request = Request {
         prefix: prefix.to_vec(),
@@ -132,7 +142,7 @@ pub(super) fn expect_retained(request: &Request, oldest: Revision) -> Result<(),
 }
 
 /// Fails unless there is a latest change, and it is all that its command has done.
-fn expect_whole(
+fn expect_single_revision(
     latest: Option<Latest>,
     prefix: &[u8],
     oldest: Revision,
@@ -162,7 +172,9 @@ fn expect_whole(
 fn explain(latest: &Latest, prefix: &[u8], kv: &Kv, invocation: &Invocation) {
     let Latest { revision, previous: Some(previous), .. } = *latest else { return };
     let earlier = Revision::new(previous.get() - 1);
-    if differences(kv, prefix, earlier, revision).next().is_none() {
+
+    let was_itself_an_undo = differences(kv, prefix, earlier, revision).next().is_none();
+    if was_itself_an_undo {
         output::warn(&format!(
             "revision {revision} had itself reverted the changes from revision {previous} on, so \
              these are back now"
@@ -266,7 +278,7 @@ impl Retry<'_> {
             return failure;
         }
         let resume = format!("{done} keys were reverted; for the rest, run: {}", self.command(&[]));
-        Failure::Partial(Box::new(failure), resume)
+        failure.with_advice(resume)
     }
 }
 

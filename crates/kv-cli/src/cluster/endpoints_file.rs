@@ -27,12 +27,14 @@ pub(crate) fn check(connect: &ConnectArgs, client: &Client, code: u8) {
         output::note(&format!("{file} lists only {listed}: if there are more nodes, add them"));
     }
 
+    // After a success, a node is known to be up, and can name the members that the list lacks.
     if code == 0
         && knows_others
         && let Ok(status) = client.status(client.endpoints().current())
     {
-        let addresses = status.reply.members.into_iter().filter_map(|it| it.client_address);
-        let (known, missing): (Vec<_>, Vec<_>) = addresses.partition(|it| listed.contains(it));
+        let addresses = status.reply.members.into_iter().filter_map(|member| member.client_address);
+        let (known, missing): (Vec<_>, Vec<_>) =
+            addresses.partition(|address| listed.contains(address));
         // A list without any member's address probably names a load balancer.
         if known.len() == 1 && !missing.is_empty() {
             output::warn(&format!(

@@ -1,0 +1,133 @@
+//! `txn`: comparisons, and the changes that depend on them.
+//!
+//! A transaction is a list of statements: `if CONDITION`, `then OPERATION` and `else OPERATION`.
+//! `and` repeats the last of these words. Conditions and operations are parsed like commands, so
+//! they have the same flags and messages.
+//!
+//! [`script`] parses the statements, with [`condition`] for those after `if`. This module sends the
+//! transaction, and prints the result of each operation.
+
+mod condition;
+mod script;
+
+use std::io::Write;
+
+use kv_client::Client;
+use kv_client::kv_proto::{OperationReply, Revision, TransactionReply};
+use log::warn;
+use serde::Serialize;
+
+use self::script::{Script, Step, StepArgs};
+use crate::args::commands::TxnArgs;
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::keys::read;
+use crate::keys::write::JsonChange;
+use crate::output::pairs::{JsonPair, PairPrinter};
+use crate::output::{self, Format, written};
+
+pub(crate) fn run(
+    args: TxnArgs,
+    client: &mut Client,
+    format: Format,
+    input: Input,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let script = Script::read(args, input)?;
+    let response = client.transaction(&script.transaction()?).map_err(Failure::Write)?;
+    let reply = response.reply;
+
+    let steps = if reply.succeeded { &script.then } else { &script.otherwise };
+    match format {
+        Format::Json => {
+            let replies =
+                steps.iter().zip(&reply.replies).map(|(step, reply)| JsonStep::new(step, reply));
+            let json = JsonReply {
+                revision: response.header.revision.get(),
+                succeeded: reply.succeeded,
+                replies: replies.collect(),
+            };
+            written(output::json(out, &json))?;
+        }
+        Format::Text | Format::Table => {
+            print(out, format, steps, response.header.revision, &reply)?;
+        }
+    }
+
+    if reply.succeeded {
+        Ok(())
+    } else if script.otherwise.is_empty() {
+        Err(Failure::Comparison("a comparison failed".into()))
+    } else {
+        Err(Failure::ElseBranchRan)
+    }
+}
+
+/// Prints each reply as the command of the same name would.
+fn print(
+    out: &mut impl Write,
+    format: Format,
+    steps: &[Step],
+    revision: Revision,
+    reply: &TransactionReply,
+) -> Result<(), Failure> {
+    for (step, reply) in steps.iter().zip(&reply.replies) {
+        match (&step.args, reply) {
+            (StepArgs::Get(args), OperationReply::Range(reply)) if args.view.count_only => {
+                written(writeln!(out, "{}", reply.count))?;
+            }
+            (StepArgs::Get(args), OperationReply::Range(reply)) => {
+                let mut printer = PairPrinter::new(format, read::shown(args, format)?);
+                written(printer.add(out, revision, reply.count, &reply.kvs))?;
+                written(printer.end(out))?;
+
+                if reply.more && args.view.limit.is_none() {
+                    let kvs = reply.kvs.len();
+                    let count = reply.count;
+                    warn!(
+                        "only {kvs} of {count} keys fit in the response: use get to read the rest"
+                    );
+                }
+            }
+            (StepArgs::Put(args), OperationReply::Put(reply)) => written(args.print(out, reply))?,
+            (StepArgs::Delete(args), OperationReply::Delete(reply)) => {
+                written(args.print(out, reply))?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct JsonReply {
+    revision: u64,
+    succeeded: bool,
+    replies: Vec<JsonStep>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum JsonStep {
+    Changed(JsonChange),
+    Range { count: u64, kvs: Vec<JsonPair> },
+}
+
+impl JsonStep {
+    fn new(step: &Step, reply: &OperationReply) -> Self {
+        match (&step.args, reply) {
+            (StepArgs::Get(args), OperationReply::Range(reply)) => {
+                let to_json =
+                    if args.view.keys_only { JsonPair::without_value } else { JsonPair::new };
+                Self::Range { count: reply.count, kvs: reply.kvs.iter().map(to_json).collect() }
+            }
+            (StepArgs::Delete(args), OperationReply::Delete(reply)) => {
+                Self::Changed(JsonChange::of_delete(args, reply))
+            }
+            (StepArgs::Put(args), OperationReply::Put(reply)) => {
+                Self::Changed(JsonChange::of_put(args, reply))
+            }
+            _ => Self::Range { count: 0, kvs: Vec::new() },
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! `undo KEY`: returns one key to an earlier value.
+//!
+//! The step to take is a [`Difference`]: `before` is the pair to restore, and `after` is the
+//! current one. Either is `None` if the key does not exist at that time.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::slice;
+
+use kv_client::Kv;
+use kv_client::kv_proto::{Event, EventKind, KeyValue, LeaseId, Range, Revision};
+use kv_undo::{Difference, History, Plan, Reason, Request, Revisions, Rewrites};
+
+use super::remote_history::RemoteHistory;
+use super::{dry_run, latest, moved, prefix, restore};
+use crate::args::commands::UndoArgs;
+use crate::args::invocation::Invocation;
+use crate::escape;
+use crate::failure::{Failure, is_lease_missing};
+use crate::keys::history::changes;
+use crate::keys::retained;
+use crate::keys::write::describe_conflict;
+use crate::output::{self, Format, events, written};
+
+/// Runs `undo` for one key. Without `chosen` revisions, it reverts the latest change.
+pub(super) fn run(
+    args: &UndoArgs,
+    chosen: Option<&Revisions>,
+    kv: &Kv,
+    format: Format,
+    invocation: &Invocation,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let key = args.key.as_bytes();
+    let now = kv.get(key)?;
+    let changed = match (chosen, &now) {
+        (Some(revisions), _) => revisions.first(),
+        (None, Some(pair)) => pair.mod_revision,
+        // Only the history has the revision of a deletion.
+        (None, None) => match changes(Range::key(key), kv)?.last() {
+            Some(deleted) => deleted.kv.mod_revision,
+            None => return Err(Failure::NotFound),
+        },
+    };
+
+    let history = RemoteHistory(kv);
+    let revisions = chosen.cloned().unwrap_or(Revisions::From(changed));
+    let mut difference = match revisions {
+        Revisions::From(_) => Difference { before: value_before(key, changed, kv)?, after: now },
+        Revisions::Only(_) => exact_step(args, &revisions, kv)?,
+    };
+
+    // Reverting only the destination of a move would leave the value in neither key.
+    if !args.force {
+        let steps = slice::from_ref(&difference);
+        let lost = kv_undo::lost_moves(&history, &[Range::key(key)], &revisions, steps, |other| {
+            other == key
+        })?;
+        moved::expect_none(&lost, &revisions, invocation)?;
+    }
+
+    restore::warn_of_kubernetes(slice::from_ref(&difference));
+    if difference.before.is_none() && difference.after.is_none() {
+        output::warn(&format!(
+            "nothing was changed: {} exists neither then nor now; for the keys that begin with it, \
+             add --prefix",
+            escape::abridged(key)
+        ));
+    }
+
+    if args.dry_run {
+        if let Some(lease) = difference.earlier_lease()
+            && !history.has_lease(lease)?
+        {
+            detach_lease(&mut difference, args)?;
+            output::warn(&format!(
+                "lease {lease} has expired or was revoked, so the key would have no lease"
+            ));
+        }
+        restore::warn_of_leases(slice::from_ref(&difference));
+        return written(dry_run::print(&[difference], format, out));
+    }
+
+    // If the earlier lease has expired, a second write restores the key without it.
+    let earlier_lease = difference.earlier_lease();
+    let mut lease = earlier_lease;
+    let mut outcome = write(&difference, kv);
+    if outcome.as_ref().is_err_and(is_lease_missing) {
+        detach_lease(&mut difference, args)?;
+        lease = None;
+        outcome = write(&difference, kv);
+    }
+    let Some(revision) = outcome.map_err(Failure::Write)? else {
+        let current = kv.get(key)?;
+        return Err(Failure::Comparison(describe_conflict(key, current.as_ref())));
+    };
+
+    if chosen.is_none() {
+        latest::warn_of_others(kv, changed, |other| other == key);
+    }
+    restore::warn_of_leases(slice::from_ref(&difference));
+    if let Some(expired) = earlier_lease
+        && lease.is_none()
+    {
+        output::warn(&format!(
+            "lease {expired} has expired or was revoked, so the key was restored without a lease \
+             and stays until it is deleted"
+        ));
+    }
+
+    print_as_event(key, difference, revision, lease, format, out)
+}
+
+/// Applies the step. Returns the revision, or `None` if the key has changed since it was read.
+fn write(step: &Difference, kv: &Kv) -> Result<Option<Revision>, kv_client::Error> {
+    if step.key().is_empty() {
+        // The key exists neither then nor now, so there is nothing to write.
+        return kv.revision().map(Some);
+    }
+    kv.with(|client| restore::write(slice::from_ref(step), client))
+}
+
+/// Prints the step that was written at `revision`, as `watch` prints a change.
+fn print_as_event(
+    key: &[u8],
+    step: Difference,
+    revision: Revision,
+    lease: Option<LeaseId>,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let Difference { before, after: replaced } = step;
+    let (kind, value) = match &before {
+        Some(pair) => (EventKind::Put, pair.value.clone()),
+        None => (EventKind::Delete, [].into()),
+    };
+    let pair = KeyValue {
+        key: key.into(),
+        value,
+        create_revision: replaced.as_ref().map_or(revision, |pair| pair.create_revision),
+        mod_revision: revision,
+        version: replaced.as_ref().map_or(0, |pair| pair.version) + 1,
+        lease,
+    };
+
+    // Only JSON includes the replaced pair.
+    let event = Event::new(kind, pair, replaced.filter(|_| format == Format::Json));
+    written(match format {
+        Format::Json => output::json(out, &events::JsonEvent::from(&event)),
+        Format::Text | Format::Table => events::text(out, &event),
+    })
+}
+
+/// Returns the key as it was before the revision `changed`.
+fn value_before(key: &[u8], changed: Revision, kv: &Kv) -> Result<Option<KeyValue>, Failure> {
+    let mut range = Range::key(key);
+    let wanted = Revision::new(changed.get() - 1);
+    let oldest = retained::oldest(kv, &range)?;
+    range.options.revision = Some(wanted.max(oldest));
+    let pair = kv.range(&range)?.reply.kvs.into_iter().next();
+
+    // A value outlives the compaction of its revision, and `history` shows it.
+    if wanted < oldest && pair.as_ref().is_none_or(|pair| pair.mod_revision > wanted) {
+        return Err(retained::too_old(changed, oldest));
+    }
+    Ok(pair)
+}
+
+/// Changes a step so that it restores the key without its lease, which has expired.
+fn detach_lease(difference: &mut Difference, args: &UndoArgs) -> Result<(), Failure> {
+    let Some(pair) = &mut difference.before else { return Ok(()) };
+    if !args.force && kv_undo::is_lock(pair) {
+        let why = "it looks like a lock whose lease has ended, which nobody would ever release; \
+                   to restore it without a lease, add --force";
+        return Err(Failure::Comparison(why.into()));
+    }
+
+    pair.lease = None;
+    Ok(())
+}
+
+/// Returns the step that reverts exactly these revisions of one key.
+fn exact_step(args: &UndoArgs, revisions: &Revisions, kv: &Kv) -> Result<Difference, Failure> {
+    let key = args.key.as_bytes();
+    let request = Request {
+        prefix: key.to_vec(),
+        parts: vec![Range::key(key)],
+        revisions: revisions.clone(),
+        now: kv.revision()?,
+        rewrites: if args.force { Rewrites::Revert } else { Rewrites::Keep },
+        excluded: BTreeSet::new(),
+    };
+    let oldest = retained::oldest(kv, &Range::key(key))?;
+    prefix::expect_retained(&request, oldest)?;
+
+    let mut plan = Plan::new(&RemoteHistory(kv), &request)?;
+    if let Some(step) = plan.steps.pop() {
+        return Ok(step);
+    }
+
+    // The plan has no step for the key, so the command fails with the reason.
+    let key = escape::abridged(key);
+    let why = match plan.skipped.first() {
+        Some((_, Reason::Overwritten)) => format!("a later revision has changed {key}"),
+        Some(_) => format!("{key} looks like a lock, or its lease has expired"),
+        None => {
+            return Err(Failure::Usage(format!(
+                "revisions {revisions} have left nothing to revert in {key}; for the keys that \
+                 begin with it, add --prefix"
+            )));
+        }
+    };
+    let first = revisions.first();
+    Err(Failure::Comparison(format!("{why}; to roll the key back, use --revision {first}")))
+}
