@@ -23,7 +23,9 @@ fn help_and_bad_input_are_what_they_were() {
 
 #[test]
 fn the_version_names_the_product_and_the_feature_level() {
-    let (version, level) = (env!("CARGO_PKG_VERSION"), kv_proto::FEATURE_LEVEL);
+    let version = env!("CARGO_PKG_VERSION");
+    let level = kv_proto::FEATURE_LEVEL;
+
     let out = crate::runs::kv_cli(&["--version"], b"").out;
     assert_eq!(out, format!("kv-cli {version} (Quorate, feature level {level})\n"));
 }
@@ -35,6 +37,7 @@ fn bash_completes_after_a_subcommand() {
         [[ $(complete -p kv-cli) =~ -F\ ([^ ]+) ]]
         "${BASH_REMATCH[1]}" kv-cli "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
         echo "${COMPREPLY[*]}""#;
+
     for (typed, completed) in [
         ("memb", "member\n"),
         ("member li", "list\n"),

@@ -26,16 +26,20 @@ fn put_leased(server: &Cluster, key: &str) -> String {
 
 #[test]
 fn an_imported_key_keeps_its_lease() {
-    let (old, new) = (Cluster::in_process(1), Cluster::in_process(1));
+    let old = Cluster::in_process(1);
+    let new = Cluster::in_process(1);
     let lease = put_leased(&old, "lock");
+
     let export = run(&old, &["export"]);
     let expected = json!({"key": "lock", "value": "me", "lease": lease, "lease_ttl_ms": 600_000});
     assert_eq!(parsed(&export), expected);
+
     // In the old cluster, the lock stays with its holder.
     for server in [&new, &old] {
         let import = fed(server, &["import", "-"], &export.out);
         assert!(import.code == 0 && import.err.contains("expire"), "{import:?}");
         assert_eq!(run(server, &["export"]).out, export.out);
+
         run(server, &["lease", "revoke", &lease]);
         assert_eq!(run(server, &["list"]).out, "");
     }
@@ -47,8 +51,10 @@ fn a_key_whose_lease_has_expired_is_not_brought_back() {
     run(&server, &["put", "plain", "1"]);
     let lease = put_leased(&server, "lock");
     run(&server, &["lease", "revoke", &lease]);
+
     let export = run(&server, &["export", "--revision", "3"]).out;
     let import = fed(&server, &["import", "-"], &export);
+
     assert!(import.code == 0 && import.err.contains("skipped: 1"), "{import:?}");
     assert_eq!(run(&server, &["list"]).out, "plain\n");
 }
@@ -57,9 +63,11 @@ fn a_key_whose_lease_has_expired_is_not_brought_back() {
 fn undo_restores_a_lease_or_warns_that_it_is_gone() {
     let server = Cluster::in_process(1);
     let lease = put_leased(&server, "lock");
+
     run(&server, &["delete", "lock"]);
     assert!(run(&server, &["undo", "lock"]).err.contains("gets its earlier lease again"));
     assert_eq!(parsed(&run(&server, &["export"]))["lease"], json!(lease));
+
     run(&server, &["lease", "revoke", &lease]);
     assert!(run(&server, &["undo", "lock"]).err.contains("without a lease"));
     assert_eq!(parsed(&run(&server, &["export"]))["lease"], Value::Null);
@@ -72,8 +80,10 @@ fn large_values_and_many_keys_are_copied_under_a_low_transaction_limit() {
     let line = |key: &str, bytes| format!("{}\n", json!({"key": key, "value": "v".repeat(bytes)}));
     let mut lines: String = (0..150).map(|number| line(&format!("k{number:03}"), 1)).collect();
     lines += &line("large", 1_500_000);
+
     let import = fed(&server, &["import", "-"], &lines);
     assert!(import.code == 0 && !import.err.contains("warning"), "{import:?}");
+
     run(&server, &["delete", "large"]);
     run(&server, &["undo", "large"]);
     assert!(run(&server, &["export"]).out == lines);
@@ -81,9 +91,11 @@ fn large_values_and_many_keys_are_copied_under_a_low_transaction_limit() {
 
 #[test]
 fn a_file_is_checked_before_its_first_line_is_stored() {
-    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
-    let file = folder.path().join("file").display().to_string();
+    let server = Cluster::in_process(1);
+    let dir = TempDir::new().expect("a directory");
+    let file = dir.path().join("file").display().to_string();
     let good = format!("{}\n", json!({"key": "a", "value": "1"})).repeat(3);
+
     for (bad, expected) in [
         (json!({"key": "b", "value": 2}), "expected one object per line"),
         (json!({"key": "needle".repeat(1000), "value": ""}), "needle"),
@@ -107,21 +119,25 @@ fn ignored_fields_cause_a_warning() {
 
 #[test]
 fn an_export_outlasts_a_compaction() {
-    let (server, value) = (Cluster::in_process(1), "v".repeat(1 << 20));
+    let server = Cluster::in_process(1);
+    let value = "v".repeat(1 << 20);
     let kv = kv_client::Kv::new([&server.client_address(1)]).unwrap();
-    // They do not fit into one page.
+    // The four values do not fit into one page.
     for key in ["a", "b", "c", "d"] {
         kv.put(key, &value).unwrap();
     }
+
     let mut export = programs::command(env!("CARGO_BIN_EXE_kv-cli"));
     export.args(["--endpoints", &server.client_address(1), "--timeout", "20s", "export"]);
     let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
-    // It blocks at the second line, until that is read.
+    // The export blocks at its second line, until the test reads that.
     let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();
     lines.next().unwrap().unwrap();
+
     kv.delete("d").unwrap();
     kv.put("e", "later").unwrap();
     kv.compact(kv_proto::Compact::Keep(0)).unwrap();
+
     let last: Value = serde_json::from_str(&lines.last().unwrap().unwrap()).unwrap();
     assert!(export.wait().unwrap().success());
     assert!(last == json!({"key": "d", "value": value}));

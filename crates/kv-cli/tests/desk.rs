@@ -23,20 +23,25 @@ impl Desk {
         shell.args(["-ec", &script]).current_dir(&self.home).env_remove("VISUAL");
         shell
             .env("PROGRAM", env!("CARGO_BIN_EXE_kv-cli"))
-            .env("SERVER", self.server.client_address(1));
-        shell.env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.client_address(1)));
-        let output = shell.env("XDG_STATE_HOME", self.home.path()).env("TMPDIR", self.home.path());
-        let output = output.output().unwrap();
-        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+            .env("SERVER", self.server.client_address(1))
+            .env("ETCDCTL_ENDPOINTS", format!("http://{}", self.server.client_address(1)))
+            .env("XDG_STATE_HOME", self.home.path())
+            .env("TMPDIR", self.home.path());
+
+        let output = shell.output().unwrap();
+        let out = String::from_utf8(output.stdout).unwrap();
+        let err = String::from_utf8(output.stderr).unwrap();
         Run { code: output.status.code().unwrap(), out, err }
     }
 
+    /// Asserts that a script succeeds with exactly this standard output.
     #[track_caller]
     pub(crate) fn expect(&self, script: &str, out: &str) {
         let run = self.sh(script);
         assert_eq!((run.code, &*run.out), (0, out), "{script}: {}", run.err);
     }
 
+    /// Asserts a script's exit code, which is 0 for a warning, and a part of its standard error.
     #[track_caller]
     pub(crate) fn fails(&self, script: &str, code: i32, cause: &str) {
         let run = self.sh(script);
@@ -50,6 +55,7 @@ impl Desk {
         let commands: Vec<_> =
             lines.filter_map(|it| Some(it.split_once("run: kv-cli ")?.1)).collect();
         assert!(!commands.is_empty(), "{words}: {run:?}");
+
         self.sh(&format!("kv {}", commands.join("; kv ")))
     }
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::runs::{parsed, run};
 
-/// Would clear a terminal in two ways, and turn the rest of the line around.
+/// These characters would clear a terminal in two ways, and reverse the rest of the line.
 const CONTROLS: &str = "k\x1b[2J\u{9b}2J\u{202e}\r\x7f";
 
 /// Commands in which `@` stands for [`CONTROLS`], and whether they print a list.
@@ -46,11 +46,13 @@ const COMMANDS: [(&str, bool); 28] = [
 #[test]
 fn commands_print_every_format_and_no_control_characters() {
     let server = Cluster::in_process(1);
+
     for format in ["text", "json", "table"] {
         for (command, is_list) in COMMANDS {
             let line = format!("-o {format} {}", command.replace('@', CONTROLS));
             let run = run(&server, &line.split(' ').collect::<Vec<_>>());
-            // The doctor wants more nodes.
+
+            // `doctor` reports a single node as a problem.
             assert_eq!(run.code, if command == "doctor" { 3 } else { 0 }, "{line:?}: {run:?}");
             let controls = ['\x1b', '\u{9b}', '\u{202e}', '\r', '\x7f'];
             assert!(!run.out.contains(controls), "{line:?}: {run:?}");
@@ -61,6 +63,7 @@ fn commands_print_every_format_and_no_control_characters() {
             }
         }
     }
+
     assert_eq!(parsed(&run(&server, &["export"])), json!({"key": CONTROLS, "value": CONTROLS}));
     let members = run(&server, &["member", "list"]).out;
     assert!(members.ends_with(&format!("\t{}\tvoter\n", server.client_address(1))), "{members}");
@@ -68,14 +71,16 @@ fn commands_print_every_format_and_no_control_characters() {
 
 #[test]
 fn files_are_read_as_windows_saves_them() {
-    let (server, folder) = (Cluster::in_process(1), TempDir::new().expect("a directory"));
+    let server = Cluster::in_process(1);
+    let dir = TempDir::new().expect("a directory");
     let encodings: [fn(&str) -> Vec<u8>; 3] = [
         |text| text.into(),
         |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ];
-    let path = folder.path().join("file");
+    let path = dir.path().join("file");
     let file = path.to_str().expect("a plain path");
+
     for encode in encodings {
         let with = |text: &str, arguments: &[&str]| {
             fs::write(file, encode(&format!("\u{feff}{text}\r\n"))).expect("there is room");
@@ -83,8 +88,10 @@ fn files_are_read_as_windows_saves_them() {
             assert_eq!(run.code, 0, "{run:?}");
             run
         };
+
         with("if missing a\r\nthen put a é", &["txn", file]);
         with(r#"{"key":"b","value":"ü"}"#, &["import", file]);
+
         let deleted = with("output = 'json'", &["--config", file, "delete", "--all", "--prev"]);
         let pairs = &parsed(&deleted)["prev"];
         assert_eq!([&pairs[0]["value"], &pairs[1]["value"]], ["é", "ü"]);

@@ -21,6 +21,7 @@ fn dry(arguments: &[&str], input: impl AsRef<[u8]>) -> Run {
 fn read(flags: &[&str], input: impl AsRef<[u8]>) -> Value {
     let run = dry(&[&["-", "-o", "json"], flags].concat(), input);
     assert_eq!(run.code, 0, "{run:?}");
+
     let records = run.out.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     records.map(|it| (it["key"].as_str().expect("a key").to_owned(), it["value"].clone())).collect()
 }
@@ -34,7 +35,9 @@ fn assert_rejected(run: &Run, expected: &str) {
 #[test]
 fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
     let server = Cluster::in_process(1);
-    let (host, both) = ("p/i/host\tdb.internal\n", "p/db/host\tdb.internal\np/db/port\t5432\n");
+    let host = "p/i/host\tdb.internal\n";
+    let both = "p/db/host\tdb.internal\np/db/port\t5432\n";
+
     for (file, flags, expected) in [
         ("app.env", &[][..], "p/DB_HOST\tdb.internal\np/DB_PORT\t5432\n"),
         ("document.json", &[], both),
@@ -48,28 +51,36 @@ fn every_format_is_stored_under_a_prefix_but_not_in_a_dry_run() {
     ] {
         let path = format!("{SAMPLES}/{file}");
         let import = [&["import", &path, "--prefix", "p/"], flags].concat();
+
         assert_eq!(fed(&server, &[&import[..], &["--dry-run"]].concat(), "").out, expected);
         assert_eq!(fed(&server, &["list"], "").out, "");
+
         let run = fed(&server, &import, "");
         assert!(run.code == 0 && !run.err.contains("warning"), "{file}: {run:?}");
         assert_eq!(run.out, format!("{}\n", expected.lines().count()));
         assert_eq!(fed(&server, &["list", "--values"], "").out, expected);
+
         fed(&server, &["delete", "--all"], "");
     }
 }
 
 #[test]
 fn binary_empty_and_leased_keys_from_etcdctl_survive_our_own_json() {
-    let (server, path) = (Cluster::in_process(1), format!("{SAMPLES}/etcdctl-3.7.json"));
+    let server = Cluster::in_process(1);
+    let path = format!("{SAMPLES}/etcdctl-3.7.json");
+
     let import = fed(&server, &["import", &path, "-o", "json"], "");
     assert_eq!(parsed(&import), json!({"keys": 3}));
     assert!(import.err.contains("skipped: 1") && import.err.contains("--ignore-leases"));
+
     assert_eq!(fed(&server, &["import", &path, "--ignore-leases"], "").out, "4\n");
     let expected =
         "app/binary\t\"\\xff\\x00\\n\"\napp/empty\t\napp/host\tdb.internal\napp/lock\tme\n";
     assert_eq!(fed(&server, &["list", "--values"], "").out, expected);
+
     let own = fed(&server, &["get", "app", "--prefix", "-o", "json"], "").out;
     assert_eq!(dry(&["-"], own).out, expected);
+
     // etcdctl prints this id in hexadecimal, and writes it to JSON as a decimal number.
     assert!(dry(&[&path, "-o", "json"], "").out.contains(r#""lease":"694da2b21cbd9d06""#));
 }
@@ -78,6 +89,7 @@ fn binary_empty_and_leased_keys_from_etcdctl_survive_our_own_json() {
 fn nothing_of_an_invalid_document_is_stored_even_from_a_pipe() {
     let server = Cluster::in_process(1);
     let many = |line: &str| (0..300).map(|n| line.replace('N', &n.to_string())).collect::<String>();
+
     for (file, expected) in [
         (many("kN=1\n") + "oops\n", "line 301 "),
         (many("kN: 1\n") + "k7: 2\n", "line 301 repeats k7 from line 8"),
@@ -88,6 +100,7 @@ fn nothing_of_an_invalid_document_is_stored_even_from_a_pipe() {
         assert_rejected(&run, expected);
         assert_rejected(&run, "nothing was imported");
     }
+
     assert_eq!(fed(&server, &["list"], "").out, "");
 }
 
@@ -116,6 +129,7 @@ fn encodings_and_line_endings_change_nothing_or_are_named() {
         ] {
             assert_eq!(read(&[], &file), value, "{file:?}");
         }
+
         let utf_32: Vec<_> = text.chars().flat_map(|it| u32::from(it).to_le_bytes()).collect();
         assert_rejected(&dry(&["-"], utf_32), "as UTF-8");
         if !text.is_ascii() {
@@ -147,6 +161,7 @@ PATH=C:\new
         "export": "x=y", "SINGLE": "$HOME \\n \"#", "DOUBLE": "$5 \"a\"\t\\ # b\n",
         "PEM": "one\n two=2", "PRICE": "5$", "PATH": "C:\\new",
     });
+
     assert_eq!(read(&[], file), expected);
     assert_eq!(read(&["--literal"], "A=$B\nC=\"${D}\""), json!({"A": "$B", "C": "${D}"}));
 }
@@ -161,6 +176,7 @@ fn scalars_keep_their_spelling() {
     for format in ["json", "yaml"] {
         assert_eq!(read(&["--separator", ".", "--format", format], document), expected);
     }
+
     let yaml = "no: no\nmode: 010\nnull: 'null'\ntime: 1:30\nb: !!binary aGk=\ns: !!str ~\n---\n";
     let expected =
         json!({"no": "no", "mode": "010", "null": "null", "time": "1:30", "b": "hi", "s": "~"});
@@ -182,6 +198,7 @@ fn yaml_aliases_and_merges_are_resolved() {
         "d": "2",
     });
     assert_eq!(read(&[], yaml), expected);
+
     let mut doubling = format!("k0: &k0 {}\n", "x".repeat(10_000));
     for n in 1..40 {
         writeln!(doubling, "k{n}: &k{n} [*k{0}, *k{0}]", n - 1).unwrap();
@@ -194,6 +211,7 @@ fn an_ambiguous_file_names_the_flag_that_resolves_it() {
     let consul = r#"{"key":"a","flags":0,"value":"MQ=="}"#;
     let etcd = r#"{"key":"YQ==","mod_revision":2,"value":"MQ=="}"#;
     let keys_only = r#"{"header":{"revision":2},"kvs":[{"key":"YQ=="}]}"#;
+
     for (file, flags, expected) in [
         (consul, "--format consul", json!({"a": "1"})),
         (consul, "--format quorate", json!({"a": "MQ=="})),
@@ -214,9 +232,12 @@ fn an_ambiguous_file_names_the_flag_that_resolves_it() {
         assert_rejected(&dry(&["-"], file), flags);
         assert_eq!(read(&flags.split(' ').collect::<Vec<_>>(), file), expected);
     }
-    let (several, colliding) = ("a: 1\n---\na: 2\n", r#"{"a/b":1,"a":{"b":2}}"#);
+
+    let several = "a: 1\n---\na: 2\n";
+    let colliding = r#"{"a/b":1,"a":{"b":2}}"#;
     assert_rejected(&dry(&["-"], several), "--document");
     assert_eq!(read(&["--document", "2"], several), json!({"a": "2"}));
+
     assert_rejected(&dry(&["-"], colliding), "--separator");
     assert_eq!(read(&["--separator", "."], colliding), json!({"a/b": "1", "a.b": "2"}));
 }
@@ -227,6 +248,7 @@ fn lines_that_are_shown_to_be_text_need_no_flag() {
     let lines = r#"{"key":"test","value":"true","mod_revision":2}
                    {"key":"a","value":"1","mod_revision":3}"#;
     assert_eq!(dry(&["-"], lines).out, "test\ttrue\na\t1\n");
+
     // That says nothing about the lines of another program.
     let mixed = format!("{lines}\n{}", json!({"key": "b", "flags": 0, "value": "MQ=="}));
     assert!(dry(&["-"], mixed).err.contains("line 3 has the fields of 'consul kv export'"));
@@ -236,6 +258,7 @@ fn lines_that_are_shown_to_be_text_need_no_flag() {
 fn what_may_be_lost_causes_a_warning() {
     let consul = r#"[{"key":"d/","flags":0,"value":""},{"key":"d/a","flags":42,"value":"MQ=="}]"#;
     let limited = r#"{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}],"count":4}"#;
+
     for (file, out, warning) in [
         (consul, "d/\t\nd/a\t1\n", "ignored (flags)"),
         (limited, "a\t1\n", "only 1 of the 4 keys"),
@@ -278,6 +301,7 @@ fn a_damaged_file_gets_a_message_with_the_cause() {
     ] {
         assert_rejected(&dry(&["-"], file), expected);
     }
+
     for (file, expected) in [
         ("number-value.jsonl", "not a string"),
         ("object-value.jsonl", "not a string"),
@@ -285,6 +309,7 @@ fn a_damaged_file_gets_a_message_with_the_cause() {
     ] {
         assert_rejected(&dry(&[&format!("{SAMPLES}/{file}")], ""), expected);
     }
+
     assert_rejected(&dry(&["-", "--skip", "1"], "A=1\nB=2"), "--skip is only for");
     assert_rejected(&dry(&["--from-snapshot", "file"], ""), "cannot be used with");
 }
@@ -297,6 +322,7 @@ fn the_name_of_a_file_decides_only_where_its_content_does_not() {
         fs::write(&path, text).expect("a file");
         dry(&[path.to_str().expect("a plain path")], "")
     };
+
     assert_eq!(named("export.yaml", r#"{"key":"a","value":"1"}"#).out, "a\t1\n");
     assert_eq!(named("flow.YML", "{a: 1}").out, "a\t1\n");
     assert_rejected(&named(".env.local", "a: 1"), "NAME=VALUE");
@@ -328,9 +354,11 @@ fn wrapped_base64_is_not_read_as_two_variables() {
                 assert_rejected(&run, "line 1: the value of SECRET looks like base64");
             }
         }
+
         assert_eq!(read(&[], format!("A={first}\nEMPTY=\n")), json!({"A": first, "EMPTY": ""}));
         assert_eq!(read(&[], format!("A='{first}'\nTAG=\n")), json!({"A": first, "TAG": ""}));
     }
+
     assert_eq!(read(&[], format!("A={}\nAPI_KEY=\n", "c2l4dHk/".repeat(8)))["API_KEY"], "");
     assert_eq!(read(&[], format!("A={}\nFOO=\nB={0}\nSHA=\n", "0f".repeat(32)))["SHA"], "");
 }
@@ -346,11 +374,13 @@ fn a_windows_path_in_double_quotes_gains_no_tab() {
         r"%APPDATA%\tool",
     ] {
         assert_rejected(&dry(&["-"], format!("DIR=\"{path}\"\n")), "looks like a Windows path");
+
         let doubled = path.replace('\\', r"\\");
         for file in [format!("DIR='{path}'"), format!("DIR=\"{doubled}\"")] {
             assert_eq!(read(&[], file), json!({"DIR": path}));
         }
     }
+
     assert_eq!(read(&[], r#"A="Q:\nWhy?""#), json!({"A": "Q:\nWhy?"}));
     assert_eq!(read(&[], r#"A="Note:\nnone.\ntoo""#), json!({"A": "Note:\nnone.\ntoo"}));
 }
@@ -362,12 +392,16 @@ fn the_listing_of_the_api_of_consul_is_read() {
             "LockIndex": 0, "Key": key, "Flags": 0, "Value": value, "ModifyIndex": 7,
         })
     };
-    let (folder, port) = (record("app/", Value::Null), record("app/port", json!("NTQzMg==")));
-    let (listing, expected) = (json!([folder, port]), json!({"app/": "", "app/port": "5432"}));
+    let folder = record("app/", Value::Null);
+    let port = record("app/port", json!("NTQzMg=="));
+    let listing = json!([folder, port]);
+    let expected = json!({"app/": "", "app/port": "5432"});
+
     for file in [listing.to_string(), format!("{listing:#}")] {
         assert!(!dry(&["-"], &file).err.contains("warning"));
         assert_eq!(read(&[], file), expected);
     }
+
     let lines = format!("{port}\n{folder}\n");
     assert_rejected(&dry(&["-"], &lines), "--format consul");
     assert_eq!(read(&["--format", "consul"], lines), expected);

@@ -36,9 +36,11 @@ fn a_put_changes_nothing_unless_its_guard_holds() {
             (&["get", "lock"], 0, "me\n"),
         ],
     );
-    let refused = at(&server, &["put", "lock", "you", "--if-revision", "3"]);
+
+    let rejected = at(&server, &["put", "lock", "you", "--if-revision", "3"]);
     let why = "kv-cli: nothing was changed: lock exists, last modified at revision 4\n";
-    assert_eq!((refused.code, refused.err.as_str()), (3, why));
+    assert_eq!((rejected.code, rejected.err.as_str()), (3, why));
+
     let put = at(&server, &["put", "lock", "you", "--prev", "-o", "json"]);
     let prev = json!({
         "key": "lock", "value": "me", "create_revision": 2, "mod_revision": 4, "version": 3,
@@ -83,18 +85,21 @@ fn a_transaction_is_a_sentence_a_file_or_standard_input() {
             (&["txn", "if exists owner then get owner"], 0, "me\n"),
         ],
     );
+
     let lines = b"# Takes over.\r\nif value owner = me\r\n  and revision owner < 9\r\n\
         then put owner 'some one'\r\nand put then else\r\nthen get owner --values\r\n";
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("take-over.txt");
     fs::write(&file, lines).expect("it is written");
+
     let run = at(&server, &["txn", file.to_str().expect("it is text")]);
     assert_eq!((run.code, run.out.as_str()), (0, "ok\nok\nowner\tsome one\n"), "{run:?}");
+
     let run = fed(&server, &["txn", "-o", "json"], b"then delete owner --prev\nand get then\n");
-    let answer = parsed(&run);
-    assert_eq!((&answer["revision"], &answer["succeeded"]), (&json!(4), &json!(true)));
-    assert_eq!(answer["replies"][0]["prev"][0]["value"], "some one");
-    assert_eq!(answer["replies"][1]["kvs"][0]["value"], "else");
+    let response = parsed(&run);
+    assert_eq!((&response["revision"], &response["succeeded"]), (&json!(4), &json!(true)));
+    assert_eq!(response["replies"][0]["prev"][0]["value"], "some one");
+    assert_eq!(response["replies"][1]["kvs"][0]["value"], "else");
 }
 
 #[test]
@@ -108,15 +113,19 @@ fn a_wrong_line_of_a_transaction_is_named_and_nothing_is_changed() {
 
 #[test]
 fn what_is_exported_can_be_imported_elsewhere_byte_for_byte() {
-    let (server, other) = (Fake::real_store(), Fake::real_store());
+    let server = Fake::real_store();
+    let other = Fake::real_store();
     let script =
         b"put a 1\nput \"b\\xff\" \"\\x00\\xfe\"\nput c \"two\\nlines\"\nput d ''\nput d 4\n";
     assert_eq!(fed(&server, &[], script).code, 0);
+
     let exported = at(&server, &["export"]);
     assert_eq!(exported.out.lines().next(), Some(r#"{"key":"a","value":"1"}"#));
+
     let run = fed(&other, &["import", "-"], exported.out.as_bytes());
     assert_eq!((run.code, run.out.as_str()), (0, "4\n"), "{run:?}");
     assert_eq!(at(&other, &["export"]).out, exported.out);
+
     let rest = at(&server, &["export", "--revision", "5", "--after", "c"]);
     assert_eq!(rest.out, "{\"key\":\"d\",\"value\":\"\"}\n");
 }
@@ -125,11 +134,13 @@ fn what_is_exported_can_be_imported_elsewhere_byte_for_byte() {
 fn an_interrupted_import_says_how_to_continue() {
     let server = Fake::real_store();
     let lines = "{\"key\":\"a\",\"value\":\"1\"}\n\n{\"key\":\"a\",\"value\":\"2\"}\n{\"key\":3}\n";
+
     let run = fed(&server, &["import", "-"], lines.as_bytes());
     assert_eq!((run.code, run.out.as_str()), (2, ""));
     assert!(run.err.contains("line 4 ") && run.err.contains("add: --skip 2\n"), "{}", run.err);
-    let mended = lines.replace("{\"key\":3}", "{\"key\":\"b\",\"value\":\"3\"}");
-    let run = fed(&server, &["import", "-", "--skip", "2"], mended.as_bytes());
+
+    let fixed = lines.replace("{\"key\":3}", "{\"key\":\"b\",\"value\":\"3\"}");
+    let run = fed(&server, &["import", "-", "--skip", "2"], fixed.as_bytes());
     assert_eq!((run.code, run.out.as_str()), (0, "2\n"), "{run:?}");
     assert_eq!(at(&server, &["list", "--values"]).out, "a\t2\nb\t3\n");
 }
@@ -139,8 +150,10 @@ fn many_keys_are_imported_in_few_transactions() {
     let server = Fake::real_store();
     let lines: Vec<_> =
         (0..1000).map(|n| format!("{{\"key\":\"k{n:03}\",\"value\":\"{n}\"}}\n")).collect();
+
     let run = fed(&server, &["import", "-", "-o", "json"], lines.concat().as_bytes());
     assert_eq!(parsed(&run), json!({"lines": 1000}), "{run:?}");
+
     let count = parsed(&at(&server, &["get", "", "--prefix", "--count-only", "-o", "json"]));
     assert_eq!(count, json!({"revision": 11, "count": 1000}));
 }
@@ -149,6 +162,7 @@ fn many_keys_are_imported_in_few_transactions() {
 fn keys_are_sorted_counted_and_shown_as_a_table() {
     let server = Fake::real_store();
     assert_eq!(fed(&server, &[], b"put a 3\nput b 1\nput c 2\nput a 4\n").code, 0);
+
     expect_all(
         &server,
         &[
@@ -160,6 +174,7 @@ fn keys_are_sorted_counted_and_shown_as_a_table() {
             (&["get", "a", "--consistency", "stale", "--revision", "2"], 0, "3\n"),
         ],
     );
+
     let table = at(&server, &["get", "a", "-o", "table"]).out;
     let row = table.lines().find(|line| line.contains('4')).expect("a row");
     let cells: Vec<_> = row.split_whitespace().filter(|cell| *cell != "│").collect();
@@ -170,6 +185,7 @@ fn keys_are_sorted_counted_and_shown_as_a_table() {
 fn a_diff_shows_what_was_there_and_what_is_there_now() {
     let server = Fake::real_store();
     assert_eq!(fed(&server, &[], b"put a 1\nput b 2\nput c 3\nput a 9\nput d 4\n").code, 0);
+
     expect_all(
         &server,
         &[
@@ -181,6 +197,7 @@ fn a_diff_shows_what_was_there_and_what_is_there_now() {
             (&["diff", "--from", "99"], 2, ""),
         ],
     );
+
     let diff = parsed(&at(&server, &["diff", "--from", "6", "-o", "json"]));
     assert_eq!((&diff["from"], &diff["to"]), (&json!(6), &json!(8)));
     assert_eq!(diff["changes"][0]["before"]["key"], "b");

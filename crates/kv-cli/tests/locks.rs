@@ -13,6 +13,7 @@ use crate::prompt::Person;
 const WORK: &str = "(setsid sh -c \"echo \\$\\$ >> workers; exec sleep 600\" &); \
                     sh -c \"echo \\$\\$ >> workers; exec sleep 600\"; true";
 
+/// Something that happens to the holder of a lock.
 type Disturb<'a, T> = &'a dyn Fn(&mut T);
 
 /// The processes of [`WORK`].
@@ -22,8 +23,9 @@ impl Workers {
     fn wait_for(node: &Node) -> Self {
         let read = || node.file("workers").lines().filter_map(|id| id.parse().ok()).collect();
         wait_until("both workers", || Self::running(read()).len() == 2);
+
         let workers = Self(read());
-        fs::remove_file(node.folder.path().join("workers")).expect("it exists");
+        fs::remove_file(node.dir.path().join("workers")).expect("it exists");
         workers
     }
 
@@ -68,7 +70,7 @@ fn revoke(node: &Node, key: &str) {
 fn terminal(node: &Node) -> Person {
     let mut shell = programs::command("setsid");
     shell.args(["--ctty", "bash", "--norc", "--noprofile", "+o", "history", "-i"]);
-    shell.current_dir(node.folder.path()).env("KV_ENDPOINTS", node.server.client_address(1));
+    shell.current_dir(node.dir.path()).env("KV_ENDPOINTS", node.server.client_address(1));
     Person::running(shell.env("KV_TIMEOUT", "20s").env("kv", env!("CARGO_BIN_EXE_kv-cli")))
 }
 
@@ -84,9 +86,11 @@ fn workers_are_gone_when_a_holder_exits_because_of_a_loss_or_a_signal() {
         (&|holder| signal(holder.id(), Signal::TERM), 143),
         (&|holder| signal(only_child(holder.id()), Signal::KILL), 137),
     ];
+
     for (disturb, code) in cases {
         let mut holder = node.spawn(&["lock", "job", "--ttl", "1h", "--", "sh", "-c", WORK]);
         let workers = Workers::wait_for(&node);
+
         disturb(&mut holder);
         assert_eq!(holder.wait(), Some(code));
         assert!(workers.are_gone() && queue(&node).is_empty(), "exit code {code}");
@@ -100,8 +104,10 @@ fn workers_do_not_outlive_a_holder_that_is_killed_or_suspended() {
     for (how, ttl, code) in [(Signal::STOP, "3s", Some(4)), (Signal::KILL, "1h", None)] {
         let mut holder = node.spawn(&["lock", "job", "--ttl", ttl, "--", "sh", "-c", WORK]);
         let workers = Workers::wait_for(&node);
+
         signal(holder.id(), how);
         wait_until("the end of the workers", || workers.are_gone());
+
         signal(holder.id(), Signal::CONT);
         assert_eq!(holder.wait(), code);
     }
@@ -117,10 +123,12 @@ fn in_a_terminal_workers_do_not_outlive_the_lock() {
         ("interrupted", "1h", &|person| person.types(b"\x03")),
         ("suspended", "3s", &|person| person.types(b"\x1a")),
     ];
+
     for (name, ttl, disturb) in cases {
         let mut person = terminal(&node);
         person.types(format!("\"$kv\" lock {name} --ttl {ttl} -- sh -c '{WORK}'\n").as_bytes());
         let workers = Workers::wait_for(&node);
+
         disturb(&mut person);
         wait_until(name, || workers.are_gone());
     }
@@ -133,6 +141,7 @@ fn workers_do_not_outlive_a_command_that_traps_ctrl_c() {
     let mut person = terminal(&node);
     person.types(format!("\"$kv\" lock job -- sh -c 'trap \"exit 1\" INT; {WORK}'\n").as_bytes());
     let workers = Workers::wait_for(&node);
+
     person.types(b"\x03");
     wait_until("the end of the workers", || workers.are_gone());
 }
@@ -143,6 +152,7 @@ fn a_command_reads_both_its_input_and_the_terminal() {
     let node = Node::start();
     let mut person = terminal(&node);
     let ask = "read a; echo asks-$a; read b < /dev/tty; echo got-$b";
+
     person.types(format!("echo data | \"$kv\" lock job -- sh -c '{ask}'\n").as_bytes());
     person.sees("asks-data");
     person.types(b"secret\n");
@@ -156,12 +166,14 @@ fn a_hangup_is_forwarded_unless_nohup_ignores_it() {
     for (wrapper, code) in [("env", 7), ("nohup", 8)] {
         let mut holder = node.spawn_under(wrapper, &["lock", "job", "--", "sh", "-c", work]);
         holder.line();
+
         signal(holder.id(), Signal::HUP);
         if wrapper == "nohup" {
             signal(holder.id(), Signal::TERM);
         }
         assert_eq!(holder.wait(), Some(code));
     }
+
     let mut holder = node.spawn(&["lock", "job", "--ttl", "1h"]);
     holder.line();
     holder.end(Signal::HUP);
@@ -177,19 +189,23 @@ fn a_waiter_names_the_holder_and_ignores_unrelated_keys() {
     let mut holder = node.spawn(&["lock", "job"]);
     let line = holder.line();
     let (token, key) = line.trim().split_once('\t').expect("two columns");
+
     let name = format!("held by process {} on ", holder.id());
-    let refused = node.run(&["lock", "job", "--wait", "0s"]);
-    assert!(refused.code == 3 && refused.err.contains(&name), "{refused:?}");
+    let rejected = node.run(&["lock", "job", "--wait", "0s"]);
+    assert!(rejected.code == 3 && rejected.err.contains(&name), "{rejected:?}");
+
     let leader = node.run(&["elect", "job"]);
     assert!(leader.code == 0 && leader.out.starts_with(&format!("{token}\tprocess")), "{leader:?}");
 
     node.expect(&[(&["put", "job/later", "x"], 0, "ok\n")]);
     let mut waiter = node.spawn(&["lock", "job"]);
     waiter.says(&format!("(key {key}, token {token})"));
+
     // Overwriting the holder's key detaches it from its lease, but must not free the lock.
     node.expect(&[(&["put", key, "x"], 0, "ok\n")]);
-    let refused = node.run(&["lock", "job", "--wait", "0s"]);
-    assert!(refused.err.contains(key), "{refused:?}");
+    let rejected = node.run(&["lock", "job", "--wait", "0s"]);
+    assert!(rejected.err.contains(key), "{rejected:?}");
+
     node.expect(&[(&["delete", key], 0, "1\n")]);
     assert!(waiter.line().contains("\tjob/"));
     assert_eq!(holder.wait(), Some(4));
@@ -215,6 +231,7 @@ fn long_running_commands_outlast_an_outage_and_report_it() {
     let mut observer = node.spawn_impatient(&["elect", "job", "--watch"]);
     let mut watch = node.spawn_impatient(&["watch", "k", "--current"]);
     let mut holder = node.spawn_impatient(&["lock", "other", "--ttl", "3s"]);
+
     standby.says("held by first");
     for running in [&mut observer, &mut watch, &mut holder] {
         running.line();
@@ -227,15 +244,19 @@ fn long_running_commands_outlast_an_outage_and_report_it() {
     for running in [&keeper, &standby, &observer, &watch] {
         running.says("lost contact with the cluster");
     }
+
     node.server.restart(1);
     for running in [&keeper, &observer, &watch] {
         running.says("regained contact with the cluster");
     }
+
     node.expect(&[(&["put", "k", "new", "--lease", &lease], 0, "ok\n")]);
     assert!(watch.line().ends_with("\tk\tnew\n"));
+
     leader.end(Signal::TERM);
     standby.line();
     assert!(observer.line().ends_with("\tsecond\n"));
+
     node.expect(&[(&["lease", "revoke", &lease], 0, "1\n")]);
     assert_eq!(keeper.wait(), Some(1));
 }
@@ -247,6 +268,7 @@ fn a_waiter_whose_lease_is_gone_rejoins_the_queue() {
     holder.line();
     let mut waiter = node.spawn(&["lock", "job", "--ttl", "1h"]);
     waiter.says("waiting for the lock");
+
     revoke(&node, &queue(&node)[1]);
     holder.end(Signal::TERM);
     waiter.says("rejoined");
@@ -258,17 +280,22 @@ fn a_watch_of_the_current_values_catches_up_after_a_compaction() {
     let mut node = Node::start();
     node.run_with(&[], b"put a 1\nput b 1\nput c 1\n");
     let mut watch = node.spawn(&["watch", "", "--prefix", "--current"]);
-    (0..3).for_each(|_| drop(watch.line()));
+    for _ in 0..3 {
+        watch.line();
+    }
+
     // A restart closes the connection, so the changes cannot be waiting in the socket.
     kv_testkit::send_signal(watch.id().cast_unsigned(), Signal::STOP);
     node.server.stop(1);
     node.server.restart(1);
     let run = node.run_with(&[], b"put b 2\ndelete c\nput b 3\nput z 1\ncompact --keep 0\n");
     assert_eq!(run.code, 0, "{run:?}");
+
     signal(watch.id(), Signal::CONT);
     let lines = [watch.line(), watch.line(), watch.line()];
     assert_eq!(lines, ["7\tput\tb\t3\n", "8\tput\tz\t1\n", "8\tdelete\tc\n"]);
     watch.says("compaction");
+
     node.expect(&[(&["put", "a", "2"], 0, "ok\n")]);
     assert_eq!(watch.line(), "9\tput\ta\t2\n");
 }

@@ -1,4 +1,7 @@
-//! The tests of the crate, all through its public API, as one program.
+//! The integration tests of `kv-cli`, linked as one binary.
+//!
+//! The helpers differ in how they run the command: `runs` runs it once, `desk` in a shell script,
+//! `live` in the background, and `prompt` on a pseudo-terminal. `fake` is a scripted server.
 
 mod bench;
 mod cli;

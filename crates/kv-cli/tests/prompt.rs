@@ -21,6 +21,7 @@ use crate::fake::Fake;
 /// Time limit for every step.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A user who types into a program on a pseudo-terminal, and reads the screen.
 pub(crate) struct Person {
     keyboard: File,
     screen: Receiver<Vec<u8>>,
@@ -51,6 +52,7 @@ impl Person {
         let theirs =
             File::options().read(true).write(true).open(OsStr::from_bytes(name.as_bytes()));
         let theirs = theirs.expect("it can be opened");
+
         let state = TempDir::new().expect("a directory");
         let twin = || theirs.try_clone().expect("a descriptor");
         let program = program
@@ -60,6 +62,7 @@ impl Person {
             .stderr(twin())
             .spawn()
             .expect("the program starts");
+
         let keyboard = File::from(ours);
         let mut output = keyboard.try_clone().expect("a descriptor");
         let (show, screen) = channel();
@@ -70,6 +73,7 @@ impl Person {
                 && show.send(bytes[..count].to_vec()).is_ok()
             {}
         });
+
         Self { keyboard, screen, unseen: Vec::new(), program, _state: state }
     }
 
@@ -89,6 +93,7 @@ impl Person {
                 self.unseen = after.as_bytes().to_vec();
                 return before.to_owned();
             }
+
             let more = self.screen.recv_timeout(TIMEOUT);
             let more = more.unwrap_or_else(|error| panic!("{error}: no {text:?} in {shown:?}"));
             self.unseen.extend(more);
@@ -103,32 +108,37 @@ impl Drop for Person {
     }
 }
 
-/// Lines that arrived while a command was running were once lost.
+/// Lines that arrive while a command is running must not be lost.
 #[test]
 fn lines_that_come_at_once_are_all_carried_out() {
     let server = Fake::store();
     let mut person = Person::at(&server);
     person.sees("kv> ");
+
     person.types(b"put a {\"one\":1}\nput b two\rlist --values\r");
     person.sees("a\t{\"one\":1}\r\nb\ttwo\r\n");
 }
 
-/// The first accent from a terminal with Latin-1 once ended the prompt. The text after such a byte
-/// must not run as a command of its own.
+/// A terminal with Latin-1 sends such a byte for an accent. The text after it must not run as a
+/// command of its own.
 #[test]
 fn a_byte_that_is_not_utf8_drops_its_line_and_the_prompt_goes_on() {
     let server = Fake::store();
     let mut person = Person::at(&server);
     person.sees("kv> ");
+
     person.types(b"put name Andr\xe9\rput name other\r");
     person.sees("kv-cli: the input is not valid UTF-8 and was discarded");
+
     person.sees("kv> ");
     person.types(b"get name\r");
     let shown = person.sees("not found");
     assert!(!shown.contains("ok"), "{shown}");
+
     person.sees("kv> ");
     person.types(b"put name \"Andr\\xe9\"\r");
     person.sees("ok");
+
     person.types(b"quit\r");
     let ended = person.program.wait().expect("it was started");
     assert_eq!(ended.code(), Some(0));
@@ -142,6 +152,7 @@ fn keys_are_completed_one_step_at_a_time() {
     person.types(b"put app/one first\rput app/two second\r");
     person.sees("ok");
     person.sees("ok");
+
     person.sees("kv> ");
     person.types(b"get a\t");
     person.sees("app/");
@@ -156,6 +167,7 @@ fn ctrl_c_ends_a_watch_and_not_the_prompt() {
     person.sees("kv> ");
     person.types(b"put colour green\rwatch colour --current\r");
     person.sees("2\tput\tcolour\tgreen");
+
     let program = Pid::from_child(&person.program);
     kill_process(program, Signal::INT).expect("it runs");
     person.sees("kv> ");
@@ -168,11 +180,12 @@ fn a_previous_value_does_not_control_the_terminal() {
     let server = Fake::real_store();
     let mut person = Person::at(&server);
     person.sees("kv> ");
+
     person.types(b"put a \"\\x41\\x1b[2J\"\rput a b --prev\r");
     person.sees("A\\x1b[2J");
 }
 
-/// Without an answer, each result takes longer than the pause between two.
+/// Without a response, each refresh takes longer than the pause between two.
 #[test]
 fn ctrl_c_ends_a_watched_status_of_a_cluster_that_hangs() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -180,6 +193,7 @@ fn ctrl_c_ends_a_watched_status_of_a_cluster_that_hangs() {
     person.sees("kv> ");
     person.types(b"status --watch\r");
     person.sees("kv-cli: ");
+
     kill_process(Pid::from_child(&person.program), Signal::INT).expect("it runs");
     person.sees("kv> ");
 }
@@ -190,6 +204,7 @@ fn completion_does_not_send_the_control_characters_of_a_key_to_the_terminal() {
     for key in ["app\x1b]0;title\x07", "apple"] {
         assert_eq!(crate::runs::at(&server, &["put", key, "ripe"]).code, 0);
     }
+
     let mut person = Person::at(&server);
     person.sees("kv> ");
     // A completion times out on a busy machine, so the test cannot rely on its result.

@@ -30,19 +30,21 @@ impl Example {
     fn start(node: &Node, heading: &str, number: usize) -> Self {
         let section = BOOK.split("\n## ").find(|it| it.starts_with(heading)).expect("a heading");
         let block = section.split("```sh\n").nth(number + 1).expect("an example");
-        let folder = node.folder.path();
-        for (name, script) in PROGRAMS.iter().filter(|(name, _)| !folder.join(name).exists()) {
+
+        let dir = node.dir.path();
+        for (name, script) in PROGRAMS.iter().filter(|(name, _)| !dir.join(name).exists()) {
             // Written by a child: a file that this process has open may be inherited by the child
             // of another test, and cannot be executed until that one closes it.
             let install = "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\" && chmod +x \"$0\"";
             let mut shell = programs::command("sh");
-            let status = shell.args(["-c", install, name, script]).current_dir(folder).status();
+            let status = shell.args(["-c", install, name, script]).current_dir(dir).status();
             assert!(status.expect("there is a shell").success());
         }
+
         let shell = programs::command("sh")
             .args(["-c", block.split_once("```").expect("it is closed").0])
-            .current_dir(folder)
-            .env("PATH", format!("{}:{}", folder.display(), env::var("PATH").expect("it is set")))
+            .current_dir(dir)
+            .env("PATH", format!("{}:{}", dir.display(), env::var("PATH").expect("it is set")))
             .env("kv", env!("CARGO_BIN_EXE_kv-cli"))
             .envs([("KV_ENDPOINTS", node.server.client_address(1).as_str()), ("KV_TIMEOUT", "20s")])
             .stdin(Stdio::null())
@@ -65,12 +67,13 @@ impl Drop for Example {
 }
 
 fn write(node: &Node, file: &str, text: &str) {
-    fs::write(node.folder.path().join(file), text).expect("it can be written");
+    fs::write(node.dir.path().join(file), text).expect("it can be written");
 }
 
 #[test]
 fn the_recipes_for_locks_run_their_commands() {
     assert_eq!(BOOK.matches("```sh\n").count(), 8, "every example needs a test");
+
     let node = Node::start();
     for (heading, file, text) in
         [("Leader", "leader", "I lead"), ("A cron", "report", ":"), ("Fencing", "written", "ok")]
@@ -85,12 +88,15 @@ fn a_configuration_file_survives_the_deletion_of_its_key() {
     let node = Node::start();
     let _watch = Example::start(&node, "Live configuration", 0);
     wait_until("the file", || node.file("web.toml") == "workers = 4");
+
     // The second name keeps whatever is written to the file in place.
-    let folder = node.folder.path();
-    fs::hard_link(folder.join("web.toml"), folder.join("link")).expect("a link");
+    let dir = node.dir.path();
+    fs::hard_link(dir.join("web.toml"), dir.join("link")).expect("a link");
+
     node.expect(&[(&["delete", "config/web"], 0, "1\n")]);
     wait_until("the deletion", || node.file("events").contains("delete"));
     assert_eq!(node.file("web.toml"), "workers = 4");
+
     node.expect(&[(&["put", "config/web", "workers = 8"], 0, "ok\n")]);
     wait_until("the new file", || node.file("web.toml") == "workers = 8");
     assert_eq!(node.file("link"), "workers = 4", "a reader could have seen half a file");
@@ -102,10 +108,12 @@ fn the_key_of_a_service_lasts_as_long_as_the_service() {
     let _consumer = Example::start(&node, "Service discovery", 1);
     let mut service = Example::start(&node, "Service discovery", 0);
     wait_until("the instance", || node.file("instances") == "services/web/10.0.0.7:80\n");
+
     let lease = node.run(&["lease", "list"]).out;
     node.expect(&[(&["lease", "revoke", lease.trim()], 0, "1\n")]);
     wait_until("a new registration", || !node.run(&["list", "services/"]).out.is_empty());
     wait_until("the instance again", || !node.file("instances").is_empty());
+
     service.0.kill().and_then(|()| service.0.wait()).expect("it is killed");
     wait_until("the end of the key", || node.run(&["list", "services/"]).out.is_empty());
     wait_until("an empty list", || node.file("instances").is_empty());
@@ -116,6 +124,7 @@ fn the_loser_of_a_race_for_a_job_takes_the_next_one() {
     let node = Node::start();
     node.expect(&[(&["put", "queue/9", "taken"], 0, "ok\n")]);
     write(&node, "fault", "case $1 in txn|delete) \"$kv\" delete queue/9 > /dev/null; esac");
+
     assert_eq!(Example::run(&node, "A work queue"), Some(0));
     assert_eq!(node.file("done"), "job: send the mail\n");
 }
@@ -125,9 +134,11 @@ fn a_migration_runs_until_it_succeeds_and_not_again_after_a_timeout() {
     let node = Node::start();
     write(&node, "broken", "");
     assert_eq!(Example::run(&node, "A migration"), Some(1));
-    fs::remove_file(node.folder.path().join("broken")).expect("it exists");
+
+    fs::remove_file(node.dir.path().join("broken")).expect("it exists");
     assert_eq!(Example::run(&node, "A migration"), Some(0));
     assert_eq!(Example::run(&node, "A migration"), Some(0));
+
     write(&node, "fault", "if [ $1 = get ]; then exit 4; fi");
     assert_eq!(Example::run(&node, "A migration"), Some(4));
     assert_eq!(node.file("log"), "migrated\nmigrated\n");

@@ -18,6 +18,7 @@ fn desk() -> Desk {
     desk
 }
 
+/// A script that prints the number of wrong values.
 const WRONG: &str = "kv get app/ --prefix | grep -c wrong || true";
 
 #[test]
@@ -25,12 +26,14 @@ fn an_import_prints_the_command_that_reverts_all_of_it_and_nothing_else() {
     let desk = desk();
     let import = desk.sh("kv --endpoints $SERVER import wrong.env --prefix app/");
     assert!(import.err.contains(&format!("--endpoints {} undo", desk.server.client_address(1))));
+
     desk.sh("kv put app/K999 later");
     assert_eq!(
         desk.follow(&import, "undo").out,
         "reverted revisions 5-7: 250 restored, 0 deleted\n"
     );
     desk.expect(&format!("{WRONG}; kv get app/K999"), "0\nlater\n");
+
     assert_eq!(desk.follow(&import, "undo").out, "reverted revisions 5-7: 0 restored, 0 deleted\n");
 }
 
@@ -44,6 +47,7 @@ fn the_undo_of_an_import_without_a_prefix_spares_what_others_have_written() {
           until kv get 2 >&2; do :; done
           kv put other theirs >&2; kv put 101 theirs >&2; record "it's"; } | kv import -"#);
     desk.sh("kv put 7 later");
+
     let undo = desk.follow(&import, "undo");
     assert!(undo.code == 3 && undo.err.contains("1 of the keys stay"), "{undo:?}");
     desk.expect("kv list --values", "1\told\n101\ttheirs\n7\tlater\nother\ttheirs\n");
@@ -53,11 +57,13 @@ fn the_undo_of_an_import_without_a_prefix_spares_what_others_have_written() {
 fn a_bare_undo_asks_instead_of_reverting_a_part() {
     let desk = desk();
     desk.sh("kv import wrong.env --prefix app/");
+
     // The second prefix has only a few keys of each transaction.
     desk.fails("kv undo app/K20 --prefix", 2, "revisions 5 to 7 look like");
     let undo = desk.sh("kv undo app/ --prefix");
     assert!(undo.code == 2 && undo.err.contains("revisions 5 to 7 look like"), "{undo:?}");
     desk.expect(WRONG, "250\n");
+
     assert_eq!(desk.follow(&undo, "all of them").code, 0);
     desk.fails("kv undo app/ --prefix", 2, "revisions 8 to 9 look like");
     desk.expect(WRONG, "0\n");
@@ -68,8 +74,10 @@ fn a_second_undo_says_that_it_brings_the_change_back() {
     let desk = desk();
     let first = desk.sh("kv put app/K1 wrong; kv undo app/ --prefix");
     assert!(first.code == 0 && first.err.contains("to go further back"), "{first:?}");
+
     let second = desk.sh("kv undo app/ --prefix");
     assert!(second.err.contains("warning: revision 6 had itself reverted"), "{second:?}");
+
     desk.follow(&second, "to undo this undo");
     desk.expect(WRONG, "0\n");
 }
@@ -78,8 +86,10 @@ fn a_second_undo_says_that_it_brings_the_change_back() {
 fn a_value_that_is_older_than_the_history_is_restored() {
     let desk = Desk::new();
     desk.sh("kv put k old; kv put other 1; kv put other 2; kv compact --keep 0; kv put k new");
+
     desk.expect("kv history k | cut -f1,4", "2\told\n5\tnew\n");
     desk.expect("kv undo k --revision 3", "6\tput\tk\told\n");
+
     desk.fails("kv undo other", 2, "only changes after revision 4 can be undone");
     desk.fails("kv undo other --prefix", 2, "the history begins at revision 4");
     desk.fails("kv undo k --prefix --revision 4-5", 2, "only changes after revision 4");
@@ -88,14 +98,20 @@ fn a_value_that_is_older_than_the_history_is_restored() {
 
 #[test]
 fn the_largest_value_that_can_be_stored_is_restored() {
-    let (desk, key) = (Desk::new(), "k".repeat(200));
+    let desk = Desk::new();
+    let key = "k".repeat(200);
     let kv = Kv::new([&desk.server.client_address(1)]).unwrap();
     let put = |value: &Vec<u8>| {
-        kv.with(|it| it.with_long_values(|it| it.put(key.as_bytes(), value))).is_ok()
+        kv.with(|client| client.with_long_values(|client| client.put(key.as_bytes(), value)))
+            .is_ok()
     };
-    let value = (0..(3 << 19) - 200).rev().step_by(8).map(|it| vec![b'v'; it]).find(put).unwrap();
+
+    // Tries ever smaller values, until the cluster accepts one.
+    let sizes = (0..(3 << 19) - 200).rev().step_by(8);
+    let value = sizes.map(|size| vec![b'v'; size]).find(put).unwrap();
     let record = format!("{{\"key\":\"{key}\",\"value\":\"wrong!\"}}");
     fs::write(desk.home.path().join("wrong"), record).unwrap();
+
     for undo in [&*format!("undo {key}"), "undo k --prefix", ""] {
         let import = desk.sh("kv import wrong");
         let run = match undo {
@@ -112,18 +128,22 @@ fn a_limited_user_can_undo_what_it_may_write() {
     let desk = desk();
     desk.limit_to("app/");
     let import = desk.sh("kv import wrong.env --prefix app/");
+
     desk.fails("kv undo app/ --prefix", 2, "revisions 5 to 7 look like");
     assert_eq!(desk.follow(&import, "undo").code, 0);
     desk.expect(WRONG, "0\n");
+
     desk.expect("kv del app/K1; kv undo app/K1 | cut -f4", "1\nright\n");
     desk.expect("kv history app/K1 | wc -l; kv diff app/K1 --since 1h | wc -l", "5\n111\n");
 }
 
 #[test]
 fn a_printed_undo_goes_to_its_own_cluster() {
-    let (desk, other) = (Desk::new(), Desk::new());
+    let desk = Desk::new();
+    let other = Desk::new();
     other.sh("kv put app/db precious");
     let import = desk.sh("echo A=1 | KV_ENDPOINTS=$SERVER kv import - --prefix app/db");
+
     assert_eq!(
         other.follow(&import, "undo").out,
         "reverted revisions 2-2: 0 restored, 1 deleted\n"
@@ -137,6 +157,7 @@ fn a_bare_undo_sees_past_the_write_of_another_client() {
     let desk = Desk::new();
     desk.sh("seq 100 | sed 's/.*/A&=1/' | kv import - --prefix i/; kv put i/theirs 1; \
              seq 50 | sed 's/.*/B&=1/' | kv import - --prefix i/");
+
     let undo = desk.sh("kv undo i/ --prefix");
     assert_eq!((undo.code, desk.follow(&undo, "all of them").code), (2, 0));
     desk.expect("kv list", "i/theirs\n");
@@ -147,6 +168,7 @@ fn an_undo_fails_if_a_wrong_value_stays_because_a_lease_has_ended() {
     let desk = Desk::new();
     desk.sh("kv put K old --lease $(kv lease grant 600 --id 7)");
     let import = desk.sh("echo K=wrong | kv import -; kv lease revoke 7");
+
     let undo = desk.follow(&import, "undo");
     assert!(undo.code == 3 && undo.err.contains("such as K keep"), "{undo:?}");
     desk.fails("kv undo never --revision 2", 0, "add --prefix");
@@ -165,6 +187,7 @@ fn a_lock_stays_with_its_new_holder() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600); kv del app/lock; \
              kv put app/lock bob --lease $(kv lease grant 600)");
+
     desk.expect("kv undo app/ --prefix --revision 3 >&2; kv get app/lock", "bob\n");
 }
 
@@ -174,9 +197,11 @@ fn an_old_undo_command_spares_what_was_written_again_with_the_same_value() {
     desk.expect("printf 'HOST=wrong\\nPORT=1\\n' > a.env; kv import a.env --prefix app/", "2\n");
     let undo = "kv undo app/ --prefix --revision 2-2";
     desk.expect(undo, "reverted revisions 2-2: 0 restored, 2 deleted\n");
+
     desk.expect("sed -i.old s/wrong/right/ a.env; kv import a.env --prefix app/", "2\n");
     desk.fails(undo, 3, "2 of the keys stay");
     desk.expect("kv list app/", "app/HOST\napp/PORT\n");
+
     desk.fails(&format!("{undo} --force"), 3, "1 of the keys stay");
     desk.expect("kv list app/", "app/HOST\n");
 }
@@ -195,6 +220,7 @@ fn an_undo_of_a_prefix_revives_no_lock() {
     for revision in ["", "--revision 4", "--revision 4-4"] {
         let desk = Desk::new();
         desk.sh("kv lease grant 600 --id 1f; kv put app/lock/1f '' --lease 1f; kv put app/a/1f a");
+
         desk.fails(
             &format!("kv del app/ --prefix; kv undo app/ --prefix {revision}"),
             0,
@@ -209,6 +235,7 @@ fn an_undo_of_a_prefix_revives_no_lock() {
 fn an_undo_of_some_revisions_takes_no_lock_from_its_holder() {
     let desk = Desk::new();
     desk.sh("kv lease grant 600 --id 1f; kv put app/a a; kv put app/lock/1f '' --lease 1f");
+
     desk.fails("kv undo app/ --prefix --revision 2-3", 0, "app/lock/1f");
     desk.expect("kv list app/", "app/lock/1f\n");
 }
@@ -221,6 +248,7 @@ fn an_undo_loses_no_value_that_was_moved_from_a_key_that_stays_deleted() {
             "kv lease grant 600 --id 1f; kv put {key} only --lease 1f; \
              kv txn then put app/new only and delete {key}; {then}"
         ));
+
         desk.fails("kv undo app/ --prefix", 3, "--force");
         desk.expect("kv get app/new", "only\n");
     }
@@ -231,6 +259,7 @@ fn an_undo_loses_no_value_that_was_moved_from_a_key_with_a_new_holder() {
     let desk = Desk::new();
     desk.sh("kv lease grant 600 --id 1f; kv lease grant 600 --id 2f; kv put app/a only --lease 1f");
     desk.sh("kv put app/b other; kv mv app/a app/b --force; kv put app/a new --lease 2f");
+
     desk.fails("kv undo app/ --prefix --revision 4", 3, "--force");
     desk.expect("kv get app/b", "only\n");
 }
@@ -239,8 +268,10 @@ fn an_undo_loses_no_value_that_was_moved_from_a_key_with_a_new_holder() {
 fn an_undo_of_one_key_makes_no_lock_permanent() {
     let desk = Desk::new();
     desk.sh("kv lease grant 600 --id 1f; kv put lock/1f '' --lease 1f; kv lease revoke 1f");
+
     desk.fails("kv undo lock/1f", 3, "--force");
     desk.expect("kv list lock/", "");
+
     desk.sh("kv undo lock/1f --force");
     desk.expect("kv list lock/", "lock/1f\n");
 }
@@ -249,6 +280,7 @@ fn an_undo_of_one_key_makes_no_lock_permanent() {
 fn an_undo_names_a_key_that_regains_a_lease() {
     let desk = Desk::new();
     desk.sh("kv put app/lock ann --lease $(kv lease grant 600)");
+
     for undo in ["app/lock", "app/ --prefix", "app/ --prefix --revision 3"] {
         desk.fails(
             &format!("kv del app/lock; kv undo {undo}"),

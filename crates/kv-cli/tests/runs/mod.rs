@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::fake::Fake;
 
+/// The exit code, standard output and standard error of a finished command.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) code: i32,
@@ -23,8 +24,10 @@ pub(crate) fn kv_cli(arguments: &[&str], input: &[u8]) -> Run {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    // Fails if the program ends before it has read everything.
+
+    // The write fails if the program exits before it has read everything.
     let _ = child.stdin.take().expect("it is piped").write_all(input);
+
     let output = child.wait_with_output().expect("the program ends");
     Run {
         code: output.status.code().expect("it was not killed"),
@@ -33,6 +36,7 @@ pub(crate) fn kv_cli(arguments: &[&str], input: &[u8]) -> Run {
     }
 }
 
+/// Runs one command against a fake server.
 pub(crate) fn at(server: &Fake, arguments: &[&str]) -> Run {
     let endpoints = ["--endpoints", &server.address, "--timeout", "20s"];
     kv_cli(&[&endpoints, arguments].concat(), b"")
@@ -44,10 +48,12 @@ pub(crate) fn fed(server: &Cluster, arguments: &[&str], input: &str) -> Run {
     kv_cli(&[&flags, arguments].concat(), input.as_bytes())
 }
 
+/// Runs one command against a real server.
 pub(crate) fn run(server: &Cluster, arguments: &[&str]) -> Run {
     fed(server, arguments, "")
 }
 
+/// Parses the standard output as JSON.
 pub(crate) fn parsed(run: &Run) -> Value {
     serde_json::from_str(&run.out).unwrap_or_else(|error| panic!("{error}: {run:?}"))
 }
