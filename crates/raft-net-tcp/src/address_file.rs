@@ -9,7 +9,7 @@ use durable_fs::AtomicWrite;
 use raft_core::{Index, NodeId};
 use raft_lifecycle::{AddressBook, Addresses};
 
-use crate::link::lock;
+use crate::sync::lock;
 
 /// The file in the data directory that has the addresses in the flags of the last start.
 pub const FILE: &str = "addresses";
@@ -26,6 +26,7 @@ impl AddressFile {
         let Some(path) = directory.map(|directory| directory.join(FILE)) else {
             return Self { path: None, book: Mutex::default() };
         };
+
         // If the file is lost, the flags count as changed. That makes no node call a stranger.
         let text = fs::read_to_string(&path).unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
@@ -43,6 +44,7 @@ impl AddressFile {
                  in a copy of a cluster, remove that member"
             );
         }
+
         let file = Self { path: Some(path), book: Mutex::new(book.clone()) };
         if book != stored {
             file.store(&book);
@@ -58,9 +60,12 @@ impl AddressFile {
     pub(crate) fn confirm(&self, peer: NodeId, applied: Index) {
         let mut book = lock(&self.book);
         let changed = book.confirm(peer, applied).then(|| book.clone());
+
         // The event loop needs the lock, and must not wait for the disk.
         drop(book);
-        changed.inspect(|book| self.store(book));
+        if let Some(book) = changed {
+            self.store(&book);
+        }
     }
 
     fn store(&self, book: &AddressBook) {

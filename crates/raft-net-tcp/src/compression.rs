@@ -13,7 +13,6 @@
 //! [`format`](crate::format).
 
 use std::borrow::Cow;
-use std::fmt;
 
 use lz4_flex::block;
 use wire::codec::{self, CodecError};
@@ -25,10 +24,10 @@ pub const MIN_BODY_BYTES: usize = 16 << 10;
 /// The kind of a compressed packet. It follows those in `wire_types::WirePacket`.
 pub(crate) const KIND: u32 = 3;
 
-/// The most bytes that one compressed byte can stand for.
+/// The maximum number of bytes to which one compressed byte can expand.
 const MAX_RATIO: usize = 255;
 
-/// The most frames in a row that are not tried.
+/// The maximum number of consecutive frames for which compression is skipped.
 const MAX_SKIPPED: u32 = 63;
 
 /// Compresses the frames of one connection.
@@ -48,23 +47,25 @@ impl Compressor {
     /// Never in practice, although the codec could fail. `out` is then truncated to `start`.
     pub fn compress(&mut self, out: &mut Vec<u8>, start: usize) -> Result<(), CodecError> {
         let Some(body) = out.get(start + HEADER_BYTES..) else { return Ok(()) };
-        let (length, Ok(announced)) = (body.len(), u32::try_from(body.len())) else {
-            return Ok(());
-        };
+        let length = body.len();
+        let Ok(announced) = u32::try_from(length) else { return Ok(()) };
         if length < MIN_BODY_BYTES {
             return Ok(());
         }
+
         if self.skip > 0 {
             self.skip -= 1;
             return Ok(());
         }
+
         let compressed = block::compress(body);
-        // The peer must decompress it, which is not worth a few bytes.
+        // A small saving is not worth the time that the peer needs to decompress the frame.
         if compressed.len() > length / 4 * 3 {
             self.skip_next = (2 * self.skip_next + 1).min(MAX_SKIPPED);
             self.skip = self.skip_next;
             return Ok(());
         }
+
         self.skip_next = 0;
         out.truncate(start);
         write_frame(out, &(KIND, announced), &[&compressed])
@@ -81,6 +82,7 @@ pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, C
     if body.first_chunk() != Some(&KIND.to_le_bytes()) {
         return Ok(Cow::Borrowed(body));
     }
+
     let ((_, announced), compressed) =
         codec::decode::<(u32, u32)>(body).map_err(|_| CompressionError::Damaged)?;
     let length = announced as usize;
@@ -90,6 +92,7 @@ pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, C
     if length > compressed.len().saturating_mul(MAX_RATIO) {
         return Err(CompressionError::Damaged);
     }
+
     match block::decompress(compressed, length) {
         Ok(original) if original.len() == length => Ok(Cow::Owned(original)),
         Ok(_) | Err(_) => Err(CompressionError::Damaged),
@@ -97,10 +100,11 @@ pub fn decompress(body: &[u8], max_body_bytes: usize) -> Result<Cow<'_, [u8]>, C
 }
 
 /// Why a compressed body was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CompressionError {
     /// It announces a longer body than the limit allows.
+    #[error("a compressed frame of {announced} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The announced length in bytes.
         announced: u32,
@@ -108,18 +112,6 @@ pub enum CompressionError {
         limit: usize,
     },
     /// It cannot be decompressed to the announced length.
+    #[error("a compressed frame cannot be decompressed")]
     Damaged,
 }
-
-impl fmt::Display for CompressionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge { announced, limit } => {
-                write!(f, "a compressed frame of {announced} bytes exceeds the limit of {limit}")
-            }
-            Self::Damaged => write!(f, "a compressed frame cannot be decompressed"),
-        }
-    }
-}
-
-impl std::error::Error for CompressionError {}

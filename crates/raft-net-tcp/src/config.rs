@@ -69,10 +69,12 @@ impl Config {
                 return Err(StartError::PeerTwice { peer: *peer });
             }
         }
+
         if !is_address(&self.client_address) {
             let address = self.client_address.clone();
             return Err(StartError::ClientAddress { address });
         }
+
         check_length("network_delay", self.network_delay)?;
         self.timing.validate()?;
         self.limits.validate()?;
@@ -160,19 +162,24 @@ impl Timing {
                 return Err(StartError::Zero { name });
             }
         }
-        let orders = [
-            (
-                ("silence_timeout", self.silence_timeout),
-                ("twice the keepalive_interval", 2 * self.keepalive_interval),
-            ),
-            (("backoff_max", self.backoff_max), ("backoff_min", self.backoff_min)),
-        ];
-        match orders.iter().find(|((_, value), (_, least))| value < least) {
-            Some(&((name, value), (least_name, least))) => {
-                Err(StartError::TooShort { name, value, least_name, least })
-            }
-            None => Ok(()),
+
+        if self.silence_timeout < 2 * self.keepalive_interval {
+            return Err(StartError::TooShort {
+                name: "silence_timeout",
+                value: self.silence_timeout,
+                least_name: "twice the keepalive_interval",
+                least: 2 * self.keepalive_interval,
+            });
         }
+        if self.backoff_max < self.backoff_min {
+            return Err(StartError::TooShort {
+                name: "backoff_max",
+                value: self.backoff_max,
+                least_name: "backoff_min",
+                least: self.backoff_min,
+            });
+        }
+        Ok(())
     }
 }
 
@@ -196,8 +203,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Every message without entries fits into the least value. The greatest one is far above any
-    /// useful frame.
+    /// Every message without entries fits into the minimum. The maximum is far above any useful
+    /// frame.
     const FRAME_BYTES: RangeInclusive<usize> = 1 << 10..=1 << 30;
 
     fn validate(&self) -> Result<(), StartError> {
@@ -205,9 +212,9 @@ impl Limits {
         if !Self::FRAME_BYTES.contains(&value_bytes) {
             return Err(StartError::FrameLimit { value_bytes });
         }
+
         if self.max_queued_messages == 0 {
-            let name = "max_queued_messages";
-            return Err(StartError::Zero { name });
+            return Err(StartError::Zero { name: "max_queued_messages" });
         }
         Ok(())
     }
@@ -243,6 +250,7 @@ impl Snapshots {
         if self.patience.is_zero() {
             return Err(StartError::Zero { name: "snapshots.patience" });
         }
+
         match self.max_piece_bytes {
             0 => Err(StartError::Zero { name: "snapshots.max_piece_bytes" }),
             1..=Self::LARGEST_PIECE_BYTES => Ok(()),
@@ -275,6 +283,7 @@ mod tests {
             config.timing = Timing::for_heartbeat(Duration::from_millis(heartbeat_ms));
             config.validate().expect("a heartbeat is enough to go by");
         }
+
         let fast = Timing::for_heartbeat(Duration::from_millis(50));
         assert_eq!(fast.silence_timeout, Duration::from_secs(5));
         assert_eq!(fast.connect_timeout, Duration::from_secs(2));

@@ -1,5 +1,5 @@
 //! Connects to a peer: looks up its host name and opens a connection. [`SocketShutdown::trigger`]
-//! ends each step at once, so that a shutdown waits for no name server and no silent host.
+//! interrupts each step, so that a shutdown waits for no name server and no silent host.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
-use crate::link::{BlockingCall, SocketShutdown};
+use crate::sync::{BlockingCall, SocketShutdown};
 
 /// How many addresses of a host name are tried.
 pub(crate) const MAX_ADDRESSES: usize = 4;
@@ -29,12 +29,13 @@ pub(crate) fn look_up_within(
     timeout: Duration,
     socket_shutdown: &SocketShutdown,
 ) -> Addresses {
-    let (answer, answered) = mpsc::channel();
-    if !socket_shutdown.watch(BlockingCall::LookUp(answer.clone())) {
+    let (sender, receiver) = mpsc::channel();
+    if !socket_shutdown.watch(BlockingCall::LookUp(sender.clone())) {
         return Err(stopped());
     }
-    addresses::look_up(address, answer)?;
-    let mut found = answered.recv_timeout(timeout).map_err(|_| io::ErrorKind::TimedOut)??;
+
+    addresses::look_up(address, sender)?;
+    let mut found = receiver.recv_timeout(timeout).map_err(|_| io::ErrorKind::TimedOut)??;
     found.truncate(MAX_ADDRESSES);
     Ok(found)
 }
@@ -50,6 +51,7 @@ pub(crate) fn connect(
     if !socket_shutdown.watch(BlockingCall::Stream(Arc::clone(&stream))) {
         return Err(stopped());
     }
+
     // Shutting down a socket while it connects wakes the thread that waits for it.
     SockRef::from(&*stream).connect_timeout(&SockAddr::from(address), timeout)?;
     stream.set_nodelay(true)?;

@@ -5,11 +5,12 @@
 //!
 //! 1. A caller announces its own address, and a disconnected peer is tried at
 //!    [every address](crate::Routes) that any source has named.
-//! 2. While a peer is disconnected, the node asks the others for their [`Roster`]s.
+//! 2. While a peer is disconnected, the node asks the others for their [`Roster`]s: the members
+//!    and addresses that they know.
 //! 3. A node that is not among the peers becomes a *guest* if it [knows more](is_ahead) of the same
 //!    history (Raft thesis, §4.1). A guest may send Raft messages and snapshots, and nothing else.
-//!    It is dropped when this node has caught up and the owner still has not made it a peer.
-//! 4. A founder asks the callers that it has refused too. They may belong to an
+//!    It is dropped when this node has caught up and the application has not made it a peer.
+//! 4. A *founder* (an initial member) also asks the callers that it rejects. They may belong to an
 //!    [earlier founding](Finding::EarlierFounding) of its cluster.
 //!
 //! The same inquiries show whether a missing voter was [recovered](Finding::Recovered).
@@ -32,16 +33,21 @@ use raft_lifecycle::{
 use crate::address_file::AddressFile;
 use crate::config::Config;
 use crate::handshake::{Details, Hello, Identity, Protocol, Purpose, inquiry_for, reachable};
-use crate::link::{Link, Shared, SocketShutdown, lock};
-use crate::roster;
+use crate::inquiry;
+use crate::link::Link;
+use crate::network_state::NetworkState;
 use crate::security::Security;
 use crate::strangers::MAX_STRANGERS;
+use crate::sync::{SocketShutdown, lock};
 
-/// The shortest and the longest time between two rounds of inquiries.
-const ROUND_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+/// The minimum pause between two rounds of inquiries.
+const MIN_ROUND_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long the owner has to make a guest a peer after this node has caught up, and how long a
-/// guest may be unreachable.
+/// The maximum pause between two rounds of inquiries.
+const MAX_ROUND_PAUSE: Duration = Duration::from_secs(2);
+
+/// How long the application has to make a guest a peer after this node has caught up, and how long
+/// a guest may be unreachable.
 const GUEST_GRACE: Duration = Duration::from_secs(2);
 
 /// How long a node must be missing from the rosters before it counts as removed.
@@ -142,7 +148,7 @@ pub enum Finding {
 
 /// Reports a node's log progress to a network with discovery.
 #[derive(Clone)]
-pub struct Progress(pub(crate) Arc<Shared>);
+pub struct Progress(pub(crate) Arc<NetworkState>);
 
 impl Progress {
     /// Records the last log entry.
@@ -199,10 +205,11 @@ impl fmt::Debug for Progress {
 
 /// The state of discovery in a running network.
 pub(crate) struct Discoverer {
-    /// [`Progress`] keeps it up to date.
+    /// The values from startup, which [`Progress`] keeps up to date.
     state: Mutex<Discovery>,
     /// `None` unless this node has started as a founder, on an empty data directory.
     founder: Option<Intent>,
+    /// See [`Progress::note_unwritten`].
     is_unwritten: AtomicBool,
     /// The callers that were not admitted since the last round, by their addresses.
     callers: Mutex<BTreeMap<String, Caller>>,
@@ -234,21 +241,30 @@ impl Discoverer {
             intent.address = Some(state.address.clone()).filter(|it| !is_wildcard(it));
             intent
         });
+
         let rejoins = config.directory.as_ref().is_some_and(|directory| directory.rejoins);
         // Without a configuration, an empty founder looks like a node that waits to be added.
         let is_voter = state.members.as_ref().map(|members| members.is_voter(config.node_id));
         let is_founder = is_voter.unwrap_or(state.last != Position::ORIGIN)
             && !(state.is_restored || state.has_joined || state.has_rejoined || rejoins);
+
         let directory = config.directory.as_ref().map(|directory| &*directory.path);
         // A new directory has no last start, so its flags have not changed.
         let is_new = state.last == Position::ORIGIN;
         let original = if is_new { &state.hints } else { &state.first_hints };
         // The log may have members that the state does not have yet.
         let members = state.members.iter().flat_map(|members| members.members());
-        let records = &members.map(|id| (id, String::new())).chain(state.records.clone()).collect();
-        let (own, flags) = ((config.node_id, &*state.address), &state.hints);
-        let contacts = &[&state.contacts[..], &state.initial_peers].concat();
-        let addresses = Addresses { own, flags, contacts, original, records };
+        let without_addresses = members.map(|id| (id, String::new()));
+        let records = without_addresses.chain(state.records.clone()).collect();
+        let contacts = [&state.contacts[..], &state.initial_peers].concat();
+        let addresses = Addresses {
+            own: (config.node_id, &*state.address),
+            flags: &state.hints,
+            contacts: &contacts,
+            original,
+            records: &records,
+        };
+
         Self {
             founder: is_founder.then_some(intent),
             is_unwritten: AtomicBool::new(false),
@@ -262,6 +278,7 @@ impl Discoverer {
         }
     }
 
+    /// Returns the hash of the cluster's token, if it has one.
     pub(crate) fn token(&self) -> Option<u64> {
         lock(&self.state).marks.lineage.token
     }
@@ -279,7 +296,7 @@ impl Discoverer {
         Some(Party { is_latecomer: state.marks.timeline.is_some(), name, ..Party::default() })
     }
 
-    /// Returns where to call a peer that the owner has set to the address `recorded`.
+    /// Returns where to call a peer that the application has set to the address `recorded`.
     pub(crate) fn address_of(&self, peer: NodeId, recorded: &str) -> String {
         let applied = lock(&self.state).applied;
         self.addresses.address(peer, recorded, applied.index)
@@ -299,11 +316,13 @@ impl Discoverer {
     }
 
     /// Returns what this node tells `peer` in a handshake.
-    pub(crate) fn details(&self, shared: &Shared, peer: NodeId) -> Details {
-        let (address, last, name_on_record) = {
-            let state = lock(&self.state);
-            (state.address.clone(), state.last, state.names.get(&peer).map(checksum))
-        };
+    pub(crate) fn details(&self, shared: &NetworkState, peer: NodeId) -> Details {
+        let state = lock(&self.state);
+        let address = state.address.clone();
+        let last = state.last;
+        let name_on_record = state.names.get(&peer).map(checksum);
+        drop(state);
+
         Details {
             address,
             last: last.into(),
@@ -316,35 +335,42 @@ impl Discoverer {
     }
 
     /// Returns what this node responds to an inquiry.
-    pub(crate) fn response(&self, shared: &Shared) -> Response {
-        // A node that still asks for terms is no witness. Another emptied member would register its
-        // new directory on its word, and the original could then never come back.
+    pub(crate) fn response(&self, shared: &NetworkState) -> Response {
+        // A rejoining node without entries must not count as a running member. Another emptied
+        // member would rely on it to register a new directory, and that member's original
+        // directory could then never come back.
         if shared.me.claim.rejoins && lock(&self.state).last == Position::ORIGIN {
             return Response::Former;
         }
         Response::Running(self.roster(shared))
     }
 
-    fn roster(&self, shared: &Shared) -> Roster {
+    /// Returns this node's view of its cluster. Guests are left out.
+    fn roster(&self, shared: &NetworkState) -> Roster {
         let Discovery {
             applied, last, names, members, marks, is_recovering, recovered_from, ..
         } = lock(&self.state).clone();
+
         // A node that has just joined has no configuration yet.
         let members = members.filter(|members| !members.voters.is_empty());
         let is_voter = |id| members.as_ref().map(|members| members.is_voter(id));
+
         let mut roster = Roster::new(shared.me.node_id, "", shared.me.cluster_id);
         roster.timeline = shared.known_peers.profile().timeline;
-        (roster.applied, roster.last) = (applied, Some(last));
+        roster.applied = applied;
+        roster.last = Some(last);
         roster.directory = shared.me.claim.directory;
         roster.is_voter = is_voter(shared.me.node_id);
         roster.is_recovering = is_recovering;
         roster.lineage = marks.lineage;
         roster.recovered_from = recovered_from;
+
         for link in shared.links.all().iter().filter(|link| !link.is_guest()) {
             let mut peer = RosterPeer::new(link.peer, link.addresses());
             peer.is_connected = link.is_connected();
             roster.peers.push(peer);
         }
+
         // A member gets a link only when its address is applied, which a start may have to repeat.
         // An emptied node must not overlook it meanwhile.
         for id in members.iter().flat_map(|members| members.members()) {
@@ -352,6 +378,7 @@ impl Discoverer {
                 roster.peers.push(RosterPeer::new(id, Vec::new()));
             }
         }
+
         for peer in &mut roster.peers {
             peer.directory = shared.known_peers.directory_of(peer.id);
             peer.was_met = peer.directory.is_some();
@@ -362,16 +389,22 @@ impl Discoverer {
     }
 
     /// Makes a caller with this cluster's id a guest, if it is no peer and may be a member.
-    pub(crate) fn consider_caller(&self, shared: &Arc<Shared>, hello: &Hello, remote: IpAddr) {
+    pub(crate) fn consider_caller(
+        &self,
+        shared: &Arc<NetworkState>,
+        hello: &Hello,
+        remote: IpAddr,
+    ) {
         if let Some(Details { address, last, .. }) = &hello.details {
-            let (peer, party) = (NodeId::new(hello.from), hello.credentials().party());
+            let peer = NodeId::new(hello.from);
+            let party = hello.credentials().party();
             self.consider_guest(shared, peer, &reachable(address, remote), (*last).into(), &party);
         }
     }
 
     fn consider_guest(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<NetworkState>,
         peer: NodeId,
         address: &str,
         last: Position,
@@ -383,6 +416,7 @@ impl Discoverer {
         }
     }
 
+    /// Remembers a caller that was not admitted, so that a founder asks it in the next round.
     pub(crate) fn note_caller(&self, caller: Caller) {
         let mut callers = lock(&self.callers);
         if self.founder.is_some() && !caller.address.is_empty() && callers.len() < MAX_STRANGERS {
@@ -390,17 +424,19 @@ impl Discoverer {
         }
     }
 
-    /// Makes inquiries while something is amiss, until the network stops.
-    pub(crate) fn run(&self, shared: &Arc<Shared>) {
+    /// Runs rounds of inquiries until the network stops.
+    pub(crate) fn run(&self, shared: &Arc<NetworkState>) {
         // An empty founder listens only for a few redials before it founds another cluster.
         let is_inviting = is_successor(&lock(&self.state));
-        let longest = if is_inviting { shared.timing.backoff_max } else { ROUND_PAUSES.1 };
-        let mut backoff = Backoff::new(ROUND_PAUSES.0.min(longest), longest);
+        let max_pause = if is_inviting { shared.timing.backoff_max } else { MAX_ROUND_PAUSE };
+        let mut backoff = Backoff::new(MIN_ROUND_PAUSE.min(max_pause), max_pause);
         let mut missing_since = None;
+
         while self.pause(shared, backoff.next_wait()) {
             self.drop_guests(shared);
             let links = shared.links.all();
             self.follow_records(shared, &links);
+
             let callers = std::mem::take(&mut *lock(&self.callers));
             let addresses = self.addresses_to_ask(&links);
             if addresses.is_empty() && callers.is_empty() {
@@ -408,37 +444,49 @@ impl Discoverer {
                 missing_since = None;
                 continue;
             }
+
             let responses = self.inquire(shared, addresses.iter().chain(callers.keys()).collect());
             self.look_for_successor(shared, &responses);
-            self.review(shared, callers.into_values(), &responses);
-            let rosters = responses.iter().filter_map(|(address, response)| match response {
-                Response::Running(roster) if addresses.contains(address) => Some(roster),
-                _ => None,
-            });
-            let Identity { node_id, cluster_id, .. } = shared.me;
-            let is_peer = |it: &&Roster| it.cluster_id == cluster_id && it.node_id != node_id;
-            let rosters: Vec<_> = rosters.filter(is_peer).collect();
+            self.look_for_earlier_founding(shared, callers.into_values(), &responses);
+
+            let rosters = rosters_of_own_cluster(&shared.me, &addresses, &responses);
             for roster in &rosters {
                 if self.learn(shared, roster) {
                     backoff.reset();
                 }
             }
-            // A member that is new is not known everywhere immediately, but somewhere.
-            let is_alone = !shared.links.all().iter().any(|link| link.is_connected());
-            let (timeline, last) = (shared.known_peers.profile().timeline, lock(&self.state).last);
-            match rosters.iter().find(|it| is_alone && shows_removal(it, node_id, timeline, last)) {
-                Some(roster) => {
-                    if missing_since.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
-                        (self.on_finding)(Finding::Removed { peer: roster.node_id });
-                    }
-                }
-                None => missing_since = None,
-            }
+            self.look_for_removal(shared, &rosters, &mut missing_since);
         }
     }
 
-    /// Lets the record of a peer count again once the peer was found there.
-    fn follow_records(&self, shared: &Shared, links: &[Arc<Link>]) {
+    /// Reports [`Finding::Removed`] once rosters have lacked this node for [`REMOVAL_GRACE`].
+    fn look_for_removal(
+        &self,
+        shared: &NetworkState,
+        rosters: &[&Roster],
+        missing_since: &mut Option<Instant>,
+    ) {
+        // A new member is missing from some rosters too, but at least one peer accepts it.
+        let is_alone = !shared.links.all().iter().any(|link| link.is_connected());
+        let timeline = shared.known_peers.profile().timeline;
+        let last = lock(&self.state).last;
+
+        let evidence = rosters
+            .iter()
+            .find(|roster| is_alone && shows_removal(roster, shared.me.node_id, timeline, last));
+        let Some(roster) = evidence else {
+            *missing_since = None;
+            return;
+        };
+
+        if missing_since.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
+            (self.on_finding)(Finding::Removed { peer: roster.node_id });
+        }
+    }
+
+    /// Stops a changed flag from overriding a peer's recorded address, once the peer is found
+    /// at that address.
+    fn follow_records(&self, shared: &NetworkState, links: &[Arc<Link>]) {
         for link in links.iter().filter(|link| !link.is_guest()) {
             // A flag may be another name for the address that the peer announces.
             let recorded = lock(&link.recorded).clone();
@@ -451,8 +499,8 @@ impl Discoverer {
         }
     }
 
-    /// Reports it if a recovery has replaced this node's cluster.
-    fn look_for_successor(&self, shared: &Shared, responses: &[(String, Response)]) {
+    /// Reports [`Finding::Recovered`] if a recovery has replaced this node's cluster.
+    fn look_for_successor(&self, shared: &NetworkState, responses: &[(String, Response)]) {
         let rosters = responses.iter().filter_map(|(_, response)| match response {
             Response::Running(roster) => Some(roster),
             _ => None,
@@ -470,19 +518,24 @@ impl Discoverer {
         }
     }
 
-    /// Reports it if this founder belongs to another cluster than the one that it runs.
-    fn review(
+    /// Reports [`Finding::EarlierFounding`] if this founder belongs to another cluster than the one
+    /// that it runs.
+    fn look_for_earlier_founding(
         &self,
-        shared: &Shared,
+        shared: &NetworkState,
         callers: impl Iterator<Item = Caller>,
         responses: &[(String, Response)],
     ) {
         let (Some(intent), Some(directory)) = (&self.founder, shared.me.claim.directory) else {
             return;
         };
+
         let mut survey = Survey::default();
-        callers.for_each(|caller| survey.note_caller(caller));
+        for caller in callers {
+            survey.note_caller(caller);
+        }
         survey.record(responses.iter().cloned());
+
         let Discovery { marks, last, .. } = lock(&self.state).clone();
         let founder = Founder {
             intent,
@@ -492,6 +545,7 @@ impl Discoverer {
             has_entries: last != Position::ORIGIN,
             may_have_client_data: !self.is_unwritten.load(Ordering::Relaxed),
         };
+
         if let Some(Roster { node_id, address, .. }) = review(founder, &survey) {
             (self.on_finding)(Finding::EarlierFounding {
                 peer: *node_id,
@@ -500,8 +554,8 @@ impl Discoverer {
         }
     }
 
-    /// Returns false if the network stops.
-    fn pause(&self, shared: &Shared, pause: Duration) -> bool {
+    /// Waits for the next round. Returns false if the network stops.
+    fn pause(&self, shared: &NetworkState, pause: Duration) -> bool {
         let state = lock(&self.state);
         drop(self.stopped.wait_timeout_while(state, pause, |_| !shared.is_stopped()));
         !shared.is_stopped()
@@ -510,11 +564,13 @@ impl Discoverer {
     /// Returns the nodes that are likely to respond, if a peer is missing.
     fn addresses_to_ask(&self, links: &[Arc<Link>]) -> BTreeSet<String> {
         let state = lock(&self.state).clone();
+
         // The flags may name members that this node has not heard of.
         let unknown = state.hints.iter().filter(|(id, _)| links.iter().all(|it| it.peer != *id));
         let mut addresses: BTreeSet<_> = unknown.map(|(_, address)| address.clone()).collect();
         addresses.extend(state.contacts.iter().cloned());
         addresses.retain(|address| links.iter().all(|link| link.address() != *address));
+
         if !links.iter().all(|link| link.is_connected()) {
             let peers = links.iter().filter(|link| link.takes_inquiries());
             for link in peers {
@@ -526,6 +582,7 @@ impl Discoverer {
                     addresses.insert(recorded);
                 }
             }
+
             let is_unknown = |address: &String| links.iter().all(|it| it.address() != *address);
             addresses.extend(state.initial_peers.into_iter().filter(is_unknown));
         } else if !is_successor(&state) {
@@ -534,12 +591,18 @@ impl Discoverer {
         addresses
     }
 
-    fn inquire(&self, shared: &Shared, addresses: BTreeSet<&String>) -> Vec<(String, Response)> {
+    /// Asks these addresses, one after the other. A failed inquiry counts as silence.
+    fn inquire(
+        &self,
+        shared: &NetworkState,
+        addresses: BTreeSet<&String>,
+    ) -> Vec<(String, Response)> {
         let state = lock(&self.state).clone();
         let security = &shared.security;
         let timeout = shared.timing.connect_timeout;
         let shutdown = &self.socket_shutdown;
         let links = shared.links.all();
+
         let ask = |address: &String| {
             let nobody = NodeId::new(0);
             let expected = links.iter().find(|link| *lock(&link.recorded) == *address);
@@ -556,19 +619,20 @@ impl Discoverer {
             // An inquiry checks no identity, so only an open connection can vouch for an address.
             let mut connected = links.iter().filter(|link| link.is_connected());
             let response = match connected.find_map(|link| link.resolver.last_good(address)) {
-                Some(at) => roster::exchange_at(address, at, security, &hello, timeout, shutdown)
-                    .and_then(|(_, body)| roster::read_response(address, &body)),
-                None => roster::ask(address, security, &hello, timeout, shutdown),
+                Some(at) => inquiry::exchange_at(address, at, security, &hello, timeout, shutdown)
+                    .and_then(|(_, body)| inquiry::read_response(address, &body)),
+                None => inquiry::ask(address, security, &hello, timeout, shutdown),
             };
             (address.clone(), response.unwrap_or(Response::Silence))
         };
+
         let responses = addresses.into_iter().map(ask).collect();
         self.socket_shutdown.clear();
         responses
     }
 
     /// Takes addresses from a roster. Returns whether one was new.
-    fn learn(&self, shared: &Arc<Shared>, roster: &Roster) -> bool {
+    fn learn(&self, shared: &Arc<NetworkState>, roster: &Roster) -> bool {
         let own = roster.peer(shared.me.node_id);
         let party = Party {
             timeline: roster.timeline,
@@ -581,14 +645,17 @@ impl Discoverer {
             rejoins: false,
             on_record: own.and_then(|own| own.directory),
         };
+
         let objection = admit(&shared.known_peers.party(roster.node_id), &party, true);
         // The members of another cluster are not where this node should look for its own.
         if matches!(objection, Err(Objection::Timeline | Objection::Token)) {
             return false;
         }
+
         if own.is_some() {
             self.consider_guest(shared, roster.node_id, &roster.address, roster.applied, &party);
         }
+
         let connected = roster.peers.iter().filter(|peer| peer.is_connected);
         let named = connected.filter_map(|peer| Some((peer.id, peer.addresses.first()?)));
         let mut is_new = false;
@@ -600,7 +667,8 @@ impl Discoverer {
         is_new
     }
 
-    fn drop_guests(&self, shared: &Shared) {
+    /// Removes the guests that have not been needed for [`GUEST_GRACE`].
+    fn drop_guests(&self, shared: &NetworkState) {
         let applied = lock(&self.state).applied;
         for link in shared.links.all() {
             // On a slow link, the first connection alone takes longer than the grace period.
@@ -620,6 +688,22 @@ impl Discoverer {
             }
         }
     }
+}
+
+/// Returns the rosters with which other nodes of this cluster have responded at `addresses`.
+fn rosters_of_own_cluster<'a>(
+    me: &Identity,
+    addresses: &BTreeSet<String>,
+    responses: &'a [(String, Response)],
+) -> Vec<&'a Roster> {
+    responses
+        .iter()
+        .filter_map(|(address, response)| match response {
+            Response::Running(roster) if addresses.contains(address) => Some(roster),
+            _ => None,
+        })
+        .filter(|roster| roster.cluster_id == me.cluster_id && roster.node_id != me.node_id)
+        .collect()
 }
 
 /// Returns true if the node has started a cluster in place of an earlier one.

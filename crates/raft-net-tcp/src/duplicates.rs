@@ -21,13 +21,14 @@ pub(crate) struct Duplicates(BTreeMap<NodeId, Runs>);
 struct Runs {
     latest: Run,
     earlier: Option<Run>,
+    /// How many times in a row the earlier run has replaced the latest one.
     returns: u32,
 }
 
 #[derive(Debug)]
 struct Run {
     number: u64,
-    place: String,
+    origin: String,
 }
 
 impl Duplicates {
@@ -36,15 +37,15 @@ impl Duplicates {
         self.0.remove(&peer);
     }
 
-    /// Records that the run `number` of `peer` connected from `place`. Returns the places of both
+    /// Records that the run `number` of `peer` connected from `origin`. Returns the origins of both
     /// processes if there are two.
     pub(crate) fn connected(
         &mut self,
         peer: NodeId,
         number: u64,
-        place: String,
+        origin: String,
     ) -> Option<(&str, &str)> {
-        let run = Run { number, place };
+        let run = Run { number, origin };
         let runs = match self.0.entry(peer) {
             Entry::Vacant(entry) => {
                 entry.insert(Runs { latest: run, earlier: None, returns: 0 });
@@ -52,15 +53,18 @@ impl Duplicates {
             }
             Entry::Occupied(entry) => entry.into_mut(),
         };
+
         if runs.latest.number == number {
             runs.latest = run;
             return None;
         }
+
         let is_back = runs.earlier.as_ref().is_some_and(|earlier| earlier.number == number);
         runs.returns = if is_back { runs.returns.saturating_add(1) } else { 0 };
+
         let before = std::mem::replace(&mut runs.latest, run);
         let earlier = runs.earlier.insert(before);
-        (runs.returns >= RETURNS).then_some((&*runs.latest.place, &*earlier.place))
+        (runs.returns >= RETURNS).then_some((&*runs.latest.origin, &*earlier.origin))
     }
 }
 
@@ -70,10 +74,11 @@ mod tests {
 
     #[test]
     fn two_that_take_turns_are_named_with_their_places() {
-        let (mut duplicates, peer) = (Duplicates::default(), NodeId::new(2));
-        for (number, place) in [(1, "here"), (2, "there"), (1, "here"), (2, "there"), (2, "there")]
+        let mut duplicates = Duplicates::default();
+        let peer = NodeId::new(2);
+        for (number, origin) in [(1, "here"), (2, "there"), (1, "here"), (2, "there"), (2, "there")]
         {
-            assert_eq!(duplicates.connected(peer, number, place.into()), None);
+            assert_eq!(duplicates.connected(peer, number, origin.into()), None);
         }
         let found = duplicates.connected(peer, 1, "here again".into());
         assert_eq!(found, Some(("here again", "there")));

@@ -1,4 +1,4 @@
-//! The events that a network delivers to its owner.
+//! The events that a network delivers to its application.
 
 use std::fmt;
 

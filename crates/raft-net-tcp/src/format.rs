@@ -4,8 +4,6 @@
 //! The network itself uses these functions. They are public for tools, tests and benchmarks; a
 //! program that only sends messages does not need them.
 
-use std::fmt;
-
 use raft_core::{Index, Message};
 use wire::codec::{self, CodecError};
 use wire::frame::{write_frame, write_frame_of};
@@ -42,6 +40,7 @@ pub enum Packet {
 pub fn encode_messages(out: &mut Vec<u8>, messages: &[Message]) -> Result<(), FormatError> {
     check_message_count(messages.len())?;
     messages.iter().try_for_each(wire_types::check)?;
+
     let packet = BorrowedPacket::Messages(BorrowedMessages(messages));
     Ok(write_frame_of(out, &packet, messages.iter().flat_map(wire_types::commands))?)
 }
@@ -80,6 +79,7 @@ pub fn decode(body: &[u8]) -> Result<Packet, FormatError> {
         DecodedPacket::Ping => Packet::Ping,
         DecodedPacket::Pong => Packet::Pong,
     };
+
     match raw.len() {
         0 => Ok(packet),
         count => Err(FormatError::BytesLeftOver { count }),
@@ -100,22 +100,26 @@ fn check_message_count(count: usize) -> Result<(), FormatError> {
 }
 
 /// Why bytes cannot be decoded, or a message cannot be encoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
     /// The metadata is corrupt or too large.
+    #[error(fmt = std::fmt::Display::fmt)]
     Codec(CodecError),
     /// More messages than [`MAX_MESSAGES_PER_FRAME`].
+    #[error("{count} messages in one frame, above the limit of {MAX_MESSAGES_PER_FRAME}")]
     TooManyMessages {
         /// The number of messages.
         count: usize,
     },
     /// More entries than [`MAX_ENTRIES_PER_MESSAGE`].
+    #[error("{count} entries in one message, above the limit of {MAX_ENTRIES_PER_MESSAGE}")]
     TooManyEntries {
         /// The number of entries.
         count: usize,
     },
     /// The entries of a message are not consecutive, or do not follow its `prev`.
+    #[error("an entry at index {found} instead of {expected}")]
     EntriesNotConsecutive {
         /// The expected index.
         expected: Index,
@@ -123,13 +127,16 @@ pub enum FormatError {
         found: Index,
     },
     /// An entry's index overflows.
+    #[error("entries beyond the last possible index")]
     IndexOverflow,
     /// A command of 4 GiB or more.
+    #[error("a command of {count} bytes, above the limit of 4 GiB")]
     CommandTooLong {
         /// Its length in bytes.
         count: usize,
     },
     /// The bytes of a command are missing.
+    #[error("a command of {announced} bytes is announced, {left} bytes are left")]
     BytesMissing {
         /// Its length in bytes.
         announced: u32,
@@ -137,13 +144,16 @@ pub enum FormatError {
         left: usize,
     },
     /// There are trailing bytes after the last command.
+    #[error("{count} bytes after the last command")]
     BytesLeftOver {
         /// The number of trailing bytes.
         count: usize,
     },
     /// The members of a configuration are not in ascending order.
+    #[error("a configuration whose members are not in ascending order")]
     MembersNotInOrder,
     /// A snapshot offer contains a different kind of message.
+    #[error("a snapshot offer without a snapshot message")]
     NotASnapshot,
 }
 
@@ -152,38 +162,3 @@ impl From<CodecError> for FormatError {
         Self::Codec(error)
     }
 }
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Codec(error) => error.fmt(f),
-            Self::TooManyMessages { count } => write!(
-                f,
-                "{count} messages in one frame, above the limit of {MAX_MESSAGES_PER_FRAME}"
-            ),
-            Self::TooManyEntries { count } => write!(
-                f,
-                "{count} entries in one message, above the limit of {MAX_ENTRIES_PER_MESSAGE}"
-            ),
-            Self::EntriesNotConsecutive { expected, found } => {
-                write!(f, "an entry at index {found} instead of {expected}")
-            }
-            Self::IndexOverflow => write!(f, "entries beyond the last possible index"),
-            Self::CommandTooLong { count } => {
-                write!(f, "a command of {count} bytes, above the limit of 4 GiB")
-            }
-            Self::BytesMissing { announced, left } => {
-                write!(f, "a command of {announced} bytes is announced, {left} bytes are left")
-            }
-            Self::BytesLeftOver { count } => {
-                write!(f, "{count} bytes after the last command")
-            }
-            Self::MembersNotInOrder => {
-                write!(f, "a configuration whose members are not in ascending order")
-            }
-            Self::NotASnapshot => write!(f, "a snapshot offer without a snapshot message"),
-        }
-    }
-}
-
-impl std::error::Error for FormatError {}

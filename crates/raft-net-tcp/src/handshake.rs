@@ -1,12 +1,12 @@
 //! The handshake, with which two nodes agree on the purpose of a connection, the cluster, their ids
 //! and the version of the protocol. `docs/internals/formats/peer-protocol.md` specifies every byte.
 //!
-//! The caller sends a [`Hello`], and the called node answers with a [`Reply`]; each is one frame of
+//! The caller sends a [`Hello`], and the called node returns a [`Reply`]; each is one frame of
 //! at most [`MAX_BODY_BYTES`]. Both begin with a [`Preamble`]. A refusal has the same form in every
 //! version, so that nodes without a common version can at least report that.
 //!
 //! From version 2 on, both add a [`Claim`] about their data directory, and from version 3 on, a
-//! [`Profile`], which can be extended without a new version, as [`Details`] are. The answer has the
+//! [`Profile`], which can be extended without a new version, as [`Details`] are. The reply has the
 //! version of the hello. If the called node knows only an earlier version, the caller tries again
 //! with that one.
 
@@ -49,7 +49,7 @@ pub(crate) const MAX_BODY_BYTES: usize = 1024;
 /// The longest address for clients.
 pub(crate) const MAX_CLIENT_ADDRESS_BYTES: usize = 255;
 
-/// The longest sentence of a refusal.
+/// The maximum length of the reason in a refusal.
 const MAX_REASON_BYTES: usize = 512;
 
 /// The purpose of a connection. Each has its own magic number, with which both frames of the
@@ -63,7 +63,7 @@ pub(crate) enum Purpose {
     Snapshot,
     /// One [`Roster`](crate::Roster), for any caller.
     Inquiry,
-    /// The owner's own protocol, between members.
+    /// The application's own protocol, between members.
     Requests,
     /// The same for a caller that is no member yet.
     Join,
@@ -156,6 +156,7 @@ pub(crate) struct Credentials<'a> {
 }
 
 impl Credentials<'_> {
+    /// Returns the other side in the form that the admission rules of `raft-lifecycle` take.
     pub(crate) fn party(&self) -> Party {
         Party {
             timeline: self.profile.and_then(|profile| profile.timeline),
@@ -184,6 +185,7 @@ impl Hello {
             (Purpose::Inquiry, Some(_)) => None,
             _ => return None,
         };
+
         Some(match &self.details {
             Some(Details { address, last, .. }) => {
                 let has_entries = Position::from(*last) != Position::ORIGIN;
@@ -221,24 +223,24 @@ impl From<WirePosition> for Position {
     }
 }
 
-/// The answer of the called node. The order of the variants is part of the format.
+/// The encoded form of a [`Reply`]. The order of the variants is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Reply {
+enum WireReply {
     /// Has the same form in every version.
     Refused { code: u32, sentence: String },
     /// Allows messages. A [`Claim`] follows from version 2 on, and a [`Profile`] from version 3 on.
     Accepted { client_address: String },
 }
 
-/// The decoded answer of the called node.
+/// The decoded reply of the called node.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     /// The called node accepts the connection.
     Acceptance(Acceptance),
     /// The called node refuses the connection.
     Refused(Refusal),
     /// The called node knows only this earlier version: try again with it.
-    CallAgainIn(u32),
+    RetryWithVersion(u32),
 }
 
 /// The properties of a node that accepts a connection.
@@ -262,23 +264,27 @@ pub(crate) struct Identity {
 }
 
 /// Why a handshake failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     /// The connection broke.
+    #[error("{0}")]
     Io(io::Error),
-    /// The other side closed the connection.
+    #[error("it closed the connection during the handshake")]
     Closed,
-    /// The other side took too long.
+    #[error("the handshake timed out after {0:?}")]
     TooSlow(Duration),
-    /// The other side does not speak this protocol.
-    NotOurs(String),
+    #[error("it does not speak the Raft protocol: {0}")]
+    ForeignProtocol(String),
     /// One side has rejected the other's certificate, or its lack of TLS.
+    #[error("{0}")]
     Tls(String),
-    /// The same, with a caller that has asked for the host name which only nodes use.
+    /// Like `Tls`, with a caller that has asked for the host name which only nodes use.
     #[cfg(feature = "tls")]
+    #[error("{0}")]
     Untrusted(String),
-    /// The owner has served the connection.
+    /// The application has served the connection.
     #[cfg(feature = "tls")]
+    #[error("it does not speak the Raft protocol")]
     Diverted,
 }
 
@@ -310,7 +316,7 @@ impl Identity {
             client_address: self.client_address.clone(),
             ..Hello::default()
         };
-        self.complete(protocol, message, profile, details)
+        self.encode_versioned(protocol, message, profile, details)
     }
 
     /// Returns the frame with which this node accepts a caller.
@@ -320,12 +326,12 @@ impl Identity {
         profile: Profile,
         details: Option<Details>,
     ) -> Vec<u8> {
-        let message = Reply::Accepted { client_address: self.client_address.clone() };
-        self.complete(protocol, message, profile, details)
+        let message = WireReply::Accepted { client_address: self.client_address.clone() };
+        self.encode_versioned(protocol, message, profile, details)
     }
 
     /// Encodes `message`, with the additions that the version of `protocol` has.
-    fn complete(
+    fn encode_versioned(
         &self,
         protocol: Protocol,
         message: impl Serialize,
@@ -334,8 +340,9 @@ impl Identity {
     ) -> Vec<u8> {
         match (protocol.version, details) {
             (FIRST_WITH_PROFILE.., Some(details)) => {
-                let later = (details.token, details.name_on_record, details.silence_timeout_millis);
-                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, later))
+                let appended =
+                    (details.token, details.name_on_record, details.silence_timeout_millis);
+                encode(protocol, &(message, self.claim, profile, DETAILS_TAG, details, appended))
             }
             (FIRST_WITH_PROFILE.., None) => encode(protocol, &(message, self.claim, profile)),
             (FIRST_WITH_DIRECTORY, _) => encode(protocol, &(message, self.claim)),
@@ -345,10 +352,14 @@ impl Identity {
 
     /// Checks that the caller means this node. An error is the refusal to send.
     pub(crate) fn check_caller(&self, hello: &Hello) -> Result<(), Refusal> {
-        let (me, from, to) = (self.node_id, NodeId::new(hello.from), NodeId::new(hello.to));
+        let me = self.node_id;
+        let from = NodeId::new(hello.from);
+        let to = NodeId::new(hello.to);
         let refuse = |code, sentence| Err(Refusal { code, sentence });
+
         if hello.cluster_id != self.cluster_id {
-            let (theirs, ours) = (hello.cluster_id, self.cluster_id);
+            let theirs = hello.cluster_id;
+            let ours = self.cluster_id;
             return refuse(
                 RefusalCode::Cluster,
                 format!(
@@ -357,6 +368,7 @@ impl Identity {
                 ),
             );
         }
+
         if to != me {
             return refuse(
                 RefusalCode::Receiver,
@@ -365,12 +377,14 @@ impl Identity {
                 ),
             );
         }
+
         if from == me {
             return refuse(
                 RefusalCode::Sender,
                 format!("both ends of the connection are {me}: give each node its own id"),
             );
         }
+
         if !is_address(&hello.client_address) {
             return refuse(
                 RefusalCode::Malformed,
@@ -401,8 +415,9 @@ fn encode_anonymous(protocol: Protocol, hello: &Hello) -> Vec<u8> {
 
 /// Returns the frame with which this node refuses a caller.
 pub(crate) fn refusal_frame(protocol: Protocol, refusal: &Refusal) -> Vec<u8> {
-    let (code, sentence) = (refusal.code.into(), refusal.sentence.clone());
-    encode(protocol, &Reply::Refused { code, sentence })
+    let code = refusal.code.into();
+    let sentence = refusal.sentence.clone();
+    encode(protocol, &WireReply::Refused { code, sentence })
 }
 
 /// Returns a frame with the preamble of `protocol` and this message.
@@ -433,54 +448,61 @@ pub(crate) fn read_hello(
         };
         return Ok((Protocol::newest(purpose), Err(refusal)));
     }
-    let hello =
-        match version {
-            // Later releases may append fields.
-            FIRST_WITH_PROFILE.. => codec::decode(rest).map(|((hello, claim, profile), rest)| {
-                Hello { claim, profile: Some(profile), details: read_details(rest), ..hello }
-            }),
-            FIRST_WITH_DIRECTORY => {
-                codec::decode_all(rest).map(|(hello, claim)| Hello { claim, ..hello })
-            }
-            _ => codec::decode_all(rest),
-        };
-    let hello = hello.map_err(|error| Refusal {
+
+    let hello = decode_hello(version, rest).map_err(|error| Refusal {
         code: RefusalCode::Malformed,
         sentence: format!("the handshake is malformed: {error}; run the same release on both"),
     });
     Ok((Protocol { purpose, version }, hello))
 }
 
-/// Decodes the answer to a hello that was sent in `protocol`.
-pub(crate) fn read_answer(protocol: Protocol, body: &[u8]) -> Result<Answer, HandshakeError> {
+/// Decodes a hello, with the additions that its version has.
+fn decode_hello(version: u32, bytes: &[u8]) -> Result<Hello, CodecError> {
+    match version {
+        FIRST_WITH_PROFILE.. => {
+            // Later releases may append fields.
+            let ((hello, claim, profile), rest) = codec::decode(bytes)?;
+            Ok(Hello { claim, profile: Some(profile), details: read_details(rest), ..hello })
+        }
+        FIRST_WITH_DIRECTORY => {
+            let (hello, claim) = codec::decode_all(bytes)?;
+            Ok(Hello { claim, ..hello })
+        }
+        _ => codec::decode_all(bytes),
+    }
+}
+
+/// Decodes the reply to a hello that was sent in `protocol`.
+pub(crate) fn read_reply(protocol: Protocol, body: &[u8]) -> Result<Reply, HandshakeError> {
     let (purpose, version, rest) = read_preamble(body)?;
     if purpose != protocol.purpose {
         return Err(other_reply(rest));
     }
+
     let (reply, rest) = codec::decode(rest).map_err(|error| malformed(&error))?;
     match reply {
-        Reply::Refused { code, sentence } => {
+        WireReply::Refused { code, sentence } => {
             let refusal = read_refusal(code, sentence, rest)?;
             let is_older = version < protocol.version && SUPPORTED.contains(&version);
             if refusal.code == RefusalCode::Version && is_older {
-                return Ok(Answer::CallAgainIn(version));
+                return Ok(Reply::RetryWithVersion(version));
             }
-            Ok(Answer::Refused(refusal))
+            Ok(Reply::Refused(refusal))
         }
-        Reply::Accepted { .. } if version != protocol.version => {
+        WireReply::Accepted { .. } if version != protocol.version => {
             Err(malformed(&"a reply in a different protocol version"))
         }
-        Reply::Accepted { client_address } if is_address(&client_address) => {
+        WireReply::Accepted { client_address } if is_address(&client_address) => {
             let (claim, profile, details) =
-                read_rest(version, rest).map_err(|error| malformed(&error))?;
-            Ok(Answer::Acceptance(Acceptance {
+                read_additions(version, rest).map_err(|error| malformed(&error))?;
+            Ok(Reply::Acceptance(Acceptance {
                 client_address: non_empty(client_address),
                 claim,
                 profile,
                 details,
             }))
         }
-        Reply::Accepted { .. } => Err(malformed(&"an invalid client address")),
+        WireReply::Accepted { .. } => Err(malformed(&"an invalid client address")),
     }
 }
 
@@ -492,7 +514,7 @@ fn read_refusal(code: u32, sentence: String, rest: &[u8]) -> Result<Refusal, Han
 }
 
 /// Decodes the additions that an acceptance of this version has.
-fn read_rest(
+fn read_additions(
     version: u32,
     rest: &[u8],
 ) -> Result<(Claim, Option<Profile>, Option<Details>), CodecError> {
@@ -505,7 +527,7 @@ fn read_rest(
     }
 }
 
-/// Decodes the bytes after a profile. Like an earlier release, this one ignores what it cannot use.
+/// Decodes the bytes after a profile. Unknown or invalid bytes are ignored.
 fn read_details(rest: &[u8]) -> Option<Details> {
     let (details, rest): (Details, _) = codec::decode(rest.strip_prefix(&DETAILS_TAG)?).ok()?;
     let ((token, name_on_record), rest) = codec::decode(rest).unwrap_or_default();
@@ -541,13 +563,13 @@ pub(crate) fn refuse_plaintext(stream: &dyn Transport, timeout: Duration) {
 /// Explains a reply with another purpose than the hello's. Only a node that requires TLS sends one.
 fn other_reply(rest: &[u8]) -> HandshakeError {
     match codec::decode_all(rest) {
-        Ok(Reply::Refused { sentence, .. }) => HandshakeError::Tls(sentence),
+        Ok(WireReply::Refused { sentence, .. }) => HandshakeError::Tls(sentence),
         _ => malformed(&"a reply to a different request"),
     }
 }
 
 fn malformed(what: &dyn fmt::Display) -> HandshakeError {
-    HandshakeError::NotOurs(what.to_string())
+    HandshakeError::ForeignProtocol(what.to_string())
 }
 
 fn read_preamble(body: &[u8]) -> Result<(Purpose, u32, &[u8]), HandshakeError> {
@@ -557,7 +579,7 @@ fn read_preamble(body: &[u8]) -> Result<(Purpose, u32, &[u8]), HandshakeError> {
         return Ok((purpose, version, rest));
     }
     let unknown = "the first bytes are not a node's handshake; clients must use the client port";
-    Err(HandshakeError::NotOurs(unknown.into()))
+    Err(HandshakeError::ForeignProtocol(unknown.into()))
 }
 
 /// The first bytes of a TLS handshake.
@@ -582,6 +604,7 @@ pub(crate) fn read_frame(
             }
             Err(error) => return Err(error.into()),
         }
+
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(HandshakeError::TooSlow(timeout));
@@ -615,22 +638,6 @@ impl From<io::Error> for HandshakeError {
 
 impl From<FrameError> for HandshakeError {
     fn from(error: FrameError) -> Self {
-        Self::NotOurs(error.to_string())
-    }
-}
-
-impl fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Closed => write!(f, "it closed the connection during the handshake"),
-            Self::TooSlow(timeout) => write!(f, "the handshake timed out after {timeout:?}"),
-            Self::Tls(why) => f.write_str(why),
-            #[cfg(feature = "tls")]
-            Self::Untrusted(why) => f.write_str(why),
-            #[cfg(feature = "tls")]
-            Self::Diverted => write!(f, "it does not speak the Raft protocol"),
-            Self::NotOurs(what) => write!(f, "it does not speak the Raft protocol: {what}"),
-        }
+        Self::ForeignProtocol(error.to_string())
     }
 }

@@ -13,18 +13,20 @@ use std::sync::{Arc, Mutex};
 use raft_core::NodeId;
 
 use crate::handshake::Purpose;
-use crate::link::{lock, shut};
+use crate::sync::{lock, shut};
 
-/// The most connections that are in their handshake at the same time.
+/// The maximum number of concurrent handshakes.
 pub(crate) const MAX_UNIDENTIFIED: usize = 64;
 
-/// See the module.
+/// The sockets of all inbound connections, kept so that any thread can shut them down.
 #[derive(Debug, Default)]
-pub(crate) struct InboundConnections(Mutex<State>);
+pub(crate) struct InboundConnections(Mutex<Registry>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Registry {
+    /// The number of connections so far, which is the id of the latest one.
     registered: u64,
+    /// The connections that are in their handshake, oldest first.
     unidentified: VecDeque<InboundConnection>,
     identified: BTreeMap<(NodeId, Purpose), InboundConnection>,
     stopped: bool,
@@ -55,10 +57,12 @@ impl InboundConnections {
         if state.stopped {
             return None;
         }
+
         let is_full = state.unidentified.len() >= MAX_UNIDENTIFIED;
         if is_full && let Some(oldest) = state.unidentified.pop_front() {
             shut(&oldest.stream);
         }
+
         state.registered += 1;
         let id = ConnectionId(state.registered);
         state.unidentified.push_back(InboundConnection { id, stream: Arc::clone(stream) });
@@ -69,10 +73,11 @@ impl InboundConnections {
     /// if the connection itself has been shut meanwhile.
     pub(crate) fn identify(&self, id: ConnectionId, peer: NodeId, purpose: Purpose) -> bool {
         let mut state = lock(&self.0);
-        let place = state.unidentified.iter().position(|it| it.id == id);
-        let Some(connection) = place.and_then(|place| state.unidentified.remove(place)) else {
+        let position = state.unidentified.iter().position(|connection| connection.id == id);
+        let Some(connection) = position.and_then(|at| state.unidentified.remove(at)) else {
             return false;
         };
+
         if let Some(older) = state.identified.insert((peer, purpose), connection) {
             shut(&older.stream);
         }
@@ -141,6 +146,7 @@ mod tests {
         let crowd = connections(MAX_UNIDENTIFIED + 1);
         let registered: Vec<Registered> =
             crowd.iter().filter_map(|(_, ours)| inbound_connections.register(ours)).collect();
+
         assert!(registered[..MAX_UNIDENTIFIED].iter().all(|it| !it.evicted_oldest));
         assert!(registered[MAX_UNIDENTIFIED].evicted_oldest);
         assert!(is_shut(&crowd[0].0));
@@ -159,6 +165,7 @@ mod tests {
         let old = inbound_connections.register(&pair[0].1).expect("running").id;
         let new = inbound_connections.register(&pair[1].1).expect("running").id;
         let other = inbound_connections.register(&pair[2].1).expect("running").id;
+
         assert!(inbound_connections.identify(other, peer, Purpose::Snapshot));
         let purpose = Purpose::Messages;
         assert!(
@@ -166,11 +173,13 @@ mod tests {
                 && inbound_connections.identify(new, peer, purpose)
         );
         assert!(is_shut(&pair[0].0));
+
         inbound_connections.remove(old);
         let holds =
             |purpose| lock(&inbound_connections.0).identified.contains_key(&(peer, purpose));
         assert!(holds(Purpose::Messages), "the new one's place");
         assert!(holds(Purpose::Snapshot), "of another purpose");
+
         inbound_connections.remove(new);
         inbound_connections.remove(other);
         assert!(lock(&inbound_connections.0).identified.is_empty());
@@ -182,6 +191,7 @@ mod tests {
         let pair = connections(2);
         let first = inbound_connections.register(&pair[0].1);
         assert!(first.is_some());
+
         inbound_connections.stop();
         assert!(is_shut(&pair[0].0));
         assert_eq!(inbound_connections.register(&pair[1].1), None);

@@ -1,7 +1,6 @@
 //! The reader threads. One thread accepts connections. Each connection has a thread of its own,
-//! which performs the handshake, then reads messages and answers pings, or receives a snapshot.
+//! which performs the handshake, then reads messages and replies to pings, or receives a snapshot.
 
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -18,32 +17,36 @@ use crate::format::{self, FormatError, Packet};
 use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, reachable};
 use crate::inbound_connections::{ConnectionId, MAX_UNIDENTIFIED};
 use crate::introduction::Profile;
-use crate::link::{Link, Shared, lock};
+use crate::link::{Link, PeerProcess};
+use crate::network_state::NetworkState;
 use crate::problem::Problem;
 use crate::read_progress::{ReadProgress, Received};
 use crate::security::MAX_TLS_TIMEOUT;
-use crate::{requests, roster, snapshot};
+use crate::sync::lock;
+use crate::{inquiry, requests, snapshot};
 
 /// The pause after the system failed to accept a connection, because it lacks files or threads.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts connections until the network stops, then waits for their threads to end.
-pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
+pub(crate) fn run(shared: &Arc<NetworkState>, listener: &TcpListener) {
     let mut readers: Vec<JoinHandle<()>> = Vec::new();
     while !shared.is_stopped() {
         let accepted = listener.accept();
         readers.retain(|reader| !reader.is_finished());
+
         // The threads of shut connections need a moment to end. If too many of them still run, new
-        // connections are closed at once.
+        // connections are closed immediately.
         let max_readers = 4 * MAX_UNIDENTIFIED + 4 * shared.links.all().len();
         let started = match accepted {
             Ok(_) if readers.len() >= max_readers => {
-                refuse_surplus(shared);
+                report_surplus(shared);
                 continue;
             }
             Ok((stream, remote)) => start_reader(shared, Arc::new(stream), remote),
             Err(error) => Err(error),
         };
+
         match started {
             Ok(reader) => readers.extend(reader),
             Err(error) if is_about_one_connection(&error) => {}
@@ -60,6 +63,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
             }
         }
     }
+
     for reader in readers {
         // A panic has been reported by the thread itself, and must not keep others from ending.
         let _ = reader.join();
@@ -72,7 +76,7 @@ fn is_about_one_connection(error: &io::Error) -> bool {
 }
 
 fn start_reader(
-    shared: &Arc<Shared>,
+    shared: &Arc<NetworkState>,
     stream: Arc<TcpStream>,
     remote: SocketAddr,
 ) -> io::Result<Option<JoinHandle<()>>> {
@@ -80,24 +84,13 @@ fn start_reader(
         return Ok(None);
     };
     if registered.evicted_oldest {
-        refuse_surplus(shared);
+        report_surplus(shared);
     }
+
     let connection_id = registered.id;
-    let theirs = Arc::clone(shared);
-    let started = thread::Builder::new().name("raft-net-in".into()).spawn(move || {
-        match theirs.security.accept(stream, MAX_TLS_TIMEOUT) {
-            Ok(stream) => serve(&theirs, connection_id, &stream, remote),
-            #[cfg(feature = "tls")]
-            Err(HandshakeError::Diverted) => {}
-            // Two clusters with their own authorities can learn nothing else about each other.
-            #[cfg(feature = "tls")]
-            Err(HandshakeError::Untrusted(why)) => {
-                lock(&theirs.strangers).note_foreign(NodeId::new(0), &remote.ip().to_string());
-                report_stranger(&theirs, remote, &HandshakeError::Tls(why));
-            }
-            Err(error) => report_stranger(&theirs, remote, &error),
-        }
-        theirs.inbound_connections.remove(connection_id);
+    let started = thread::Builder::new().name("raft-net-in".into()).spawn({
+        let shared = Arc::clone(shared);
+        move || run_reader(&shared, connection_id, stream, remote)
     });
     if started.is_err() {
         shared.inbound_connections.remove(connection_id);
@@ -105,9 +98,33 @@ fn start_reader(
     started.map(Some)
 }
 
-fn refuse_surplus(shared: &Shared) {
+/// The thread of one connection: secures it, serves it, and unregisters it.
+fn run_reader(
+    shared: &Arc<NetworkState>,
+    connection_id: ConnectionId,
+    socket: Arc<TcpStream>,
+    remote: SocketAddr,
+) {
+    match shared.security.accept(socket, MAX_TLS_TIMEOUT) {
+        Ok(stream) => serve(shared, connection_id, &stream, remote),
+        #[cfg(feature = "tls")]
+        Err(HandshakeError::Diverted) => {}
+        // Two clusters with their own CAs can learn nothing but each other's IP addresses.
+        #[cfg(feature = "tls")]
+        Err(HandshakeError::Untrusted(why)) => {
+            lock(&shared.strangers).note_foreign(NodeId::new(0), &remote.ip().to_string());
+            report_stranger(shared, remote, &HandshakeError::Tls(why));
+        }
+        Err(error) => report_stranger(shared, remote, &error),
+    }
+
+    shared.inbound_connections.remove(connection_id);
+}
+
+/// Counts and logs a connection that is closed because there are too many.
+fn report_surplus(shared: &NetworkState) {
     shared.connections_refused.add(1);
-    if shared.may_log(None, Problem::Crowd) {
+    if shared.may_log(None, Problem::TooManyConnections) {
         log::warn!(
             "more than {MAX_UNIDENTIFIED} handshakes are in progress: closing the oldest \
              connection"
@@ -117,58 +134,60 @@ fn refuse_surplus(shared: &Shared) {
 
 /// Serves one connection from its first byte to its last.
 fn serve(
-    shared: &Arc<Shared>,
+    shared: &Arc<NetworkState>,
     connection_id: ConnectionId,
     connection: &Arc<dyn Transport>,
     remote: SocketAddr,
 ) {
     let stream = &**connection;
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
-    let caller = match read_hello(shared, stream, &mut frames) {
-        Ok((Protocol { purpose: Purpose::Inquiry, .. }, Ok(hello))) => {
-            let caller = hello.caller(Purpose::Inquiry, remote.ip());
-            // A restored cluster expects a member here, so clients may have two clusters.
-            if let Some(caller) =
-                caller.as_ref().filter(|_| hello.cluster_id != shared.me.cluster_id)
-            {
-                lock(&shared.strangers).note_foreign(NodeId::new(hello.from), &caller.address);
-            }
-            shared.note_caller(caller);
-            if let Err(error) = roster::respond(shared, stream, &hello) {
-                log::debug!("could not respond to the inquiry of {remote}: {error}");
-            }
-            None
-        }
-        Ok((protocol @ Protocol { purpose: Purpose::Requests | Purpose::Join, .. }, Ok(hello))) => {
-            accept_requests(shared, protocol, connection, remote, &hello);
-            None
-        }
-        Ok((protocol, Ok(hello))) => {
-            let link = accept_caller(shared, connection_id, protocol, stream, remote, &hello);
-            link.map(|link| (protocol.purpose, link))
-        }
+    let (protocol, hello) = match read_hello(shared, stream, &mut frames) {
+        Ok((protocol, Ok(hello))) => (protocol, hello),
         Ok((protocol, Err(refusal))) => {
-            refuse(shared, None, protocol, stream, remote, &refusal);
-            None
+            return refuse(shared, None, protocol, stream, remote, &refusal);
         }
-        Err(error) => {
-            report_stranger(shared, remote, &error);
-            None
+        Err(error) => return report_stranger(shared, remote, &error),
+    };
+
+    let accepted = match protocol.purpose {
+        Purpose::Inquiry => return serve_inquiry(shared, stream, remote, &hello),
+        Purpose::Requests | Purpose::Join => {
+            return accept_requests(shared, protocol, connection, remote, &hello);
+        }
+        Purpose::Messages | Purpose::Snapshot => {
+            accept_caller(shared, connection_id, protocol, stream, remote, &hello)
         }
     };
-    match caller {
-        Some((Purpose::Messages, link)) => {
-            // The peer runs, so the writer thread need not wait for its next attempt to connect.
-            link.outbox.retry_now();
-            let reason = read_messages(shared, &link, stream, &mut frames);
-            report(shared, link.peer, remote, &reason);
-        }
-        Some((Purpose::Snapshot, link)) => snapshot::receive(shared, &link, stream, &mut frames),
-        _ => {}
+    drop(hello);
+    let Some(link) = accepted else { return };
+
+    if protocol.purpose == Purpose::Snapshot {
+        return snapshot::receive(shared, &link, stream, &mut frames);
+    }
+
+    // The peer runs, so the writer thread need not wait for its next attempt to connect.
+    link.outbox.retry_now();
+    let reason = read_messages(shared, &link, stream, &mut frames);
+    report(shared, link.peer, remote, &reason);
+}
+
+fn serve_inquiry(shared: &NetworkState, stream: &dyn Transport, remote: SocketAddr, hello: &Hello) {
+    let caller = hello.caller(Purpose::Inquiry, remote.ip());
+    // A restored cluster expects a member at this address, so clients may reach two clusters.
+    if let Some(caller) = &caller
+        && hello.cluster_id != shared.me.cluster_id
+    {
+        lock(&shared.strangers).note_foreign(NodeId::new(hello.from), &caller.address);
+    }
+    shared.note_caller(caller);
+
+    if let Err(error) = inquiry::respond(shared, stream, hello) {
+        log::debug!("could not respond to the inquiry of {remote}: {error}");
     }
 }
 
-fn report_stranger(shared: &Shared, remote: SocketAddr, error: &HandshakeError) {
+/// Counts and logs a connection that failed before its caller was known.
+fn report_stranger(shared: &NetworkState, remote: SocketAddr, error: &HandshakeError) {
     shared.connections_refused.add(1);
     // Peers and load balancers connect only to check that this host is reachable.
     if matches!(error, HandshakeError::Closed) {
@@ -183,7 +202,7 @@ fn report_stranger(shared: &Shared, remote: SocketAddr, error: &HandshakeError) 
 }
 
 fn read_hello(
-    shared: &Shared,
+    shared: &NetworkState,
     stream: &dyn Transport,
     frames: &mut FrameReader,
 ) -> Result<(Protocol, Result<Hello, Refusal>), HandshakeError> {
@@ -194,9 +213,9 @@ fn read_hello(
     handshake::read_hello(&body)
 }
 
-/// Passes a connection for requests to the owner, if its caller is a member or wants to join.
+/// Passes a connection for requests to the application, if its caller is a member or wants to join.
 fn accept_requests(
-    shared: &Shared,
+    shared: &NetworkState,
     protocol: Protocol,
     stream: &Arc<dyn Transport>,
     remote: SocketAddr,
@@ -204,6 +223,7 @@ fn accept_requests(
 ) {
     let member = (protocol.purpose == Purpose::Requests).then_some(NodeId::new(hello.from));
     let claimed = member.and_then(|id| shared.links.get(id));
+
     let checked = requests::check(shared, hello, member).and_then(|()| {
         let Some(peer) = member else { return Ok(()) };
         shared.me.check_caller(hello)?;
@@ -213,15 +233,10 @@ fn accept_requests(
             .map(drop)
     });
     if let Err(refusal) = checked {
-        return refuse(
-            shared,
-            claimed.map(|link| link.peer),
-            protocol,
-            &**stream,
-            remote,
-            &refusal,
-        );
+        let claimed = claimed.map(|link| link.peer);
+        return refuse(shared, claimed, protocol, &**stream, remote, &refusal);
     }
+
     let details = member.and_then(|peer| shared.details(peer));
     let acceptance = shared.me.acceptance(protocol, shared.known_peers.profile(), details);
     if let Err(error) = requests::hand_over(shared, member, stream, &acceptance) {
@@ -231,7 +246,7 @@ fn accept_requests(
 
 /// Accepts the caller if it is a peer or a guest, and still the node that it was.
 fn accept_caller(
-    shared: &Arc<Shared>,
+    shared: &Arc<NetworkState>,
     connection_id: ConnectionId,
     protocol: Protocol,
     mut stream: &dyn Transport,
@@ -243,22 +258,21 @@ fn accept_caller(
     if let (Some(discoverer), Ok(())) = (&shared.discoverer, &checked) {
         discoverer.consider_caller(shared, hello, remote.ip());
     }
+
     let claimed = shared.links.get(peer);
-    let admitted = checked
-        .and_then(|()| claimed.as_ref().map_or(Ok(()), |link| check_place(link, hello)))
-        .and_then(|()| {
-            shared.known_peers.admit(
-                shared.me.node_id,
-                peer,
-                claimed.as_deref(),
-                hello.credentials(),
-            )
-        });
+    let admitted = checked.and_then(|()| {
+        if let Some(link) = &claimed {
+            check_not_duplicate(link, hello)?;
+        }
+        shared.known_peers.admit(shared.me.node_id, peer, claimed.as_deref(), hello.credentials())
+    });
     let admission = match admitted {
         Ok(admission) => admission,
         Err(refusal) => {
             let caller = hello.caller(protocol.purpose, remote.ip());
-            if let Some(caller) = caller.as_ref().filter(|_| refusal.code == RefusalCode::Cluster) {
+            if let Some(caller) = &caller
+                && refusal.code == RefusalCode::Cluster
+            {
                 lock(&shared.strangers).note_foreign(peer, &caller.address);
             }
             shared.note_caller(caller);
@@ -267,14 +281,16 @@ fn accept_caller(
             return None;
         }
     };
+
     // `identify` shuts the peer's older connection while the admission is held, so that no
     // connection of an earlier data directory survives, and none of a removed peer. Only then does
-    // the peer get its answer, and write on this connection.
-    let is_in = shared.inbound_connections.identify(connection_id, peer, protocol.purpose);
+    // the peer get its reply, and write on this connection.
+    let is_identified = shared.inbound_connections.identify(connection_id, peer, protocol.purpose);
     drop(admission);
-    if !is_in {
+    if !is_identified {
         return None;
     }
+
     shared.introduce(peer);
     let link = claimed?;
     if let Some(Profile { run, .. }) = hello.profile {
@@ -286,7 +302,9 @@ fn accept_caller(
     if let (Some(details), Some(_)) = (&hello.details, &shared.discoverer) {
         link.suggest(&reachable(&details.address, remote.ip()));
     }
-    let (profile, details) = (shared.known_peers.profile(), shared.details(peer));
+
+    let profile = shared.known_peers.profile();
+    let details = shared.details(peer);
     let acceptance = shared.me.acceptance(protocol, profile, details);
     if let Err(error) = stream.write_all(&acceptance) {
         log::debug!("could not reply to the handshake of {peer} from {remote}: {error}");
@@ -297,13 +315,14 @@ fn accept_caller(
 }
 
 /// Keeps a copy of a peer from taking its place, for as long as the peer itself is connected.
-fn check_place(link: &Link, hello: &Hello) -> Result<(), Refusal> {
+fn check_not_duplicate(link: &Link, hello: &Hello) -> Result<(), Refusal> {
     let Some((Profile { run, .. }, details)) = hello.profile.zip(hello.details.as_ref()) else {
         return Ok(());
     };
+
     match &*lock(&link.process) {
         // A restart changes the run, but not the address.
-        Some((known, Some(at)))
+        Some(PeerProcess { run: known, address: Some(at) })
             if link.is_connected() && *known != run && *at != details.address =>
         {
             let sentence = format!(
@@ -319,18 +338,19 @@ fn check_place(link: &Link, hello: &Hello) -> Result<(), Refusal> {
 
 /// Logs an error if another process than this caller runs as the same peer.
 fn report_duplicate(
-    shared: &Shared,
+    shared: &NetworkState,
     peer: NodeId,
     run: u64,
     remote: SocketAddr,
     client_address: &str,
 ) {
-    let place = match client_address {
+    let origin = match client_address {
         "" => remote.to_string(),
         _ => format!("{remote} (clients: {client_address})"),
     };
+
     let mut duplicates = lock(&shared.duplicates);
-    if let Some((one, other)) = duplicates.connected(peer, run, place)
+    if let Some((one, other)) = duplicates.connected(peer, run, origin)
         && shared.may_log(Some(peer), Problem::Duplicate)
     {
         log::error!(
@@ -341,8 +361,9 @@ fn report_duplicate(
     }
 }
 
+/// Sends a refusal, and logs it. `claimed` is the peer that the caller claims to be, if any.
 fn refuse(
-    shared: &Shared,
+    shared: &NetworkState,
     claimed: Option<NodeId>,
     protocol: Protocol,
     mut stream: &dyn Transport,
@@ -359,20 +380,22 @@ fn refuse(
 }
 
 /// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
 enum CloseReason {
-    /// The system reported an error.
-    Io(io::Error),
-    /// The peer closed it, or a newer connection of the same peer replaced it.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The peer closed the connection, or a newer one of the same peer replaced it.
+    #[error("it was closed")]
     Closed,
-    /// Nothing arrived for this long.
+    #[error("nothing was received for {0:?}")]
     Silent(Duration),
-    /// The peer sent something else than a message.
+    #[error("the peer sent an invalid message: {0}")]
     Garbage(String),
 }
 
 /// Delivers messages until the connection breaks.
 fn read_messages(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     mut stream: &dyn Transport,
     frames: &mut FrameReader,
@@ -386,6 +409,7 @@ fn read_messages(
     if let Err(error) = set_up {
         return CloseReason::Io(error);
     }
+
     let mut silence = Duration::ZERO;
     frames.set_max_body_bytes(shared.limits.max_frame_bytes);
     let mut pong = Vec::new();
@@ -407,7 +431,7 @@ fn read_messages(
             Err(reason) => return reason,
         };
 
-        // Without this node's back-off, of which the peer does not know.
+        // Pongs follow the configured timeout: the peer does not know of this node's back-off.
         let configured = shared.timing.silence_timeout;
         let now = Instant::now();
         if progress.is_pong_due(now, received, configured)
@@ -416,9 +440,9 @@ fn read_messages(
             return error.into();
         }
         if progress.is_report_due(now, received, configured)
-            && let Some(tell) = shared.on_arriving.get()
+            && let Some(callback) = shared.on_arriving.get()
         {
-            tell(link.peer);
+            callback(link.peer);
         }
 
         match frames.fill(&mut Stepwise(stream)) {
@@ -446,7 +470,7 @@ impl Read for Stepwise<'_> {
 
 /// Delivers every complete message.
 fn deliver_all(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     frames: &mut FrameReader,
 ) -> Result<Received, CloseReason> {
@@ -466,17 +490,20 @@ fn deliver_all(
             }
         }
     }
+
     received.partial_frame = frames.has_partial();
     Ok(received)
 }
 
-fn deliver(shared: &Shared, link: &Link, message: Message) {
-    let (from, to) = (message.from, message.to);
+fn deliver(shared: &NetworkState, link: &Link, message: Message) {
+    let from = message.from;
+    let to = message.to;
     if from == link.peer && to == shared.me.node_id {
         link.counters.received_messages.add(1);
-        shared.emit_of(link, NetEvent::Message(message));
+        shared.emit_for(link, NetEvent::Message(message));
         return;
     }
+
     link.counters.dropped_spoofed.add(1);
     if shared.may_log(Some(link.peer), Problem::Spoofed) {
         log::warn!(
@@ -487,7 +514,7 @@ fn deliver(shared: &Shared, link: &Link, message: Message) {
     }
 }
 
-fn report(shared: &Shared, peer: NodeId, remote: SocketAddr, reason: &CloseReason) {
+fn report(shared: &NetworkState, peer: NodeId, remote: SocketAddr, reason: &CloseReason) {
     match reason {
         CloseReason::Garbage(_) if shared.may_log(Some(peer), Problem::Garbage) => {
             log::warn!("closed the connection from {peer} at {remote}: {reason}");
@@ -496,12 +523,6 @@ fn report(shared: &Shared, peer: NodeId, remote: SocketAddr, reason: &CloseReaso
             log::warn!("closed the connection from {peer} at {remote}: {reason}");
         }
         _ => log::debug!("the connection from {peer} at {remote} was closed: {reason}"),
-    }
-}
-
-impl From<io::Error> for CloseReason {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
     }
 }
 
@@ -520,16 +541,5 @@ impl From<CompressionError> for CloseReason {
 impl From<FormatError> for CloseReason {
     fn from(error: FormatError) -> Self {
         Self::Garbage(error.to_string())
-    }
-}
-
-impl fmt::Display for CloseReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Closed => write!(f, "it was closed"),
-            Self::Silent(wait) => write!(f, "nothing was received for {wait:?}"),
-            Self::Garbage(what) => write!(f, "the peer sent an invalid message: {what}"),
-        }
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. [`KnownPeers::admit`] records the directory durably before it returns, and so before this
-//!    node answers the peer or reads its messages.
+//!    node replies to the peer or reads its messages.
 //! 2. Each peer has one admitted directory. Only a peer that rejoins can replace it.
 //! 3. While a [`PeerGuard`] is held, no other directory of the peer can be admitted. Shutting the
 //!    peer's older connections during that time therefore ends all connections of its earlier
@@ -17,8 +17,8 @@
 //! 5. A peer of another timeline is refused, and its directory is not recorded. If it was admitted
 //!    before this node learned its own timeline, that record is then removed.
 //! 6. A peer below the required feature level is refused in the same way.
-//! 7. A removed peer is not admitted. The record of its directory stays until the owner has it
-//!    removed, because a removal may be taken back.
+//! 7. A removed peer is not admitted. The record of its directory stays until the application has
+//!    it removed, because a removal may be taken back.
 //!
 //! A peer that sends no directory id is admitted and not recorded: it speaks an earlier version of
 //! the protocol, or its program does not use directory ids.
@@ -38,27 +38,28 @@ use crate::discovery::Discoverer;
 use crate::event::{Refusal, RefusalCode};
 use crate::handshake::Credentials;
 use crate::introduction::{Introduction, Profile};
-use crate::link::{Link, lock};
+use crate::link::Link;
 use crate::peers_file::{self, MAX_FILE_BYTES, MAX_PEERS, Peers};
 use crate::start_error::StartError;
+use crate::sync::lock;
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "peers";
 
-/// See the module.
+/// What this node knows about its peers, by which it admits or rejects their connections.
 #[derive(Debug)]
-pub(crate) struct KnownPeers(Mutex<State>);
+pub(crate) struct KnownPeers(Mutex<AdmissionState>);
 
 #[derive(Debug)]
-struct State {
+struct AdmissionState {
     /// The profile of this node.
     own: Profile,
     claim: Claim,
     /// The hash of the cluster's token.
     token: Option<u64>,
-    /// What is special about this node until its state has a timeline.
+    /// What an initial member adds to its side of a handshake, until it knows its timeline.
     new_founder: Option<Party>,
-    /// The least feature level of an admitted peer.
+    /// The minimum feature level of an admitted peer.
     required_level: u32,
     /// The profile from each peer's latest connection; `None` for an earlier protocol version.
     profiles: BTreeMap<NodeId, Option<Profile>>,
@@ -77,7 +78,7 @@ struct PeerDirectories {
 /// Proof that a peer is admitted. While it is held, no other peer is: see the third invariant.
 #[derive(Debug)]
 pub(crate) struct PeerGuard<'a>(
-    #[expect(dead_code, reason = "held, not read")] MutexGuard<'a, State>,
+    #[expect(dead_code, reason = "held, not read")] MutexGuard<'a, AdmissionState>,
 );
 
 impl KnownPeers {
@@ -94,8 +95,9 @@ impl KnownPeers {
             }
             None => None,
         };
+
         let own = Profile::of_new_run(introduction);
-        Ok(Self(Mutex::new(State {
+        Ok(Self(Mutex::new(AdmissionState {
             own,
             claim: Claim::of(directory),
             token: discoverer.and_then(Discoverer::token),
@@ -138,15 +140,18 @@ impl KnownPeers {
     ) -> Result<PeerGuard<'_>, Refusal> {
         let Credentials { claim, profile, .. } = credentials;
         let mut state = lock(&self.0);
+
         // Checked under the lock: see `leave`.
         let is_peer = link.is_some_and(|link| !link.is_removed());
         let level = feature_level(profile);
         if is_peer && level < state.required_level {
             return Err(level_too_low(peer, level, state.required_level));
         }
-        let (own, other) = (state.party(peer), credentials.party());
+
+        let own = state.party(peer);
+        let other = credentials.party();
         if let Err(objection) = raft_lifecycle::admit(&own, &other, is_peer) {
-            // An earlier run may have admitted it, before this node knew its own timeline.
+            // An earlier run may have admitted the peer, before this node knew its own timeline.
             if let Some(directories) = &mut state.directories
                 && objection == Objection::Timeline
                 && own.on_record.is_some_and(|known| Some(known) == claim.directory)
@@ -155,22 +160,9 @@ impl KnownPeers {
             }
             return Err(refusal(me, peer, objection, &own, &other));
         }
+
         if let (Some(directories), Some(shown)) = (&mut state.directories, claim.directory) {
-            match directories.peers.met.get(&peer) {
-                Some(known) if *known == shown => {}
-                known => {
-                    let before = known.copied();
-                    directories
-                        .record(peer, Some(shown))
-                        .map_err(|error| cannot_record(peer, &error))?;
-                    directories.recorded.insert(peer, before);
-                    let (level, what) = match before {
-                        Some(_) => (log::Level::Info, "rejoins"),
-                        None => (log::Level::Debug, "connected for the first time"),
-                    };
-                    log::log!(level, "{peer} {what}, with the data directory {shown}");
-                }
-            }
+            directories.admit(peer, shown).map_err(|error| cannot_record(peer, &error))?;
         }
         state.profiles.insert(peer, profile);
         Ok(PeerGuard(state))
@@ -190,6 +182,7 @@ impl KnownPeers {
         if !directories.peers.met.contains_key(&peer) {
             return Ok(());
         }
+
         directories.record(peer, None).map_err(|error| {
             let path = directories.directory.join(FILE);
             let what = format!("cannot remove {peer} from {}: {error}", path.display());
@@ -218,10 +211,11 @@ impl KnownPeers {
         if state.own.timeline == Some(id) {
             return;
         }
+
         state.own.timeline = Some(id);
         for peer in peers {
             match state.profiles.get(&peer) {
-                // A node of an earlier version never has a timeline.
+                // A node that speaks version 1 or 2 of the protocol never has a timeline.
                 Some(None) => {}
                 Some(Some(Profile { timeline: Some(theirs), .. })) if *theirs == id => {}
                 Some(Some(Profile { timeline: Some(theirs), .. })) => {
@@ -243,7 +237,7 @@ impl KnownPeers {
     }
 }
 
-impl State {
+impl AdmissionState {
     fn party(&self, peer: NodeId) -> Party {
         Party {
             timeline: self.own.timeline,
@@ -270,7 +264,8 @@ fn feature_level(profile: Option<Profile>) -> u32 {
 fn refusal(me: NodeId, peer: NodeId, objection: Objection, own: &Party, other: &Party) -> Refusal {
     let (code, sentence) = match objection {
         Objection::Timeline => {
-            let [theirs, own] = [other, own].map(|party| party.timeline.unwrap_or_default());
+            let theirs = other.timeline.unwrap_or_default();
+            let own = own.timeline.unwrap_or_default();
             return another_timeline(peer, theirs, own);
         }
         Objection::Token => (
@@ -338,6 +333,24 @@ fn cannot_record(peer: NodeId, error: &io::Error) -> Refusal {
 }
 
 impl PeerDirectories {
+    /// Records the directory that an admitted peer has shown, unless it is on record already.
+    fn admit(&mut self, peer: NodeId, shown: DirectoryId) -> io::Result<()> {
+        let before = self.peers.met.get(&peer).copied();
+        if before == Some(shown) {
+            return Ok(());
+        }
+
+        self.record(peer, Some(shown))?;
+        self.recorded.insert(peer, before);
+
+        if before.is_some() {
+            log::info!("{peer} rejoins, with the data directory {shown}");
+        } else {
+            log::debug!("{peer} connected for the first time, with the data directory {shown}");
+        }
+        Ok(())
+    }
+
     /// Records the directory of a peer, or removes the record.
     fn record(&mut self, peer: NodeId, directory: Option<DirectoryId>) -> io::Result<()> {
         let mut peers = self.peers.clone();
@@ -349,6 +362,7 @@ impl PeerDirectories {
             let why = format!("{FILE} already holds the maximum of {MAX_PEERS} peers");
             return Err(io::Error::other(why));
         }
+
         // The file first: if it cannot be written, the peer is not admitted.
         AtomicWrite::new(self.directory.join(FILE), 0o600).write(peers_file::encode(&peers))?;
         self.peers = peers;
@@ -375,9 +389,11 @@ fn read(own: DirectoryId, path: &Path) -> Result<Peers, StartError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Peers::of(own)),
         Err(error) => return Err(cannot_read(error)),
     };
+
     let mut bytes = Vec::new();
     // One byte above the limit, so that a longer file is detected.
     file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(cannot_read)?;
+
     match peers_file::decode(&bytes) {
         Ok(peers) if peers.own == own => Ok(peers),
         Ok(_) => Err(StartError::PeersOfAnother { file: path.to_owned() }),

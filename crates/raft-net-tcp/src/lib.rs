@@ -53,6 +53,16 @@
 //! stopped or hung process that will never read them. The writer counts intervals rather than time,
 //! so that it does not mistake a pause of its own process for a silent peer.
 //!
+//! # Terms
+//!
+//! - The *application* is the program that owns the [`Network`].
+//! - A *peer* is a node that the application has configured, or added with [`Network::set_peer`].
+//! - The *caller* is the node that has opened a connection.
+//! - A *roster* is a node's view of its cluster: its peers, their addresses, and the progress of
+//!   its own log. Any node can request it with an [*inquiry*](inquire).
+//! - A *guest* is a node of the same cluster that is not a peer, but whose log is ahead. It may
+//!   have joined while this node was down, so discovery admits it until this node has caught up.
+//!
 //! # Reading order
 //!
 //! - `config`, `directory`, `introduction`, `event` and `stats` are the interface.
@@ -69,11 +79,12 @@
 //!   file in which that is stored.
 //! - `snapshot` sends and receives snapshots, and `requests` has connections for the application's
 //!   own protocol.
-//! - `discovery` finds members that have joined or moved, with the `roster` of other nodes and the
+//! - `discovery` finds members that have joined or moved, with an `inquiry` at other nodes and the
 //!   flags in `address_file`. `strangers` remembers the nodes that were not admitted, and
 //!   `reception` responds while a node has no network yet. Their rules are in `raft-lifecycle`.
-//! - `network` starts and stops the threads; `link` is the state that they share, and `links` the
-//!   set of peers.
+//! - `network` starts and stops the threads, and `sync` interrupts their blocking calls.
+//!   `network_state` is what all threads share, `link` the state of one peer, and `links` the set
+//!   of peers.
 //!
 //! # What it does not do
 //!
@@ -96,11 +107,13 @@ pub mod format;
 mod handshake;
 mod inbound_connections;
 mod incoming;
+mod inquiry;
 mod introduction;
 mod known_peers;
 mod link;
 mod links;
 mod network;
+mod network_state;
 mod outbox;
 mod outgoing;
 pub mod peers_file;
@@ -111,12 +124,12 @@ mod read_progress;
 mod reception;
 mod requests;
 mod resolver;
-mod roster;
 mod security;
 mod snapshot;
 mod start_error;
 mod stats;
 mod strangers;
+mod sync;
 mod wire_types;
 
 pub use address_file::FILE as ADDRESSES_FILE;
@@ -124,13 +137,13 @@ pub use config::{Config, Limits, Snapshots, Timing};
 pub use directory::{Directory, DirectoryId};
 pub use discovery::{Discovery, Finding, Progress};
 pub use event::{NetEvent, Refusal, RefusalCode};
+pub use inquiry::{RequestsError, inquire, inquire_all};
 pub use introduction::Introduction;
 pub use known_peers::FILE as PEERS_FILE;
 pub use network::{Network, StatsReader};
 pub use raft_lifecycle::{Roster, RosterPeer, Routes, is_ahead};
 pub use reception::{Reception, await_caller};
 pub use requests::{Requests, connect_to_join};
-pub use roster::{RequestsError, inquire, inquire_all};
 pub use security::Security;
 pub use snapshot::{SnapshotReceiver, SnapshotSender, SnapshotSink, SnapshotSource};
 pub use start_error::StartError;

@@ -15,28 +15,30 @@ use crate::event::NetEvent;
 use crate::format::{FRAME_OVERHEAD_BYTES, message_bytes};
 use crate::introduction::Introduction;
 use crate::known_peers::{KnownPeers, KnownTimeline};
-use crate::link::{Distant, Link, Shared, lock};
+use crate::link::Link;
 use crate::links::spawn;
+use crate::network_state::{Distant, NetworkState};
 use crate::outbox::Pushed;
 use crate::requests::Requests;
 use crate::security::Security;
 use crate::snapshot::{SnapshotSender, SnapshotSink};
 use crate::start_error::StartError;
 use crate::stats::{NetStats, PeerStats};
+use crate::sync::lock;
 use crate::{handshake, incoming, outgoing};
 
 /// The connections of one node with its peers.
 ///
 /// Dropping it is equivalent to [`shutdown`](Self::shutdown).
 pub struct Network {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     listener: TcpListener,
     local_address: SocketAddr,
 }
 
 /// Reads the counters of a network from any thread. It may outlive the network.
 #[derive(Clone)]
-pub struct StatsReader(Arc<Shared>);
+pub struct StatsReader(Arc<NetworkState>);
 
 impl StatsReader {
     /// Returns the current counters. They are not read atomically as a set.
@@ -47,6 +49,7 @@ impl StatsReader {
             let stats = link.counters.snapshot(messages, bytes);
             (link.peer, PeerStats { snapshot, ..stats })
         };
+
         NetStats {
             peers: self.0.links.all().iter().map(of_link).collect(),
             connections_refused: self.0.connections_refused.get(),
@@ -163,6 +166,7 @@ impl Network {
         if discovery.address.is_empty() || !handshake::is_address(&discovery.address) {
             discovery.address = listener.local_addr().unwrap_or(config.listen).to_string();
         }
+
         let security = discovery.security.clone();
         let discoverer = Discoverer::new(discovery, &config, Box::new(on_finding));
         Self::start_with(
@@ -187,26 +191,40 @@ impl Network {
         let peers = config.peers.clone();
         let known_peers =
             KnownPeers::open(config.directory.as_ref(), introduction, discoverer.as_ref())?;
+
         let listen = config.listen;
         let cannot_listen = |source| StartError::Listen { address: listen, source };
         let local_address = listener.local_addr().map_err(cannot_listen)?;
         listener.set_nonblocking(false).map_err(cannot_listen)?;
         let accepting = listener.try_clone().map_err(cannot_listen)?;
+
         let network = Self {
-            shared: Arc::new(Shared::new(config, security, known_peers, discoverer, on_event)),
+            shared: Arc::new(NetworkState::new(
+                config,
+                security,
+                known_peers,
+                discoverer,
+                on_event,
+            )),
             listener,
             local_address,
         };
         for (peer, address) in peers {
             network.set_peer(peer, address)?;
         }
-        // Last, so that no peer is refused because this node does not know it yet.
+
+        // Connections are accepted only now, so that no peer is refused for being unknown.
         let shared = Arc::clone(&network.shared);
         let accept = move || incoming::run(&shared, &accepting);
         lock(&network.shared.threads).push(spawn("raft-net-accept".into(), accept)?);
+
         if network.shared.discoverer.is_some() {
             let shared = Arc::clone(&network.shared);
-            let discover = move || shared.discoverer.iter().for_each(|it| it.run(&shared));
+            let discover = move || {
+                if let Some(discoverer) = &shared.discoverer {
+                    discoverer.run(&shared);
+                }
+            };
             lock(&network.shared.threads).push(spawn("raft-net-find".into(), discover)?);
         }
         Ok(network)
@@ -274,10 +292,12 @@ impl Network {
         let is_mine = message.from == self.shared.me.node_id;
         let Some(link) = self.shared.links.get(message.to).filter(|_| is_mine) else {
             self.shared.messages_misaddressed.add(1);
-            let (from, to) = (message.from, message.to);
+            let from = message.from;
+            let to = message.to;
             log::debug!("dropped a message from {from} to {to}: not from this node to a peer");
             return;
         };
+
         let bytes = message_bytes(&message);
         let limit = self.shared.limits.max_frame_bytes;
         if bytes.saturating_add(FRAME_OVERHEAD_BYTES) > limit {
@@ -286,6 +306,7 @@ impl Network {
             outgoing::log_unsendable(&self.shared, &link, &why);
             return;
         }
+
         match link.outbox.push(message, bytes) {
             Pushed::Written(bytes) => link.counters.wrote(1, bytes),
             Pushed::Queued => {}
@@ -328,18 +349,18 @@ impl Network {
     pub fn on_distant_peer(
         &self,
         longest: Duration,
-        tell: impl Fn(NodeId, Duration) + Send + Sync + 'static,
+        callback: impl Fn(NodeId, Duration) + Send + Sync + 'static,
     ) {
-        // A second one is dropped.
-        let _ = self.shared.distant.set(Distant { longest, tell: Box::new(tell) });
+        // A second callback is dropped.
+        let _ = self.shared.distant.set(Distant { longest, callback: Box::new(callback) });
     }
 
     /// Sets a callback for peers whose process has probably died: their host refuses connections,
     /// and they have none to this node. It is called for each refused attempt, and is meant for
     /// [`Raft::suspect`](raft_core::Raft::suspect). Only the first call has an effect.
-    pub fn on_dead_peer(&self, tell: impl Fn(NodeId) + Send + Sync + 'static) {
-        // A second one is dropped.
-        let _ = self.shared.on_dead_peer.set(Box::new(tell));
+    pub fn on_dead_peer(&self, callback: impl Fn(NodeId) + Send + Sync + 'static) {
+        // A second callback is dropped.
+        let _ = self.shared.on_dead_peer.set(Box::new(callback));
     }
 
     /// Sets a callback for peers whose next message is arriving slowly, such as a large entry on a
@@ -347,9 +368,9 @@ impl Network {
     /// [`keepalive_interval`](crate::Timing::keepalive_interval)s until the message is complete or
     /// has stalled, and is meant for [`Raft::note_arriving`](raft_core::Raft::note_arriving). Only
     /// the first call has an effect.
-    pub fn on_arriving(&self, tell: impl Fn(NodeId) + Send + Sync + 'static) {
-        // A second one is dropped.
-        let _ = self.shared.on_arriving.set(Box::new(tell));
+    pub fn on_arriving(&self, callback: impl Fn(NodeId) + Send + Sync + 'static) {
+        // A second callback is dropped.
+        let _ = self.shared.on_arriving.set(Box::new(callback));
     }
 
     /// Returns the peer's client address as of its latest connection, or `None` if it has never
@@ -396,6 +417,7 @@ impl Network {
         let shared = &self.shared;
         let peers = shared.links.all();
         let peers = peers.iter().map(|link| link.peer);
+
         shared.known_peers.set_timeline(id, peers, |peer, known| {
             if known == KnownTimeline::Different {
                 shared.inbound_connections.shut_all_of(peer);
@@ -442,6 +464,7 @@ impl Drop for Network {
             self.shared.stop();
             std::mem::take(&mut *threads)
         };
+
         crate::platform::wake_acceptor(&self.listener, self.local_address);
         for thread in threads {
             // A panic has been reported by the thread itself.

@@ -2,15 +2,15 @@
 //! queue.
 //!
 //! If the queue is empty and the writer sleeps, a message bypasses the queue: the calling thread
-//! writes it, if the system takes it at once ([`DirectWrite`]).
+//! writes it, if the system takes it immediately ([`DirectWrite`]).
 //!
 //! # A full queue
 //!
 //! If the queue is full, the *newest* message is dropped. The earlier ones are still useful, while
 //! a follower rejects an append whose predecessors are missing. Only messages with entries are
 //! large, and the bound applies to them. All others are small and decide who leads, so there is
-//! room for [`CONTROL_RESERVE_MESSAGES`] more of them. The order stays: a heartbeat never overtakes
-//! earlier appends, because its commit index may refer to their entries.
+//! space for [`CONTROL_RESERVE_MESSAGES`] more of them. The order stays: a heartbeat never
+//! overtakes earlier appends, because its commit index may refer to their entries.
 //!
 //! Invariants:
 //! 1. The queue holds at most `max_queued_messages` messages, plus the reserve.
@@ -29,29 +29,29 @@ use wire::transport::Transport;
 use crate::config::Limits;
 use crate::direct_write::{DirectWrite, Written};
 use crate::format::FRAME_OVERHEAD_BYTES;
-use crate::link::lock;
+use crate::sync::lock;
 
 /// How many small messages are queued beyond the bound.
 const CONTROL_RESERVE_MESSAGES: usize = 1024;
 
-/// The most bytes in one batch, unless one message alone is larger. Larger writes would not be
+/// The maximum size of a batch, unless one message alone is larger. Larger writes would not be
 /// faster, and the metadata of a batch stays far below the codec's limit.
 const MAX_BATCH_BYTES: usize = 512 << 10;
 
 /// Maximum number of messages in one batch. A frame has space for them, at 24 bytes or more each.
 const MAX_BATCH_MESSAGES: usize = 4096;
 
-/// See the module.
+/// The bounded queue between the threads that send to a peer and its writer thread.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     limits: Limits,
     delay: Duration,
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct QueueState {
     queue: VecDeque<QueuedMessage>,
     bytes: usize,
     /// The open connection, for messages that bypass the queue.
@@ -124,41 +124,48 @@ impl Outbox {
         let due = (!self.delay.is_zero()).then(|| Instant::now() + self.delay);
         let has_entries =
             matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty());
+
         let mut state = lock(&self.state);
-        if !self.has_room(&state, has_entries, bytes) {
+        let has_space = if has_entries {
+            self.has_space_for_entries(&state, bytes)
+        } else {
+            self.has_space_for_control(&state)
+        };
+        if !has_space || state.signal == Signal::Stop {
             state.lost_entries |= has_entries;
             return Pushed::Dropped;
         }
-        let pushed = if due.is_none() { state.write(&message, bytes) } else { None };
-        // After a partial write, the writer must wake up and write the rest.
-        if let Some(pushed) = pushed
-            && state.rest.is_empty()
-        {
-            return pushed;
-        }
-        if pushed.is_none() {
-            state.bytes += bytes;
-            state.queue.push_back(QueuedMessage { message, bytes, due });
-        }
+
+        let written = if due.is_none() { state.write(&message, bytes) } else { None };
+        let pushed = match written {
+            Some(written) if state.rest.is_empty() => return written,
+            // After a partial write, the writer must wake up and write the rest.
+            Some(written) => written,
+            None => {
+                state.bytes += bytes;
+                state.queue.push_back(QueuedMessage { message, bytes, due });
+                Pushed::Queued
+            }
+        };
+
         if state.is_writer_asleep {
             state.is_writer_asleep = false;
             drop(state);
             self.changed.notify_one();
         }
-        pushed.unwrap_or(Pushed::Queued)
+        pushed
     }
 
-    fn has_room(&self, state: &State, has_entries: bool, bytes: usize) -> bool {
-        let waiting = state.queue.len();
-        if state.signal == Signal::Stop {
-            false
-        } else if has_entries {
-            waiting == 0
-                || waiting < self.limits.max_queued_messages
-                    && state.bytes.saturating_add(bytes) <= self.limits.max_queued_bytes
-        } else {
-            waiting < self.limits.max_queued_messages.saturating_add(CONTROL_RESERVE_MESSAGES)
-        }
+    /// Returns whether a message with entries may be queued: see the second invariant.
+    fn has_space_for_entries(&self, state: &QueueState, bytes: usize) -> bool {
+        state.queue.is_empty()
+            || (state.queue.len() < self.limits.max_queued_messages
+                && state.bytes.saturating_add(bytes) <= self.limits.max_queued_bytes)
+    }
+
+    /// Returns whether a message without entries may be queued. It may use the reserve.
+    fn has_space_for_control(&self, state: &QueueState) -> bool {
+        state.queue.len() < self.limits.max_queued_messages.saturating_add(CONTROL_RESERVE_MESSAGES)
     }
 
     /// Waits until there is something to write, or until `until`. Moves the next messages into
@@ -174,6 +181,7 @@ impl Outbox {
             if state.signal == Signal::Stop {
                 return Woken::Stopped;
             }
+
             let now = Instant::now();
             let wake_at = match state.queue.front() {
                 Some(first) => first.due.map_or(now, |due| due.min(until)),
@@ -185,6 +193,7 @@ impl Outbox {
                 let lost_entries = std::mem::take(&mut state.lost_entries);
                 return Woken::ToWrite { lost_entries };
             }
+
             state.is_writer_asleep = state.queue.is_empty();
             state = self.wait(state, wake_at - now);
             state.is_writer_asleep = false;
@@ -198,7 +207,7 @@ impl Outbox {
     }
 
     /// Waits for `longest`, or only for `shortest` after [`retry_now`](Self::retry_now). Returns
-    /// true then, and false at once after [`stop`](Self::stop).
+    /// false, without waiting any longer, after [`stop`](Self::stop).
     pub(crate) fn pause(&self, shortest: Duration, longest: Duration) -> bool {
         let start = Instant::now();
         let mut state = lock(&self.state);
@@ -208,6 +217,7 @@ impl Outbox {
                 Signal::RetryNow => shortest,
                 Signal::Stop => return false,
             };
+
             let left = wait.saturating_sub(start.elapsed());
             if left.is_zero() {
                 state.signal = Signal::Idle;
@@ -252,12 +262,16 @@ impl Outbox {
         (state.queue.len(), state.bytes)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>, at_most: Duration) -> MutexGuard<'a, State> {
+    fn wait<'a>(
+        &self,
+        state: MutexGuard<'a, QueueState>,
+        at_most: Duration,
+    ) -> MutexGuard<'a, QueueState> {
         self.changed.wait_timeout(state, at_most).unwrap_or_else(PoisonError::into_inner).0
     }
 }
 
-impl State {
+impl QueueState {
     fn set_signal(&mut self, signal: Signal) {
         if self.signal != Signal::Stop {
             self.signal = signal;
@@ -277,6 +291,7 @@ impl State {
         }
     }
 
+    /// Moves the messages that are due into `batch`, as far as they fit.
     fn move_batch(&mut self, now: Instant, max_bytes: usize, batch: &mut Vec<Message>) {
         let mut batch_bytes = 0;
         while let Some(first) = self.queue.front() {
@@ -285,6 +300,7 @@ impl State {
             if !is_due || !fits || batch.len() >= MAX_BATCH_MESSAGES {
                 return;
             }
+
             if let Some(waiting) = self.queue.pop_front() {
                 self.bytes -= waiting.bytes;
                 batch_bytes += waiting.bytes;
@@ -344,6 +360,7 @@ mod tests {
             assert_eq!(outbox.push(heartbeat(round), 60), Pushed::Queued);
         }
         assert_eq!(outbox.waiting(), (5, 300));
+
         let expected: Vec<Message> = (0..5).map(heartbeat).collect();
         assert_eq!(take(&outbox), (NOTHING_LOST, expected));
         assert_eq!(outbox.waiting(), (0, 0));
@@ -357,6 +374,7 @@ mod tests {
         assert_eq!(outbox.push(append(), 600), Pushed::Dropped);
         assert_eq!(outbox.push(append(), 400), Pushed::Queued);
         assert_eq!(outbox.waiting(), (2, 1000));
+
         let lost = Woken::ToWrite { lost_entries: true };
         assert_eq!(take(&outbox).0, lost);
         assert_eq!(take(&outbox).0, NOTHING_LOST, "told once");
@@ -375,6 +393,7 @@ mod tests {
         assert_eq!(outbox.push(append(), 500), Pushed::Queued);
         assert_eq!(outbox.push(append(), 500), Pushed::Queued);
         assert_eq!(outbox.push(append(), 1), Pushed::Dropped);
+
         let taken = (0..10_000)
             .filter(|round| outbox.push(heartbeat(*round), 60) == Pushed::Queued)
             .count();
@@ -388,6 +407,7 @@ mod tests {
             outbox.push(append(), MAX_BATCH_BYTES / 2);
         }
         outbox.push(append(), 2 * MAX_BATCH_BYTES);
+
         let sizes: Vec<usize> = (0..4).map(|_| take(&outbox).1.len()).collect();
         assert_eq!(sizes, [2, 1, 1, 0]);
     }
@@ -447,14 +467,17 @@ mod tests {
         let outbox = outbox(100, 1000, Duration::ZERO);
         outbox.open(Arc::clone(&ours) as Arc<dyn Transport>);
         assert_eq!(outbox.push(heartbeat(1), 60), Pushed::Queued, "nobody sleeps");
+
         lock(&outbox.state).is_writer_asleep = true;
         take(&outbox);
         lock(&outbox.state).is_writer_asleep = true;
         assert!(matches!(outbox.push(heartbeat(2), 60), Pushed::Written(_)));
         assert_eq!(rounds(&mut theirs, 1), [2]);
+
         assert_eq!(outbox.push(heartbeat(3), 1 << 20), Pushed::Queued, "too large");
         assert!(!lock(&outbox.state).is_writer_asleep, "it is called");
         assert_eq!(outbox.push(heartbeat(4), 60), Pushed::Queued, "behind the one before");
+
         outbox.discard();
         lock(&outbox.state).is_writer_asleep = true;
         assert_eq!(outbox.push(heartbeat(5), 60), Pushed::Queued, "the connection is over");
@@ -472,7 +495,8 @@ mod tests {
             entries: Entries::from(vec![entry]),
             commit: Index::ZERO,
         });
-        // Until the other side, which does not read, leaves room for a part of one.
+
+        // Until the other side, which does not read, leaves space for a part of one.
         let mut sent = 0;
         while lock(&outbox.state).rest.is_empty() {
             lock(&outbox.state).is_writer_asleep = true;
@@ -481,10 +505,13 @@ mod tests {
         }
         assert!(!lock(&outbox.state).is_writer_asleep, "it is called");
         assert_eq!(outbox.push(heartbeat(9), 60), Pushed::Queued, "behind the rest");
-        let (mut rest, mut batch) = (Vec::new(), Vec::new());
+
+        let mut rest = Vec::new();
+        let mut batch = Vec::new();
         let for_ever = Instant::now() + Duration::from_hours(1);
         assert_eq!(outbox.take(for_ever, &mut rest, &mut batch), NOTHING_LOST);
         assert_eq!(batch, [heartbeat(9)]);
+
         format::encode_messages(&mut rest, &batch).expect("it fits");
         let writer = std::thread::spawn(move || (&*ours).write_all(&rest));
         assert_eq!(rounds(&mut theirs, sent + 1).last(), Some(&9), "whole frames, in order");
@@ -504,11 +531,13 @@ mod tests {
                 let pauses = [outbox.pause(short, for_ever), outbox.pause(short, for_ever)];
                 (first, count, pauses)
             });
+
             outbox.push(heartbeat(1), 60);
             outbox.retry_now();
             while outbox.waiting().0 > 0 || lock(&outbox.state).signal == Signal::RetryNow {
                 std::thread::yield_now();
             }
+
             outbox.stop();
             let seen = writer.join().expect("the writer ends");
             assert_eq!(seen, (NOTHING_LOST, 1, [true, false]));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use pacing::Backoff;
 use raft_core::Message;
 use wire::frame::{FrameError, FrameReader};
 use wire::transport::Transport;
@@ -18,53 +19,57 @@ use crate::dial;
 use crate::event::{NetEvent, Refusal, RefusalCode};
 use crate::format::{self, FormatError, Packet};
 use crate::handshake::{
-    self, Acceptance, Answer, Credentials, HandshakeError, Protocol, Purpose, reachable,
+    self, Acceptance, Credentials, HandshakeError, Protocol, Purpose, Reply, reachable,
 };
-use crate::link::{Link, Shared, SocketShutdown, lock};
+use crate::link::{Link, PeerProcess};
+use crate::network_state::NetworkState;
 use crate::outbox::Woken;
 use crate::pings::{Due, Pings};
 use crate::problem::Problem;
 use crate::security::MAX_TLS_TIMEOUT;
-use pacing::Backoff;
+use crate::sync::{SocketShutdown, lock};
 
-/// The largest body of a frame that answers a ping.
+/// The maximum size of the body of a pong.
 const MAX_PONG_BYTES: usize = 64;
 
-/// How often the socket is read for answers to pings before the next write.
+/// The maximum number of reads for pongs between two writes.
 const MAX_READS: usize = 4;
 
 /// How much memory the buffer keeps from one write to the next, in bytes.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// A TLS handshake may take this many times the timeout of the other one: it has up to two round
-/// trips, and signatures.
+/// A TLS handshake may take this multiple of the handshake timeout: it has up to two round trips,
+/// and signatures.
 const TLS_TIMEOUT_FACTOR: u32 = 4;
 
 /// Keeps a connection to the peer until the network stops or the peer is removed.
-pub(crate) fn run(shared: &Shared, link: &Link) {
+pub(crate) fn run(shared: &NetworkState, link: &Link) {
     let timing = &shared.timing;
     let mut backoff = Backoff::new(timing.backoff_min, timing.backoff_max);
+
     loop {
         link.outbox.clear_retry();
         let address = link.address();
         let end = attempt(shared, link, &address);
         link.socket_shutdown.clear();
         link.counters.connected.store(false, Ordering::Relaxed);
+
         match &end {
-            // An answered ping shows that the peer works. Without one, this may be a port at which
-            // every connection ends at once, and fast attempts would go on for ever.
-            AttemptEnd::Lost { was_well: true, .. } => backoff.reset(),
+            // A pong shows that the peer works. Without one, this may be a port that closes every
+            // connection immediately, and fast attempts would go on for ever.
+            AttemptEnd::Lost { was_healthy: true, .. } => backoff.reset(),
             // A person must correct the configuration, so frequent attempts are useless.
-            AttemptEnd::Refused(_) | AttemptEnd::NotWanted(_) => backoff.jump_to_max(),
+            AttemptEnd::Refused(_) | AttemptEnd::NotAdmitted(_) => backoff.jump_to_max(),
             AttemptEnd::Lost { .. } | AttemptEnd::NotReached(_) => {}
         }
         if link.address() != address {
             // The failures at the earlier address say nothing about the new one.
             backoff.reset();
         }
+
         report(shared, link, &address, &end);
         let refusal = match &end {
-            AttemptEnd::Refused(refusal) | AttemptEnd::NotWanted(refusal) => Some(refusal.code),
+            AttemptEnd::Refused(refusal) | AttemptEnd::NotAdmitted(refusal) => Some(refusal.code),
             AttemptEnd::Lost { .. } | AttemptEnd::NotReached(_) => None,
         };
         link.refuses.store(refusal.is_some(), Ordering::Relaxed);
@@ -74,6 +79,7 @@ pub(crate) fn run(shared: &Shared, link: &Link) {
         if !end.has_found_peer() {
             link.try_elsewhere(&address);
         }
+
         if !link.outbox.pause(timing.backoff_min / 2, backoff.next_wait()) {
             return;
         }
@@ -87,12 +93,12 @@ enum AttemptEnd {
     /// The peer refused this node.
     Refused(Refusal),
     /// This node refused the peer.
-    NotWanted(Refusal),
+    NotAdmitted(Refusal),
     /// There was a connection, and it ended.
     Lost {
         why: CloseReason,
-        /// The peer had answered a ping.
-        was_well: bool,
+        /// The peer had replied to a ping.
+        was_healthy: bool,
     },
 }
 
@@ -101,39 +107,38 @@ impl AttemptEnd {
     fn has_found_peer(&self) -> bool {
         match self {
             Self::Lost { .. } => true,
-            // These two are given only after the cluster and the receiver were checked.
+            // A node sends these two codes only after it has checked the cluster and the receiver.
             Self::Refused(refusal) => {
                 matches!(refusal.code, RefusalCode::Sender | RefusalCode::Directory)
             }
-            Self::NotReached(_) | Self::NotWanted(_) => false,
+            Self::NotReached(_) | Self::NotAdmitted(_) => false,
         }
     }
 }
 
-fn attempt(shared: &Shared, link: &Link, address: &str) -> AttemptEnd {
-    match open_connection(shared, link, address, Purpose::Messages, &link.socket_shutdown) {
-        Ok(OpenConnection {
-            stream,
-            frames,
-            client_address,
-            reads_compressed,
-            silence_timeout,
-        }) => {
-            on_connected(shared, link, address, client_address);
-            link.outbox.open(Arc::clone(&stream));
-            let pings = Pings::new(&shared.timing, silence_timeout);
-            let mut writer = Writer::new(shared, link, &*stream, frames, pings, reads_compressed);
-            let why = writer.run();
-            if matches!(why, CloseReason::Silent(_) | CloseReason::HostUnreachable) {
-                link.distance.back_off();
-            }
-            let was_well = writer.was_answered;
-            AttemptEnd::Lost { why, was_well }
-        }
-        Err(ConnectError::Refused(refusal)) => AttemptEnd::Refused(refusal),
-        Err(ConnectError::NotWanted(refusal)) => AttemptEnd::NotWanted(refusal),
-        Err(ConnectError::NotReached(error)) => AttemptEnd::NotReached(error),
+/// Connects to the peer, and writes its messages until the connection closes.
+fn attempt(shared: &NetworkState, link: &Link, address: &str) -> AttemptEnd {
+    let opened = open_connection(shared, link, address, Purpose::Messages, &link.socket_shutdown);
+    let connection = match opened {
+        Ok(connection) => connection,
+        Err(ConnectError::Refused(refusal)) => return AttemptEnd::Refused(refusal),
+        Err(ConnectError::NotAdmitted(refusal)) => return AttemptEnd::NotAdmitted(refusal),
+        Err(ConnectError::NotReached(error)) => return AttemptEnd::NotReached(error),
+    };
+
+    let stream = connection.stream;
+    on_connected(shared, link, address, connection.client_address);
+    link.outbox.open(Arc::clone(&stream));
+
+    let pings = Pings::new(&shared.timing, connection.silence_timeout);
+    let compressor = connection.reads_compressed.then(Compressor::default);
+    let mut writer = Writer::new(shared, link, &*stream, connection.frames, pings, compressor);
+    let why = writer.run();
+
+    if matches!(why, CloseReason::Silent(_) | CloseReason::HostUnreachable) {
+        link.distance.back_off();
     }
+    AttemptEnd::Lost { why, was_healthy: writer.has_received_pong }
 }
 
 /// A connection on which this node may write.
@@ -155,12 +160,12 @@ pub(crate) enum ConnectError {
     /// The peer refused this node.
     Refused(Refusal),
     /// This node refused the peer, because it is not the node that it was.
-    NotWanted(Refusal),
+    NotAdmitted(Refusal),
 }
 
 impl ConnectError {
     /// Returns whether the peer itself refused this node, so that its other addresses would give
-    /// the same answer.
+    /// the same reply.
     fn is_final(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == RefusalCode::Directory)
     }
@@ -179,7 +184,7 @@ impl From<HandshakeError> for ConnectError {
 /// Each is tried until one accepts this node. If none does, a refusal is returned rather than a
 /// timeout, because it says more about the cause.
 pub(crate) fn open_connection(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     host_port: &str,
     purpose: Purpose,
@@ -194,15 +199,14 @@ pub(crate) fn open_connection(
     let mut refused = None;
     let mut not_reached = HandshakeError::Closed;
     for address in addresses {
-        match open_at(shared, link, purpose, socket_shutdown, (host_port, address, connect_timeout))
-        {
+        match open_at(shared, link, purpose, socket_shutdown, host_port, address, connect_timeout) {
             Err(ConnectError::NotReached(error)) => not_reached = error,
             Err(refusal) if !refusal.is_final() => refused = refused.or(Some(refusal)),
             // The peer moved meanwhile: see `Link::reroute`.
             Ok(_) if link.address() != host_port => {
                 return Err(HandshakeError::Io(dial::stopped()).into());
             }
-            called_or_final => return called_or_final,
+            opened_or_final => return opened_or_final,
         }
     }
     Err(refused.unwrap_or(ConnectError::NotReached(not_reached)))
@@ -211,25 +215,29 @@ pub(crate) fn open_connection(
 /// Connects to one address of the peer, performs the handshake in the newest version that both
 /// know, and checks that the peer is still the node that it was.
 fn open_at(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     purpose: Purpose,
     socket_shutdown: &SocketShutdown,
-    (host_port, address, connect_timeout): (&str, SocketAddr, Duration),
+    host_port: &str,
+    address: SocketAddr,
+    connect_timeout: Duration,
 ) -> Result<OpenConnection, ConnectError> {
     let mut protocol = Protocol::newest(purpose);
     let tls_timeout = (TLS_TIMEOUT_FACTOR * shared.timing.handshake_timeout).min(MAX_TLS_TIMEOUT);
+
     loop {
         let socket =
             dial::connect(address, connect_timeout, socket_shutdown).map_err(HandshakeError::Io)?;
         let stream = shared.security.connect(socket, host_port, tls_timeout)?;
         let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
+
         match shake_hands(shared, link, protocol, &*stream, &mut frames)? {
-            Answer::Acceptance(Acceptance { client_address, claim, profile, details }) => {
+            Reply::Acceptance(Acceptance { client_address, claim, profile, details }) => {
                 let credentials = Credentials { claim, profile, details: details.as_ref() };
-                let met =
+                let admitted =
                     shared.known_peers.admit(shared.me.node_id, link.peer, Some(link), credentials);
-                drop(met.map_err(ConnectError::NotWanted)?);
+                drop(admitted.map_err(ConnectError::NotAdmitted)?);
                 link.resolver.confirm(host_port, address);
                 link.note_release(details.as_ref());
 
@@ -237,8 +245,10 @@ fn open_at(
                 let silence_timeout = silence_millis.map(|it| Duration::from_millis(it.into()));
                 if purpose == Purpose::Messages {
                     let announced = details.map(|details| details.address);
-                    *lock(&link.process) = profile.map(|profile| (profile.run, announced));
+                    *lock(&link.process) =
+                        profile.map(|profile| PeerProcess { run: profile.run, address: announced });
                 }
+
                 shared.introduce(link.peer);
                 let client_address = client_address.map(|it| reachable(&it, address.ip()));
                 let reads_compressed = profile.is_some_and(|profile| profile.reads_compressed());
@@ -250,7 +260,7 @@ fn open_at(
                     silence_timeout,
                 });
             }
-            Answer::Refused(refusal) => {
+            Reply::Refused(refusal) => {
                 // A peer that is starting rejects connections for requests with the same code.
                 let is_other_node =
                     matches!(refusal.code, RefusalCode::Cluster | RefusalCode::Receiver);
@@ -260,31 +270,34 @@ fn open_at(
                 return Err(ConnectError::Refused(refusal));
             }
             // This loop ends: each version is older than the one before.
-            Answer::CallAgainIn(version) => protocol.version = version,
+            Reply::RetryWithVersion(version) => protocol.version = version,
         }
     }
 }
 
-/// Sends the hello of this node, and returns the answer of the peer.
+/// Sends the hello of this node, and returns the reply of the peer.
 fn shake_hands(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     protocol: Protocol,
     mut stream: &dyn Transport,
     frames: &mut FrameReader,
-) -> Result<Answer, HandshakeError> {
+) -> Result<Reply, HandshakeError> {
     let timeout = shared.timing.handshake_timeout;
     stream.socket().set_write_timeout(Some(timeout))?;
+
     let greeted_at = Instant::now();
-    let (profile, details) = (shared.known_peers.profile(), shared.details(link.peer));
+    let profile = shared.known_peers.profile();
+    let details = shared.details(link.peer);
     let hello = shared.me.hello(protocol, link.peer, profile, details);
     stream.write_all(&hello)?;
+
     let body = handshake::read_frame(stream, frames, timeout)?;
-    link.distance.guess(greeted_at.elapsed(), &shared.timing);
-    handshake::read_answer(protocol, &body)
+    link.distance.estimate(greeted_at.elapsed(), &shared.timing);
+    handshake::read_reply(protocol, &body)
 }
 
-fn on_connected(shared: &Shared, link: &Link, address: &str, client_address: Option<String>) {
+fn on_connected(shared: &NetworkState, link: &Link, address: &str, client_address: Option<String>) {
     let peer = link.peer;
     log::info!("connected to {peer} at {address}");
     link.counters.connects.add(1);
@@ -292,17 +305,18 @@ fn on_connected(shared: &Shared, link: &Link, address: &str, client_address: Opt
     link.set_client_address(client_address.clone());
     shared.reset_log_throttle(peer);
     lock(&shared.strangers).forget(address);
-    shared.emit_of(link, NetEvent::Connected { peer, client_address });
+    shared.emit_for(link, NetEvent::Connected { peer, client_address });
 }
 
-/// Logs how an attempt at `address` ended, and tells the owner whether messages were lost.
-fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
+/// Logs how an attempt at `address` ended, and tells the application whether messages were lost.
+fn report(shared: &NetworkState, link: &Link, address: &str, end: &AttemptEnd) {
     let peer = link.peer;
     let discarded = link.outbox.discard();
     link.counters.dropped_unreachable.add(discarded);
+
     let was_renewed = link.is_renewing.swap(false, Ordering::AcqRel);
     match end {
-        // This node ended it, or is about to call elsewhere.
+        // The peer has another address by now, so a failure at the old one is not worth a line.
         _ if link.address() != address => {}
         AttemptEnd::Lost { .. } if was_renewed => {}
         AttemptEnd::NotReached(HandshakeError::Tls(why))
@@ -314,7 +328,9 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
             log::debug!("cannot connect to {peer} at {address}: {error}; still trying");
         }
         AttemptEnd::Refused(refusal) => report_refusal(shared, link, address, refusal),
-        AttemptEnd::NotWanted(why) if shared.may_log(Some(peer), Problem::NotWanted(why.code)) => {
+        AttemptEnd::NotAdmitted(why)
+            if shared.may_log(Some(peer), Problem::NotAdmitted(why.code)) =>
+        {
             log::warn!("refused to connect to {peer} at {address}: {why}; still trying");
         }
         AttemptEnd::Lost { why, .. } if shared.may_log(Some(peer), Problem::Lost) => {
@@ -322,57 +338,64 @@ fn report(shared: &Shared, link: &Link, address: &str, end: &AttemptEnd) {
         }
         _ => {}
     }
+
     if discarded > 0 || matches!(end, AttemptEnd::Lost { .. }) {
-        shared.emit_of(link, NetEvent::Unreachable(peer));
+        shared.emit_for(link, NetEvent::Unreachable(peer));
     }
-    // A peer that still sends runs behind a firewall, or at another address.
-    if let (AttemptEnd::NotReached(HandshakeError::Io(error)), Some(tell)) =
-        (end, shared.on_dead_peer.get())
+
+    // A closed port means a dead process, unless the peer still sends: then it runs behind a
+    // firewall, or at another address.
+    if let AttemptEnd::NotReached(HandshakeError::Io(error)) = end
+        && let Some(callback) = shared.on_dead_peer.get()
         && error.kind() == io::ErrorKind::ConnectionRefused
         && !shared.inbound_connections.hears_from(peer)
     {
-        tell(peer);
+        callback(peer);
     }
 }
 
-fn report_refusal(shared: &Shared, link: &Link, address: &str, refusal: &Refusal) {
+fn report_refusal(shared: &NetworkState, link: &Link, address: &str, refusal: &Refusal) {
     let peer = link.peer;
     let is_due = shared.may_log(Some(peer), Problem::RefusedByPeer(refusal.code));
-    // The owner may have to stop because of this refusal, so it gets every one of them. The log
-    // must not promise other attempts then: they cannot succeed.
+
+    // The application may have to stop because of this refusal, so it gets every one of them. The
+    // log must not promise other attempts then: they cannot succeed.
     let may_stop = refusal.code == RefusalCode::Directory;
     if is_due {
         let outlook = if may_stop { "" } else { "; still trying" };
         log::warn!("{peer} at {address} rejected this node: {refusal}{outlook}");
     }
+
     if is_due || may_stop {
         let refusal = refusal.clone();
-        shared.emit_of(link, NetEvent::PeerRefused { peer, refusal });
+        shared.emit_for(link, NetEvent::PeerRefused { peer, refusal });
     }
 }
 
 /// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
 enum CloseReason {
-    /// The system reported an error.
-    Io(io::Error),
-    /// The peer closed it.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the peer closed it")]
     Closed,
     /// The peer is silent, and its host does not respond to a new connection.
+    #[error("its host is unreachable")]
     HostUnreachable,
-    /// The peer answered no ping for this long.
+    #[error("no reply to a ping for {0:?}")]
     Silent(Duration),
-    /// The peer sent something else than an answer to a ping.
+    #[error("the peer sent an invalid reply to a ping: {0}")]
     Garbage(String),
-    /// This node stops.
+    #[error("this node is shutting down")]
     Stopped,
 }
 
 /// The writing end of an open connection.
 struct Writer<'a> {
-    shared: &'a Shared,
+    shared: &'a NetworkState,
     link: &'a Link,
     stream: &'a dyn Transport,
-    /// Reads the answers to pings.
+    /// Reads the replies to pings.
     frames: FrameReader,
     batch: Vec<Message>,
     buffer: Vec<u8>,
@@ -381,19 +404,19 @@ struct Writer<'a> {
     /// When the current keepalive interval ends.
     next_ping: Instant,
     pings: Pings,
-    was_answered: bool,
+    has_received_pong: bool,
     /// The bytes received on the peer's own connections, as of the last interval.
     received_bytes: u64,
 }
 
 impl<'a> Writer<'a> {
     fn new(
-        shared: &'a Shared,
+        shared: &'a NetworkState,
         link: &'a Link,
         stream: &'a dyn Transport,
         mut frames: FrameReader,
         pings: Pings,
-        reads_compressed: bool,
+        compressor: Option<Compressor>,
     ) -> Self {
         frames.set_max_body_bytes(MAX_PONG_BYTES);
         Self {
@@ -403,10 +426,10 @@ impl<'a> Writer<'a> {
             frames,
             batch: Vec::new(),
             buffer: Vec::new(),
-            compressor: reads_compressed.then(Compressor::default),
+            compressor,
             next_ping: Instant::now(),
             pings,
-            was_answered: false,
+            has_received_pong: false,
             received_bytes: 0,
         }
     }
@@ -425,6 +448,7 @@ impl<'a> Writer<'a> {
                 Woken::ToWrite { lost_entries: true } => self.report_lost_entries(),
                 Woken::ToWrite { .. } => {}
             }
+
             let messages = self.encode_batch();
             if let Err(why) = self.ping_if_due().and_then(|()| self.write_buffer()) {
                 self.link.counters.dropped_unreachable.add(messages);
@@ -441,7 +465,7 @@ impl<'a> Writer<'a> {
                 "{peer} is reading too slowly: its queue is full, and messages to it are dropped"
             );
         }
-        self.shared.emit_of(self.link, NetEvent::Unreachable(peer));
+        self.shared.emit_for(self.link, NetEvent::Unreachable(peer));
     }
 
     /// Encodes the batch into the buffer, as one frame; returns the number of messages.
@@ -450,6 +474,7 @@ impl<'a> Writer<'a> {
         if messages == 0 {
             return 0;
         }
+
         let start = self.buffer.len();
         let encoded = format::encode_messages(&mut self.buffer, &self.batch).and_then(|()| {
             match &mut self.compressor {
@@ -458,12 +483,13 @@ impl<'a> Writer<'a> {
             }
         });
         self.batch.clear();
+
         let Err(error) = encoded else {
             return messages;
         };
         self.link.counters.dropped_unsendable.add(messages);
         log_unsendable(self.shared, self.link, &error);
-        self.shared.emit_of(self.link, NetEvent::Unreachable(self.link.peer));
+        self.shared.emit_for(self.link, NetEvent::Unreachable(self.link.peer));
         0
     }
 
@@ -472,12 +498,14 @@ impl<'a> Writer<'a> {
         if now < self.next_ping {
             return Ok(());
         }
-        let (timing, distance) = (&self.shared.timing, &self.link.distance);
-        self.listen_for_answers()?;
+
+        let timing = &self.shared.timing;
+        let distance = &self.link.distance;
+        self.poll_pongs()?;
         match self.pings.next(distance, timing) {
             Due::Nothing => {}
             Due::Ping => format::encode_ping(&mut self.buffer)?,
-            // With a second ping in flight, an answer would not show which ping it belongs to.
+            // With a second ping in flight, a reply would not show which ping it belongs to.
             Due::Keepalive => format::encode_messages(&mut self.buffer, &[])?,
             Due::CheckHost => self.check_host()?,
             Due::End => return Err(CloseReason::Silent(distance.silence_timeout(timing))),
@@ -494,7 +522,7 @@ impl<'a> Writer<'a> {
         let is_unreachable = dial::is_unreachable(address, timeout, &self.link.host_check_shutdown);
 
         // A congested link may have dropped only the packet of the check.
-        if is_unreachable && !self.listen_for_answers()? {
+        if is_unreachable && !self.poll_pongs()? {
             return Err(CloseReason::HostUnreachable);
         }
         Ok(())
@@ -527,16 +555,17 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Reads the answer to the ping in flight, if it has arrived. Returns true if anything has
+    /// Reads the reply to the ping in flight, if it has arrived. Returns true if anything has
     /// come from the peer since the last call, on any connection.
-    fn listen_for_answers(&mut self) -> Result<bool, CloseReason> {
+    fn poll_pongs(&mut self) -> Result<bool, CloseReason> {
         self.stream.socket().set_nonblocking(true)?;
-        let answered = self.read_answers();
+        let has_pong = self.read_pongs();
         self.stream.socket().set_nonblocking(false)?;
-        let answered = answered?;
-        if answered {
-            self.was_answered = true;
-            if let Some(intervals) = self.pings.answered(&self.link.distance) {
+        let has_pong = has_pong?;
+
+        if has_pong {
+            self.has_received_pong = true;
+            if let Some(intervals) = self.pings.note_pong(&self.link.distance) {
                 let interval = self.shared.timing.keepalive_interval;
                 self.shared.note_round_trip(self.link.peer, interval.saturating_mul(intervals));
             }
@@ -546,22 +575,24 @@ impl<'a> Writer<'a> {
         let has_received = received_bytes > self.received_bytes;
         self.received_bytes = received_bytes;
         if has_received {
-            self.pings.heard();
+            self.pings.note_traffic();
         }
-        Ok(answered || has_received)
+        Ok(has_pong || has_received)
     }
 
-    fn read_answers(&mut self) -> Result<bool, CloseReason> {
-        let mut answered = false;
+    /// Reads from the non-blocking socket, and returns whether it had a pong.
+    fn read_pongs(&mut self) -> Result<bool, CloseReason> {
+        let mut has_pong = false;
         for _ in 0..MAX_READS {
             while let Some(body) = self.frames.next_frame()? {
                 match format::decode(body)? {
-                    Packet::Pong => answered = true,
+                    Packet::Pong => has_pong = true,
                     Packet::Ping | Packet::Messages(_) => {
                         return Err(CloseReason::Garbage("an unexpected frame type".into()));
                     }
                 }
             }
+
             match self.frames.fill(&mut self.stream) {
                 Ok(0) => return Err(CloseReason::Closed),
                 Ok(_) => {}
@@ -569,21 +600,15 @@ impl<'a> Writer<'a> {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(answered)
+        Ok(has_pong)
     }
 }
 
 /// Logs that a message can never be sent. The cause is a fault or a limit of this node, not the
 /// network.
-pub(crate) fn log_unsendable(shared: &Shared, link: &Link, why: &dyn fmt::Display) {
+pub(crate) fn log_unsendable(shared: &NetworkState, link: &Link, why: &dyn fmt::Display) {
     if shared.may_log(Some(link.peer), Problem::Unsendable) {
         log::error!("dropped a message to {} that cannot be sent: {why}", link.peer);
-    }
-}
-
-impl From<io::Error> for CloseReason {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
     }
 }
 
@@ -596,18 +621,5 @@ impl From<FrameError> for CloseReason {
 impl From<FormatError> for CloseReason {
     fn from(error: FormatError) -> Self {
         Self::Garbage(error.to_string())
-    }
-}
-
-impl fmt::Display for CloseReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Closed => write!(f, "the peer closed it"),
-            Self::HostUnreachable => write!(f, "its host is unreachable"),
-            Self::Silent(wait) => write!(f, "no reply to a ping for {wait:?}"),
-            Self::Garbage(what) => write!(f, "the peer sent an invalid reply to a ping: {what}"),
-            Self::Stopped => write!(f, "this node is shutting down"),
-        }
     }
 }

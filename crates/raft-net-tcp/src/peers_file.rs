@@ -73,12 +73,14 @@ pub fn encode(peers: &Peers) -> Vec<u8> {
     out.extend(MAGIC);
     out.extend(VERSION.to_le_bytes());
     out.extend(wire::checksum(&out).to_le_bytes());
+
     out.extend(peers.own.get().to_le_bytes());
     out.extend(u32::try_from(peers.met.len()).unwrap_or(u32::MAX).to_le_bytes());
     for (peer, directory) in &peers.met {
         out.extend(peer.get().to_le_bytes());
         out.extend(directory.get().to_le_bytes());
     }
+
     out.extend(wire::checksum(&out).to_le_bytes());
     out
 }
@@ -89,32 +91,36 @@ pub fn encode(peers: &Peers) -> Vec<u8> {
 ///
 /// If the file is corrupt or has another version.
 pub fn decode(bytes: &[u8]) -> Result<Peers, PeersFault> {
-    let damaged = PeersFault::Damaged;
-    let (checked, rest) = bytes.split_at_checked(12).ok_or(damaged("it is too short"))?;
-    let (checksum, rest) = take_u32(rest).ok_or(damaged("it is too short"))?;
+    use PeersFault::Damaged;
+
+    let (checked, rest) = bytes.split_at_checked(12).ok_or(Damaged("it is too short"))?;
+    let (checksum, rest) = take_u32(rest).ok_or(Damaged("it is too short"))?;
     if checked[..8] != MAGIC || checksum != wire::checksum(checked) {
-        return Err(damaged("its header does not match its checksum"));
+        return Err(Damaged("its header does not match its checksum"));
     }
     match take_u32(&checked[8..]) {
         Some((VERSION, _)) => {}
         other => return Err(PeersFault::OtherVersion(other.map_or(0, |(version, _)| version))),
     }
-    // Only now: a later version may have its checksum elsewhere.
+
+    // The version is checked first, because a later one may have the file's checksum elsewhere.
     let end = bytes.len() - CHECKSUM_BYTES;
     if take_u32(&bytes[end..]).is_none_or(|(stored, _)| stored != wire::checksum(&bytes[..end])) {
-        return Err(damaged("its checksum does not match"));
+        return Err(Damaged("its checksum does not match"));
     }
-    let (own, rest) = take_u64(rest).ok_or(damaged("it is too short"))?;
-    let (count, mut rest) = take_u32(rest).ok_or(damaged("it is too short"))?;
+
+    let (own, rest) = take_u64(rest).ok_or(Damaged("it is too short"))?;
+    let (count, mut rest) = take_u32(rest).ok_or(Damaged("it is too short"))?;
     let count = count as usize;
     if count > MAX_PEERS || rest.len() != count * PEER_BYTES + CHECKSUM_BYTES {
-        return Err(damaged("its peer count does not match its length"));
+        return Err(Damaged("its peer count does not match its length"));
     }
+
     let mut peers = Peers::of(DirectoryId::new(own));
     for _ in 0..count {
-        let (peer, directory) = take_peer(&mut rest).ok_or(damaged("it is too short"))?;
+        let (peer, directory) = take_peer(&mut rest).ok_or(Damaged("it is too short"))?;
         if peers.met.last_key_value().is_some_and(|(last, _)| *last >= peer) {
-            return Err(damaged("its peers are not in order"));
+            return Err(Damaged("its peers are not in order"));
         }
         peers.met.insert(peer, directory);
     }
@@ -122,9 +128,9 @@ pub fn decode(bytes: &[u8]) -> Result<Peers, PeersFault> {
 }
 
 fn take_peer(rest: &mut &[u8]) -> Option<(NodeId, DirectoryId)> {
-    let (peer, behind) = take_u64(rest)?;
-    let (directory, behind) = take_u64(behind)?;
-    *rest = behind;
+    let (peer, tail) = take_u64(rest)?;
+    let (directory, tail) = take_u64(tail)?;
+    *rest = tail;
     Some((NodeId::new(peer), DirectoryId::new(directory)))
 }
 

@@ -1,10 +1,10 @@
-//! Detects a dead peer by its missing answers to pings, and measures the round trip.
+//! Detects a dead peer by its missing replies to pings, and measures the round trip.
 //!
 //! Both count in keepalive intervals rather than in time, so that a pause of this process
 //! is not mistaken for the silence of the peer. Only one ping is in flight at a time, so that each
-//! answer belongs to a known ping.
+//! reply belongs to a known ping.
 //!
-//! A distant peer answers late and is not dead: the allowed silence grows with the distance. It
+//! A distant peer replies late and is not dead: the allowed silence grows with the distance. It
 //! also doubles whenever it was exceeded, until the peer responds steadily again.
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use crate::config::{MAX_WAIT, Timing};
 
-/// How many answers are combined into one measurement of the round trip. The fastest one counts:
-/// slow answers result from busy processes and lost packets rather than from the distance.
-const ANSWERS_PER_FIGURE: u32 = 8;
+/// How many replies are combined into one measurement of the round trip. The fastest one counts:
+/// slow replies result from busy processes and lost packets rather than from the distance.
+const REPLIES_PER_MEASUREMENT: u32 = 8;
 
 /// How many round trips longer a distant peer may be silent: TCP needs that long to notice a lost
 /// packet and send it again.
@@ -30,14 +30,15 @@ const MAX_DOUBLINGS: u32 = 3;
 /// How slowly a peer responds. It outlives a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Distance {
-    /// The round trip: how many intervals an answer takes beyond the first one.
+    /// The round trip: how many intervals a reply takes beyond the first one.
     intervals: AtomicU32,
+    /// How often the limits have been doubled: see [`back_off`](Self::back_off).
     doublings: AtomicU32,
 }
 
 impl Distance {
-    /// Uses the duration of the handshake as an estimate, until there are answers to pings.
-    pub(crate) fn guess(&self, handshake_took: Duration, timing: &Timing) {
+    /// Uses the duration of the handshake as an estimate, until there are replies to pings.
+    pub(crate) fn estimate(&self, handshake_took: Duration, timing: &Timing) {
         let intervals = handshake_took.as_nanos() / timing.keepalive_interval.as_nanos().max(1);
         self.intervals.store(u32::try_from(intervals).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
@@ -79,8 +80,9 @@ pub(crate) struct Pings {
     /// How many of the latest of these intervals had no bytes from the peer on any connection.
     quiet: u32,
     has_checked_host: bool,
-    answers: u32,
-    /// The fewest intervals that one of these answers took.
+    /// The number of replies in the current measurement of the round trip.
+    replies: u32,
+    /// The fewest intervals that one of these replies took.
     fastest: Option<u32>,
 }
 
@@ -107,19 +109,19 @@ impl Pings {
         Self { period: silence_timeout / PINGS_PER_SILENCE, ..Self::default() }
     }
 
-    /// Records the answer to the ping in flight. Returns a new measurement of the round trip, in
+    /// Records the reply to the ping in flight. Returns a new measurement of the round trip, in
     /// intervals, rounded up, if it is complete.
-    pub(crate) fn answered(&mut self, distance: &Distance) -> Option<u32> {
-        self.heard();
+    pub(crate) fn note_pong(&mut self, distance: &Distance) -> Option<u32> {
+        self.note_traffic();
         let took = std::mem::take(&mut self.waited);
         let fastest = self.fastest.map_or(took, |fastest| fastest.min(took));
-        self.answers += 1;
-        if self.answers < ANSWERS_PER_FIGURE {
+        self.replies += 1;
+        if self.replies < REPLIES_PER_MEASUREMENT {
             self.fastest = Some(fastest);
             return None;
         }
 
-        self.answers = 0;
+        self.replies = 0;
         self.fastest = None;
         self.is_measured = true;
         distance.doublings.store(0, Ordering::Relaxed);
@@ -129,7 +131,7 @@ impl Pings {
 
     /// Records that bytes have come from the peer. That shows nothing about this connection, which
     /// a firewall may have dropped, but the host is reachable.
-    pub(crate) fn heard(&mut self) {
+    pub(crate) fn note_traffic(&mut self) {
         self.quiet = 0;
         self.has_checked_host = false;
     }
@@ -165,18 +167,20 @@ impl Pings {
 mod tests {
     use super::*;
 
-    /// Simulates a connection whose peer answers after `takes` intervals, until it has answered
-    /// `answers` times. Returns what was due in each interval, and the last figure.
-    fn talk(distance: &Distance, takes: u32, answers: u32) -> (Vec<Due>, Option<u32>) {
+    /// Simulates a connection whose peer replies after `takes` intervals, `replies` times. Returns
+    /// what was due in each interval, and the last measurement.
+    fn talk(distance: &Distance, takes: u32, replies: u32) -> (Vec<Due>, Option<u32>) {
         let timing = Timing::for_heartbeat(Duration::from_millis(50));
-        let (mut pings, mut dues, mut figure) = (Pings::default(), Vec::new(), None);
-        for _ in 0..answers {
+        let mut pings = Pings::default();
+        let mut dues = Vec::new();
+        let mut measurement = None;
+        for _ in 0..replies {
             for _ in 0..takes {
                 dues.push(pings.next(distance, &timing));
             }
-            figure = pings.answered(distance).or(figure);
+            measurement = pings.note_pong(distance).or(measurement);
         }
-        (dues, figure)
+        (dues, measurement)
     }
 
     #[test]
@@ -199,7 +203,7 @@ mod tests {
             assert_eq!(distance.silence_timeout(&timing), Duration::from_secs(seconds));
         }
 
-        talk(&distance, 1, ANSWERS_PER_FIGURE);
+        talk(&distance, 1, REPLIES_PER_MEASUREMENT);
         assert_eq!(distance.silence_timeout(&timing), timing.silence_timeout);
     }
 
@@ -207,11 +211,11 @@ mod tests {
     fn a_peer_far_away_that_answers_is_kept() {
         let timing = Timing::for_heartbeat(Duration::from_millis(50));
         let distance = Distance::default();
-        distance.guess(Duration::from_millis(160), &timing);
+        distance.estimate(Duration::from_millis(160), &timing);
         assert_eq!(distance.silence_timeout(&timing), Duration::from_millis(5000 + 2 * 150));
-        let (dues, figure) = talk(&distance, 7, ANSWERS_PER_FIGURE);
+        let (dues, measurement) = talk(&distance, 7, REPLIES_PER_MEASUREMENT);
         assert!(!dues.contains(&Due::End), "{dues:?}");
-        assert_eq!(figure, Some(7));
+        assert_eq!(measurement, Some(7));
         let (dues, _) = talk(&distance, 300, 1);
         assert_eq!(dues.iter().position(|due| *due == Due::End), Some(201 + 2 * 6));
     }
@@ -224,7 +228,7 @@ mod tests {
             match pings.next(&distance, timing) {
                 Due::Ping => {
                     count += 1;
-                    pings.answered(&distance);
+                    pings.note_pong(&distance);
                 }
                 due => assert_eq!(due, Due::Nothing),
             }
@@ -238,7 +242,10 @@ mod tests {
         for (peer_seconds, expected) in [(None, 200), (Some(1), 50), (Some(5), 10), (Some(60), 10)]
         {
             let mut pings = Pings::new(&timing, peer_seconds.map(Duration::from_secs));
-            assert_eq!(count_pings(&mut pings, &timing, ANSWERS_PER_FIGURE), ANSWERS_PER_FIGURE);
+            assert_eq!(
+                count_pings(&mut pings, &timing, REPLIES_PER_MEASUREMENT),
+                REPLIES_PER_MEASUREMENT
+            );
             assert_eq!(count_pings(&mut pings, &timing, 200), expected, "{peer_seconds:?}");
         }
     }
@@ -247,7 +254,7 @@ mod tests {
     fn a_peer_that_falls_silent_between_pings_is_noticed_within_one_more_period() {
         let timing = Timing::for_heartbeat(Duration::from_millis(50));
         let mut pings = Pings::new(&timing, Some(timing.silence_timeout));
-        count_pings(&mut pings, &timing, ANSWERS_PER_FIGURE);
+        count_pings(&mut pings, &timing, REPLIES_PER_MEASUREMENT);
 
         let dues = (0..=220).map(|at| (at, pings.next(&Distance::default(), &timing)));
         let steps = dues.filter(|(_, due)| !matches!(due, Due::Nothing | Due::Keepalive));
@@ -259,16 +266,17 @@ mod tests {
 
     #[test]
     fn the_fastest_answer_counts() {
-        let (distance, mut pings) = (Distance::default(), Pings::default());
+        let distance = Distance::default();
+        let mut pings = Pings::default();
         let timing = Timing::for_heartbeat(Duration::from_millis(50));
-        let mut figures = Vec::new();
-        for answer in 0..ANSWERS_PER_FIGURE {
-            for _ in 0..=answer % 3 {
+        let mut measurements = Vec::new();
+        for reply in 0..REPLIES_PER_MEASUREMENT {
+            for _ in 0..=reply % 3 {
                 pings.next(&distance, &timing);
             }
-            figures.extend(pings.answered(&distance));
+            measurements.extend(pings.note_pong(&distance));
         }
-        assert_eq!(figures, [1]);
+        assert_eq!(measurements, [1]);
         assert_eq!(distance.silence_timeout(&timing), timing.silence_timeout);
     }
 }

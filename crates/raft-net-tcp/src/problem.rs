@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::event::RefusalCode;
 
-/// The least time between two log messages about the same problem with the same peer.
+/// The minimum time between two log messages about the same problem with the same peer.
 pub(crate) const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A problem that the network logs.
@@ -15,7 +15,7 @@ pub(crate) enum Problem {
     /// The peer refused this node.
     RefusedByPeer(RefusalCode),
     /// This node refused the peer that it called.
-    NotWanted(RefusalCode),
+    NotAdmitted(RefusalCode),
     /// An open connection to or from the peer broke.
     Lost,
     /// The peer is too far away for the timing of this node.
@@ -29,7 +29,7 @@ pub(crate) enum Problem {
     /// TLS with the peer, or with an unknown caller, failed.
     Tls,
     /// There were too many connections.
-    Crowd,
+    TooManyConnections,
     /// The peer sent invalid bytes.
     Garbage,
     /// The peer sent messages in the name of another node.

@@ -17,9 +17,9 @@ use wire::transport::Transport;
 
 use crate::handshake::{self, HandshakeError, Purpose};
 use crate::inbound_connections::MAX_UNIDENTIFIED;
-use crate::link::lock;
-use crate::roster::write_response;
+use crate::inquiry::write_response;
 use crate::security::Security;
+use crate::sync::lock;
 
 /// The pause between two checks for a caller.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(5);
@@ -34,12 +34,13 @@ const MAX_REQUEST_BYTES: usize = 4096;
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Reception {
-    desk: Arc<Desk>,
+    state: Arc<ReceptionState>,
     thread: Option<JoinHandle<()>>,
 }
 
+/// What a reception shares with the threads that serve its connections.
 #[derive(Debug)]
-struct Desk {
+struct ReceptionState {
     security: Security,
     response: Mutex<Response>,
     /// The response to HTTP requests.
@@ -61,38 +62,42 @@ impl Reception {
     ) -> io::Result<Self> {
         let listener = listener.try_clone()?;
         listener.set_nonblocking(true)?;
-        let desk = Arc::new(Desk {
+
+        let state = Arc::new(ReceptionState {
             security,
             response: Mutex::new(response),
             page: Mutex::default(),
             callers: Mutex::default(),
             is_closed: AtomicBool::new(false),
         });
-        let shared = Arc::clone(&desk);
-        let thread = thread::Builder::new().name("raft-net-wait".into());
-        Ok(Self { desk, thread: Some(thread.spawn(move || accept(&shared, &listener))?) })
+
+        let thread = thread::Builder::new().name("raft-net-wait".into()).spawn({
+            let state = Arc::clone(&state);
+            move || accept(&state, &listener)
+        })?;
+        Ok(Self { state, thread: Some(thread) })
     }
 
     /// Changes the response.
     pub fn respond_with(&self, response: Response) {
-        *lock(&self.desk.response) = response;
+        *lock(&self.state.response) = response;
     }
 
     /// Responds to HTTP requests with this text. Other stores speak HTTP on their peer ports, so
     /// such a request tells them apart from a node.
     pub fn respond_to_http_with(&self, page: String) {
-        *lock(&self.desk.page) = page;
+        *lock(&self.state.page) = page;
     }
 
     /// Returns the nodes that have called since the last time.
     pub fn take_callers(&self) -> Vec<Caller> {
-        std::mem::take(&mut lock(&self.desk.callers))
+        std::mem::take(&mut lock(&self.state.callers))
     }
 }
 
 impl Drop for Reception {
     fn drop(&mut self) {
-        self.desk.is_closed.store(true, Ordering::Relaxed);
+        self.state.is_closed.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
             // A panic has been reported by the thread itself.
@@ -101,7 +106,7 @@ impl Drop for Reception {
     }
 }
 
-impl Desk {
+impl ReceptionState {
     fn note(&self, caller: Caller) {
         let mut callers = lock(&self.callers);
         if callers.len() < MAX_UNIDENTIFIED && !callers.contains(&caller) {
@@ -110,58 +115,68 @@ impl Desk {
     }
 }
 
-fn accept(desk: &Arc<Desk>, listener: &TcpListener) {
-    while !desk.is_closed.load(Ordering::Relaxed) {
+fn accept(state: &Arc<ReceptionState>, listener: &TcpListener) {
+    while !state.is_closed.load(Ordering::Relaxed) {
         let Ok((stream, remote)) = listener.accept() else {
             thread::park_timeout(ACCEPT_PAUSE);
             continue;
         };
-        // Each connection holds a reference. A caller that says nothing must not block the others.
-        if Arc::strong_count(desk) <= MAX_UNIDENTIFIED {
-            let desk = Arc::clone(desk);
+
+        // Each connection has a thread, so that a silent caller does not block the others. The
+        // threads are counted by their references to the state.
+        if Arc::strong_count(state) <= MAX_UNIDENTIFIED {
+            let state = Arc::clone(state);
             // A caller that is not served tries again.
-            let _ = thread::Builder::new().spawn(move || serve(&desk, stream, remote.ip()));
+            let _ = thread::Builder::new().spawn(move || serve(&state, stream, remote.ip()));
         }
     }
-    // A network sets the mode that it needs.
+
+    // A failure is harmless: a network that takes over the listener sets the mode itself.
     let _ = listener.set_nonblocking(false);
 }
 
-fn serve(desk: &Desk, stream: TcpStream, remote: IpAddr) -> Result<(), HandshakeError> {
+fn serve(state: &ReceptionState, stream: TcpStream, remote: IpAddr) -> Result<(), HandshakeError> {
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    let stream = desk.security.accept(Arc::new(stream), TIMEOUT)?;
+    let stream = state.security.accept(Arc::new(stream), TIMEOUT)?;
+
     let mut frames = FrameReader::new(handshake::MAX_BODY_BYTES);
     let body = match handshake::read_frame(&*stream, &mut frames, TIMEOUT) {
         Err(_) if frames.unread().starts_with(b"GET ") => {
-            return Ok(serve_http(desk, &*stream, frames.unread().to_vec())?);
+            return Ok(serve_http(state, &*stream, frames.unread().to_vec())?);
         }
         // Perhaps a member of a secure cluster, whose certificates were on this node's volume.
         Err(HandshakeError::Tls(why)) if frames.unread().starts_with(&handshake::TLS_RECORD) => {
-            desk.note(Caller::secured(remote.to_string()));
+            state.note(Caller::secured(remote.to_string()));
             return Err(HandshakeError::Tls(why));
         }
         body => body?,
     };
+
     let (protocol, Ok(hello)) = handshake::read_hello(&body)? else { return Ok(()) };
     if let Some(caller) = hello.caller(protocol.purpose, remote) {
-        desk.note(caller);
+        state.note(caller);
     }
     if protocol.purpose == Purpose::Inquiry {
-        let response = lock(&desk.response).clone();
+        let response = lock(&state.response).clone();
         write_response(&*stream, response)?;
     }
     Ok(())
 }
 
-fn serve_http(desk: &Desk, mut stream: &dyn Transport, mut request: Vec<u8>) -> io::Result<()> {
+fn serve_http(
+    state: &ReceptionState,
+    mut stream: &dyn Transport,
+    mut request: Vec<u8>,
+) -> io::Result<()> {
     // Closing a socket with unread input would reset the connection.
     while !request.ends_with(b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
         let mut byte = [0];
         stream.read_exact(&mut byte)?;
         request.extend(byte);
     }
-    let page = lock(&desk.page).clone();
+
+    let page = lock(&state.page).clone();
     stream.write_all(page.as_bytes())?;
     stream.end_sending()
 }
@@ -179,8 +194,10 @@ pub fn await_caller(
     security: &Security,
     timeout: Duration,
 ) -> io::Result<Option<String>> {
-    let (own, begun) = (own.into(), Instant::now());
+    let own = own.into();
+    let begun = Instant::now();
     let reception = Reception::start(listener, security.clone(), Response::Starting)?;
+
     // A node with an empty log is new itself, and waits to be added.
     let is_member = |caller: &Caller| {
         caller.has_entries && caller.to.is_some_and(|to| own.is_none_or(|own| own == to))

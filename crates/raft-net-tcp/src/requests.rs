@@ -1,4 +1,4 @@
-//! [`Requests`]: connections on the Raft port for the owner's own protocol.
+//! [`Requests`]: connections on the Raft port for the application's own protocol.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -9,11 +9,12 @@ use raft_core::NodeId;
 use wire::transport::Transport;
 
 use crate::event::{Refusal, RefusalCode};
-use crate::handshake::{self, Answer, Hello, Protocol, Purpose};
-use crate::link::{Shared, SocketShutdown};
+use crate::handshake::{self, Hello, Protocol, Purpose, Reply};
+use crate::inquiry::{self, RequestsError};
+use crate::network_state::NetworkState;
 use crate::outgoing::{ConnectError, open_connection};
-use crate::roster::{self, RequestsError};
 use crate::security::Security;
+use crate::sync::SocketShutdown;
 
 /// Takes a connection, with the id of its caller if that is a member.
 pub(crate) type Acceptor = dyn Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync;
@@ -25,7 +26,7 @@ pub(crate) type Acceptor = dyn Fn(Option<NodeId>, Arc<dyn Transport>) + Send + S
 ///
 /// It needs a network with [discovery](crate::Network::start_discovering).
 #[derive(Clone)]
-pub struct Requests(pub(crate) Arc<Shared>);
+pub struct Requests(pub(crate) Arc<NetworkState>);
 
 impl Requests {
     /// Opens a connection to a peer. Blocks for at most the connect and handshake timeouts, plus
@@ -40,12 +41,13 @@ impl Requests {
         if link.runs_earlier_release() {
             return Err(RequestsError::Unsupported);
         }
+
         let socket_shutdown = SocketShutdown::default();
         match open_connection(&self.0, &link, &link.address(), Purpose::Requests, &socket_shutdown)
         {
             Ok(open) => detach(open.stream).map_err(|error| failed(&error)),
             Err(ConnectError::NotReached(error)) => Err(failed(&error)),
-            Err(ConnectError::Refused(why) | ConnectError::NotWanted(why)) => Err(failed(&why)),
+            Err(ConnectError::Refused(why) | ConnectError::NotAdmitted(why)) => Err(failed(&why)),
         }
     }
 
@@ -56,11 +58,11 @@ impl Requests {
         &self,
         acceptor: impl Fn(Option<NodeId>, Arc<dyn Transport>) + Send + Sync + 'static,
     ) {
-        // A second one is dropped.
+        // A second handler is dropped.
         let _ = self.0.acceptor.set(Box::new(acceptor));
     }
 
-    /// Returns whether this node is still a peer. The network cannot close the connections that it
+    /// Returns whether `peer` is still a peer. The network cannot close the connections that it
     /// has handed over, so the application must stop serving those of a removed member.
     pub fn is_member(&self, peer: NodeId) -> bool {
         self.0.links.get(peer).is_some_and(|link| !link.is_guest())
@@ -89,17 +91,22 @@ pub fn connect_to_join(
     let protocol = Protocol::newest(Purpose::Join);
     let hello = handshake::anonymous_hello(protocol, cluster_id);
     let (stream, body) =
-        roster::exchange(address, security, &hello, timeout, &SocketShutdown::default())
-            .map_err(|why| roster::explain(address, security, timeout, &why))?;
-    match handshake::read_answer(protocol, &body).map_err(|why| failed(&why))? {
-        Answer::Acceptance(_) => detach(stream).map_err(|error| failed(&error)),
-        Answer::Refused(refusal) => Err(failed(&refusal)),
-        Answer::CallAgainIn(_) => Err(RequestsError::Unsupported),
+        inquiry::exchange(address, security, &hello, timeout, &SocketShutdown::default())
+            .map_err(|why| inquiry::explain(address, security, timeout, &why))?;
+
+    match handshake::read_reply(protocol, &body).map_err(|why| failed(&why))? {
+        Reply::Acceptance(_) => detach(stream).map_err(|error| failed(&error)),
+        Reply::Refused(refusal) => Err(failed(&refusal)),
+        Reply::RetryWithVersion(_) => Err(RequestsError::Unsupported),
     }
 }
 
 /// Checks a caller that wants to send requests. `member` is its id, unless it wants to join.
-pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> Result<(), Refusal> {
+pub(crate) fn check(
+    shared: &NetworkState,
+    hello: &Hello,
+    member: Option<NodeId>,
+) -> Result<(), Refusal> {
     let me = shared.me.node_id;
     let (code, sentence) = if hello.cluster_id != shared.me.cluster_id {
         (RefusalCode::Cluster, format!("{me} belongs to another cluster"))
@@ -113,9 +120,9 @@ pub(crate) fn check(shared: &Shared, hello: &Hello, member: Option<NodeId>) -> R
     Err(Refusal { code, sentence })
 }
 
-/// Completes the handshake with `acceptance`, and passes the connection to the owner.
+/// Completes the handshake with `acceptance`, and passes the connection to the application.
 pub(crate) fn hand_over(
-    shared: &Shared,
+    shared: &NetworkState,
     member: Option<NodeId>,
     stream: &Arc<dyn Transport>,
     acceptance: &[u8],

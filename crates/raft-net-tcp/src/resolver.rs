@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use crate::dial::{self, Addresses, MAX_ADDRESSES};
-use crate::link::{SocketShutdown, lock};
+use crate::sync::{SocketShutdown, lock};
 
 /// How long an attempt waits for a new lookup if the peer has been reached before.
 const LOOKUP_WAIT: Duration = Duration::from_millis(100);
@@ -22,10 +22,10 @@ const LOOKUP_WAIT: Duration = Duration::from_millis(100);
 const MAX_PENDING: usize = 8;
 
 #[derive(Debug, Default)]
-pub(crate) struct Resolver(Mutex<State>);
+pub(crate) struct Resolver(Mutex<Lookups>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Lookups {
     /// The name (`host:port`) and the address of the latest successful handshake.
     last_good: Option<(String, SocketAddr)>,
     /// The lookups whose results have not been taken, by name. Each may hold a thread.
@@ -60,7 +60,7 @@ impl Resolver {
     }
 }
 
-impl State {
+impl Lookups {
     fn last_good(&self, name: &str) -> Option<SocketAddr> {
         let (good_name, address) = self.last_good.as_ref()?;
         (good_name == name).then_some(*address)
@@ -119,8 +119,8 @@ mod tests {
         SocketAddr::from(([127, 0, 0, number], 80))
     }
 
-    fn reached_at_host_1() -> State {
-        State { last_good: Some(("peer:80".into(), host(1))), ..State::default() }
+    fn reached_at_host_1() -> Lookups {
+        Lookups { last_good: Some(("peer:80".into(), host(1))), ..Lookups::default() }
     }
 
     fn respond(found: Addresses) -> impl FnOnce(Sender<Addresses>) -> io::Result<()> {

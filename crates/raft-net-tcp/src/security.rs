@@ -24,9 +24,12 @@ pub struct Security {
     diversion: Option<Arc<Diversion>>,
 }
 
-/// The first bytes of the connections that the owner serves, and its handler.
+/// The first bytes of the connections that the application serves, and its handler.
 #[cfg(feature = "tls")]
-struct Diversion([u8; 2], std::panic::AssertUnwindSafe<Box<Handler>>);
+struct Diversion {
+    first_bytes: [u8; 2],
+    handler: std::panic::AssertUnwindSafe<Box<Handler>>,
+}
 
 #[cfg(feature = "tls")]
 type Handler = dyn Fn(Arc<TcpStream>) + Send + Sync;
@@ -34,7 +37,7 @@ type Handler = dyn Fn(Arc<TcpStream>) + Send + Sync;
 #[cfg(feature = "tls")]
 impl std::fmt::Debug for Diversion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Diversion").field(&self.0).finish_non_exhaustive()
+        f.debug_tuple("Diversion").field(&self.first_bytes).finish_non_exhaustive()
     }
 }
 
@@ -67,7 +70,7 @@ impl Security {
 #[cfg(feature = "tls")]
 impl Security {
     /// Uses only TLS. Anyone with a certificate that `tls` accepts may act as any node, so its
-    /// authority should sign no other certificates, or names should be required.
+    /// CA should sign no other certificates, or names should be required.
     pub fn tls(tls: PeerTls) -> Self {
         Self::moving_to_tls(tls, Step::Require)
     }
@@ -88,7 +91,8 @@ impl Security {
         first_bytes: [u8; 2],
         handler: impl Fn(Arc<TcpStream>) + Send + Sync + 'static,
     ) -> Self {
-        let diversion = Diversion(first_bytes, std::panic::AssertUnwindSafe(Box::new(handler)));
+        let diversion =
+            Diversion { first_bytes, handler: std::panic::AssertUnwindSafe(Box::new(handler)) };
         Self { diversion: Some(Arc::new(diversion)), ..self }
     }
 
@@ -122,6 +126,8 @@ impl Security {
         let began = std::time::Instant::now();
         let left = || timeout.saturating_sub(began.elapsed());
         socket.set_nodelay(true)?;
+
+        // The first two bytes tell TLS from plaintext, and from a connection to divert.
         let mut first = [0; 2];
         loop {
             if left().is_zero() {
@@ -137,6 +143,7 @@ impl Security {
                 Err(error) => return Err(error.into()),
             }
         }
+
         if wire_tls::begins_handshake(&first) {
             let mut handshake = tls.server().accept(socket)?;
             return match handshake.finish(left()).map_err(HandshakeError::from) {
@@ -147,10 +154,14 @@ impl Security {
                 Err(error) => Err(error),
             };
         }
-        if let Some(Diversion(_, handler)) = self.diversion.as_deref().filter(|it| it.0 == first) {
-            (handler.0)(socket);
+
+        if let Some(diversion) = &self.diversion
+            && diversion.first_bytes == first
+        {
+            (diversion.handler.0)(socket);
             return Err(HandshakeError::Diverted);
         }
+
         if *step != Step::Require {
             return Ok(socket);
         }

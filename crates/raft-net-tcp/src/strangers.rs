@@ -9,15 +9,16 @@ use raft_core::NodeId;
 pub(crate) const MAX_STRANGERS: usize = 16;
 
 /// How long a stranger is reported after its last connection.
-const MEMORY: Duration = Duration::from_mins(1);
+const RETENTION: Duration = Duration::from_mins(1);
 
 /// The id and the time of the last connection, for each address.
 #[derive(Debug, Default)]
 pub(crate) struct Strangers(BTreeMap<String, (NodeId, Instant)>);
 
 impl Strangers {
+    /// Records a connection with a node of another cluster, and forgets the expired ones.
     pub(crate) fn note_foreign(&mut self, id: NodeId, address: &str) {
-        self.0.retain(|known, (_, at)| known != address && at.elapsed() < MEMORY);
+        self.0.retain(|known, (_, at)| known != address && at.elapsed() < RETENTION);
         if !address.is_empty() && self.0.len() < MAX_STRANGERS {
             self.0.insert(address.to_owned(), (id, Instant::now()));
         }
@@ -29,7 +30,7 @@ impl Strangers {
     }
 
     pub(crate) fn recent(&self) -> Vec<(NodeId, String)> {
-        let recent = self.0.iter().filter(|(_, (_, at))| at.elapsed() < MEMORY);
+        let recent = self.0.iter().filter(|(_, (_, at))| at.elapsed() < RETENTION);
         recent.map(|(address, (id, _))| (*id, address.clone())).collect()
     }
 }

@@ -5,6 +5,7 @@
 //! Commands follow the metadata as raw bytes, in the order of their entries. The index of an entry
 //! is not written: entries are consecutive, so the position before the first one determines it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_core::{
@@ -143,13 +144,17 @@ impl DecodedMessage {
 pub(crate) fn check(message: &Message) -> Result<(), FormatError> {
     let Body::Append { prev, entries, .. } = &message.body else { return Ok(()) };
     check_entry_count(entries.len())?;
+
     let mut index = prev.index;
     for entry in entries.iter() {
         index = successor(index)?;
-        let (expected, found) = (index, entry.at.index);
-        if found != expected {
-            return Err(FormatError::EntriesNotConsecutive { expected, found });
+        if entry.at.index != index {
+            return Err(FormatError::EntriesNotConsecutive {
+                expected: index,
+                found: entry.at.index,
+            });
         }
+
         let count = command_of(entry).map_or(0, <[u8]>::len);
         if u32::try_from(count).is_err() {
             return Err(FormatError::CommandTooLong { count });
@@ -180,6 +185,7 @@ pub(crate) fn message_bytes(message: &Message) -> usize {
     const TAG: usize = 4;
     const COUNT: usize = 8;
     const POSITION: usize = 16;
+
     let body = match &message.body {
         Body::PreVote { .. }
         | Body::Vote { .. }
@@ -210,8 +216,11 @@ fn entry_bytes(entry: &Entry) -> usize {
 }
 
 fn config_bytes(config: &ClusterConfig) -> usize {
-    let outgoing = config.outgoing.as_ref().map_or(0, |old| 8 + 8 * old.len());
-    8 + 8 * config.voters.len() + 1 + outgoing + 8 + 8 * config.learners.len()
+    // Each set is a count and its ids. The optional set has a tag of one byte.
+    let voters = 8 + 8 * config.voters.len();
+    let outgoing = 1 + config.outgoing.as_ref().map_or(0, |old| 8 + 8 * old.len());
+    let learners = 8 + 8 * config.learners.len();
+    voters + outgoing + learners
 }
 
 impl<'a> WireBody<BorrowedEntries<'a>> {
@@ -291,6 +300,7 @@ fn read_entries(
     raw: &mut &[u8],
 ) -> Result<Entries, FormatError> {
     check_entry_count(entries.len())?;
+
     let mut index = prev.index;
     let mut read = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -345,28 +355,30 @@ fn read_payload(payload: WirePayload, raw: &mut &[u8]) -> Result<Payload, Format
 }
 
 fn write_config(config: &ClusterConfig) -> WireConfig {
-    let numbers =
-        |ids: &std::collections::BTreeSet<NodeId>| ids.iter().map(|id| id.get()).collect();
     WireConfig {
-        voters: numbers(&config.voters),
-        outgoing: config.outgoing.as_ref().map(numbers),
-        learners: numbers(&config.learners),
+        voters: write_members(&config.voters),
+        outgoing: config.outgoing.as_ref().map(write_members),
+        learners: write_members(&config.learners),
     }
 }
 
+fn write_members(ids: &BTreeSet<NodeId>) -> Vec<u64> {
+    ids.iter().map(|id| id.get()).collect()
+}
+
 fn read_config(config: WireConfig) -> Result<ClusterConfig, FormatError> {
-    let members = |ids: Vec<u64>| {
-        if ids.is_sorted_by(|a, b| a < b) {
-            Ok(ids.into_iter().map(NodeId::new).collect())
-        } else {
-            Err(FormatError::MembersNotInOrder)
-        }
-    };
     Ok(ClusterConfig {
-        voters: members(config.voters)?,
-        outgoing: config.outgoing.map(members).transpose()?,
-        learners: members(config.learners)?,
+        voters: read_members(config.voters)?,
+        outgoing: config.outgoing.map(read_members).transpose()?,
+        learners: read_members(config.learners)?,
     })
+}
+
+fn read_members(ids: Vec<u64>) -> Result<BTreeSet<NodeId>, FormatError> {
+    if !ids.is_sorted_by(|a, b| a < b) {
+        return Err(FormatError::MembersNotInOrder);
+    }
+    Ok(ids.into_iter().map(NodeId::new).collect())
 }
 
 impl From<Position> for WirePosition {

@@ -6,7 +6,7 @@ use raft_core::{Body, Message, NodeId};
 use raft_net_tcp::{NetEvent, RefusalCode, StartError};
 
 use crate::common::{
-    CLUSTER, Node, PATIENCE, Stranger, append, config, heartbeat, hello, id, listener, pair,
+    CLUSTER, FakePeer, Node, TIMEOUT, append, config, heartbeat, hello, id, listener, pair,
     refusal_in,
 };
 
@@ -20,17 +20,19 @@ fn wait_refused(node: &Node, code: RefusalCode) -> NodeId {
 
 #[test]
 fn a_peer_that_called_too_early_is_refused_and_is_connected_once_it_is_added() {
-    let ((first, at_1), (second, at_2)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
     let one = Node::start_on(first, config(1, &[]));
     let mut early = config(2, &[(1, at_1)]);
-    // It would not call again by itself before this test gives up.
-    early.timing.backoff_max = PATIENCE * 2;
+    // Node 2 would not retry by itself before this test times out.
+    early.timing.backoff_max = TIMEOUT * 2;
     let two = Node::start_on(second, early);
     assert_eq!(wait_refused(&two, RefusalCode::Sender), id(1));
 
     one.network.set_peer(id(2), at_2.to_string()).expect("a new peer");
     assert_eq!(one.wait_connected(id(2)).as_deref(), Some("client-2:1"));
     two.wait_connected(id(1));
+
     one.network.send(heartbeat(1, 2, 7));
     assert_eq!(two.wait_message(), heartbeat(1, 2, 7));
     two.network.send(heartbeat(2, 1, 8));
@@ -40,10 +42,12 @@ fn a_peer_that_called_too_early_is_refused_and_is_connected_once_it_is_added() {
 #[test]
 fn a_peer_that_cannot_be_one_is_not_added() {
     let one = Node::start(config(1, &[]));
+
     let itself = one.network.set_peer(id(1), "somewhere:1").expect_err("it is this node");
     assert!(matches!(itself, StartError::PeerIsSelf { .. }), "{itself}");
     let nowhere = one.network.set_peer(id(2), "").expect_err("it has no address");
     assert!(matches!(nowhere, StartError::NoAddress { .. }), "{nowhere}");
+
     assert!(one.network.stats().peers.is_empty());
     assert!(!one.network.remove_peer(id(2)));
 }
@@ -66,11 +70,12 @@ fn of_a_removed_peer_nothing_is_left() {
     let one = Node::start(config(1, &[]));
     for round in 0..20 {
         one.network.set_peer(id(PEER), address.to_string()).expect("a peer");
-        let mut dialled = Stranger::accept(&played);
+        let mut dialled = FakePeer::accept(&played);
         one.wait_connected(id(PEER));
-        let mut caller = Stranger::call_as(PEER, &one);
+        let mut caller = FakePeer::call_as(PEER, &one);
         caller.send(&[heartbeat(PEER, 1, round)]);
         assert_eq!(one.wait_message(), heartbeat(PEER, 1, round));
+
         // More than the system takes, so that its thread is busy and some messages wait.
         for index in 1..=40 {
             one.network.send(append(1, PEER, index, vec![7; 256 << 10]));
@@ -82,35 +87,39 @@ fn of_a_removed_peer_nothing_is_left() {
         assert!(one.network.stats().peers.is_empty());
         assert_eq!(one.network.introduction(id(PEER)), None);
     }
-    let deadline = Instant::now() + PATIENCE;
+
+    let deadline = Instant::now() + TIMEOUT;
     while writer_threads(PEER) > 0 {
         assert!(Instant::now() < deadline, "a thread is left");
         std::thread::sleep(Duration::from_millis(2));
     }
     assert_eq!(one.events.try_iter().next(), None, "no loss is reported");
 
-    let mut caller = Stranger::call(one.address());
+    let mut caller = FakePeer::call(one.address());
     caller.write(&hello(CLUSTER, PEER, 1));
     let (code, sentence) = refusal_in(&caller.read_frame().expect("an answer"));
     assert_eq!(RefusalCode::from(code), RefusalCode::Sender);
     assert!(sentence.contains("n70707 is not a peer of n1"), "{sentence}");
+
     one.network.send(heartbeat(1, PEER, 1));
     assert_eq!(one.network.stats().messages_misaddressed, 1);
 }
 
 #[test]
 fn a_peer_that_moved_is_called_at_its_new_address_and_its_own_connection_stays() {
-    let ((before, at_before), (after, at_after)) = (listener(), listener());
+    let (before, at_before) = listener();
+    let (after, at_after) = listener();
     let one = Node::start(config(1, &[(2, at_before)]));
-    let mut dialled = Stranger::accept(&before);
+    let mut dialled = FakePeer::accept(&before);
     one.wait_connected(id(2));
-    let mut caller = Stranger::call_as(2, &one);
+    let mut caller = FakePeer::call_as(2, &one);
 
     one.network.set_peer(id(2), at_after.to_string()).expect("a peer");
     dialled.wait_closed();
-    let mut dialled = Stranger::accept(&after);
+    let mut dialled = FakePeer::accept(&after);
     one.wait_connected(id(2));
-    // Said again, it changes nothing.
+
+    // Setting the same address again changes nothing.
     one.network.set_peer(id(2), at_after.to_string()).expect("a peer");
     one.network.send(heartbeat(1, 2, 5));
     assert_eq!(dialled.read_messages(), [heartbeat(1, 2, 5)]);
@@ -121,14 +130,16 @@ fn a_peer_that_moved_is_called_at_its_new_address_and_its_own_connection_stays()
 
 #[test]
 fn a_new_address_ends_the_attempt_at_one_that_does_not_answer() {
-    let ((silent, at_silent), (played, address)) = (listener(), listener());
+    let (silent, at_silent) = listener();
+    let (played, address) = listener();
     let mut patient = config(1, &[(2, at_silent)]);
-    patient.timing.handshake_timeout = PATIENCE * 4;
+    patient.timing.handshake_timeout = TIMEOUT * 4;
     let one = Node::start(patient);
-    let (mut dialled, _) = Stranger::answer(&silent);
+    let (mut dialled, _) = FakePeer::receive_hello(&silent);
+
     one.network.set_peer(id(2), address.to_string()).expect("a peer");
     dialled.wait_closed();
-    let _called = Stranger::accept(&played);
+    let _called = FakePeer::accept(&played);
     one.wait_connected(id(2));
 }
 
@@ -137,8 +148,9 @@ fn a_host_name_is_looked_up_for_a_peer_that_is_added() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[]));
     let by_name = format!("localhost:{}", address.port());
+
     one.network.set_peer(id(2), by_name).expect("a peer");
-    let _called = Stranger::accept(&played);
+    let _called = FakePeer::accept(&played);
     one.wait_connected(id(2));
 }
 
@@ -154,6 +166,7 @@ fn peers_that_come_and_go_disturb_no_other() {
     const MESSAGES: u64 = 5000;
     let (one, two) = pair(|config| config.limits.max_queued_bytes = 1 << 30);
     let (_nobody, address) = listener();
+
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
             for round in 0..200 {
@@ -172,6 +185,7 @@ fn peers_that_come_and_go_disturb_no_other() {
         }
         changes.join().expect("no panic");
     });
+
     for index in 1..=MESSAGES {
         assert_eq!(index_of(&two.wait_message()), index);
     }

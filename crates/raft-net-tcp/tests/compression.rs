@@ -8,7 +8,7 @@ use raft_net_tcp::format::{self, Packet};
 use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::common::{
-    CLUSTER, Node, Profile, Stranger, VERSION, append, config, frame, heartbeat, id, listener,
+    CLUSTER, FakePeer, Node, Profile, VERSION, append, config, frame, heartbeat, id, listener,
     pair, refusal,
 };
 
@@ -56,6 +56,7 @@ fn compressed(announced: usize, block: &[u8]) -> Vec<u8> {
 fn a_large_append_arrives_in_a_fraction_of_its_bytes() {
     let (one, two) = pair(|_| {});
     let large = append(1, 2, 1, b"colour=green;".repeat(LARGE_BYTES / 13));
+
     one.network.send(large.clone());
     assert_eq!(two.wait_message(), large);
     let stats = one.wait_stats(id(2), |stats| stats.sent_messages == 1);
@@ -73,17 +74,17 @@ fn an_append_that_cannot_be_compressed_arrives_as_well() {
 }
 
 /// Node 1, connected to a peer 2 that introduces itself so.
-fn connected(profile: Profile) -> (Node, Stranger) {
+fn connected(profile: Profile) -> (Node, FakePeer) {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let (mut two, _) = Stranger::answer(&played);
+    let (mut two, _) = FakePeer::receive_hello(&played);
     two.write(&frame((*b"raft-tcp", VERSION, 1_u32, "", (None::<u64>, false), profile)));
     one.wait_connected(id(2));
     (one, two)
 }
 
 /// The body of the next frame with messages, past any pings.
-fn body_with_messages(from: &mut Stranger) -> Vec<u8> {
+fn body_with_messages(from: &mut FakePeer) -> Vec<u8> {
     loop {
         let body = from.read_frame().expect("an open connection");
         if body.len() > 12 {
@@ -96,6 +97,7 @@ fn body_with_messages(from: &mut Stranger) -> Vec<u8> {
 fn a_peer_gets_a_compressed_frame_only_if_it_reads_them() {
     let large = append(1, 2, 1, vec![7; LARGE_BYTES]);
     let plain = &frame_of(std::slice::from_ref(&large))[HEADER_BYTES..];
+
     for (packet_kinds, is_compressed) in [(3, false), (4, true), (9, true)] {
         let (one, mut two) = connected((0, None, 0x70, packet_kinds));
         one.network.send(large.clone());
@@ -110,9 +112,10 @@ fn a_peer_gets_a_compressed_frame_only_if_it_reads_them() {
 fn a_node_of_the_first_release_gets_the_bytes_that_it_always_got() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let (mut refusing, _) = Stranger::answer(&played);
+
+    let (mut refusing, _) = FakePeer::receive_hello(&played);
     refusing.write(&refusal(2, 1, "the connecting node speaks version 3"));
-    let (mut released, hello) = Stranger::answer(&played);
+    let (mut released, hello) = FakePeer::receive_hello(&played);
     let directory = (None::<u64>, false);
     let greeting = (*b"raft-tcp", 2_u32, CLUSTER, 1_u64, 2_u64, "client-1:1", directory);
     assert_eq!(hello, frame(greeting)[HEADER_BYTES..]);
@@ -127,7 +130,7 @@ fn a_node_of_the_first_release_gets_the_bytes_that_it_always_got() {
     expected.extend(command);
     assert!(body_with_messages(&mut released) == expected, "other bytes");
 
-    let mut caller = Stranger::call(one.address());
+    let mut caller = FakePeer::call(one.address());
     caller.write(&frame((*b"raft-tcp", 2_u32, CLUSTER, 2_u64, 1_u64, "", directory)));
     assert_eq!(caller.read_frame().expect("an answer")[12..16], [1, 0, 0, 0], "accepted");
     let large = append(2, 1, 1, vec![7; LARGE_BYTES]);
@@ -141,7 +144,8 @@ fn a_compressed_frame_is_read_and_a_hostile_one_ends_the_connection() {
     let mut small = config(1, &[(2, address)]);
     small.limits.max_frame_bytes = LIMIT_BYTES;
     let one = Node::start(small);
-    let mut caller = Stranger::call_as(2, &one);
+    let mut caller = FakePeer::call_as(2, &one);
+
     let body = frame_of(&[heartbeat(2, 1, 7)]).split_off(HEADER_BYTES);
     let good = compressed(body.len(), &literals(&body));
     caller.write(&good);
@@ -166,8 +170,9 @@ fn a_compressed_frame_is_read_and_a_hostile_one_ends_the_connection() {
     for said in hostile {
         caller.write(&said);
         caller.wait_closed();
-        caller = Stranger::call_as(2, &one);
+        caller = FakePeer::call_as(2, &one);
     }
+
     caller.write(&good);
     assert_eq!(one.wait_message(), heartbeat(2, 1, 7), "the only one told");
 }
@@ -185,6 +190,7 @@ fn is_made_smaller(compressor: &mut Compressor, command: Vec<u8>) -> bool {
     let plain = frame_of(&[append(1, 2, 1, command)]);
     let mut out = b"before".to_vec();
     out.extend(&plain);
+
     compressor.compress(&mut out, 6).expect("a frame");
     assert_eq!(out[..6], *b"before");
     let body = decompress(&out[6 + HEADER_BYTES..], LIMIT_BYTES).expect("it is good");
@@ -198,12 +204,14 @@ fn what_does_not_become_smaller_is_tried_less_and_less_often() {
     let mut compressor = Compressor::default();
     assert!(!is_made_smaller(&mut compressor, vec![7; MIN_BODY_BYTES / 2]), "too small to pay");
     assert!(is_made_smaller(&mut compressor, vec![7; MIN_BODY_BYTES]));
+
     for skipped in [1, 3, 7, 15, 31, 63, 63] {
         assert!(!is_made_smaller(&mut compressor, noise(MIN_BODY_BYTES)));
         for _ in 0..skipped {
             assert!(!is_made_smaller(&mut compressor, vec![7; MIN_BODY_BYTES]), "{skipped}");
         }
     }
+
     assert!(is_made_smaller(&mut compressor, vec![7; MIN_BODY_BYTES]));
     assert!(!is_made_smaller(&mut compressor, noise(MIN_BODY_BYTES)));
     assert!(!is_made_smaller(&mut compressor, vec![7; MIN_BODY_BYTES]));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use raft_core::{Body, Index, ReadMode};
 use raft_net_tcp::{NetEvent, Network, StartError};
 
-use crate::common::{Node, PATIENCE, append, config, heartbeat, id, listener, message, pair};
+use crate::common::{Node, TIMEOUT, append, config, heartbeat, id, listener, message, pair};
 
 #[test]
 fn messages_arrive_in_the_order_they_were_sent() {
@@ -17,9 +17,11 @@ fn messages_arrive_in_the_order_they_were_sent() {
     for round in 0..rounds {
         one.network.send(heartbeat(1, 2, round));
     }
+
     for round in 0..rounds {
         assert_eq!(two.wait_message(), heartbeat(1, 2, round));
     }
+
     let sent = one.wait_stats(id(2), |stats| stats.sent_messages == rounds);
     assert_eq!((sent.dropped_queue_full, sent.dropped_unreachable), (0, 0));
     let received = two.network.stats().peers[&id(1)];
@@ -36,6 +38,7 @@ fn commands_of_every_size_arrive_as_they_were() {
         .zip(1..)
         .map(|(size, index)| append(1, 2, index, (0..=255).cycle().take(*size).collect()))
         .collect();
+
     for message in &messages {
         one.network.send(message.clone());
     }
@@ -54,6 +57,7 @@ fn many_messages_at_once_keep_to_a_small_frame_limit() {
     for index in 1..=500 {
         assert_eq!(two.wait_message(), append(1, 2, index, vec![7; 400]));
     }
+
     one.network.send(append(1, 2, 501, vec![7; 1000]));
     let stats = one.network.stats().peers[&id(2)];
     assert_eq!((stats.dropped_unsendable, stats.connects), (1, 1));
@@ -69,6 +73,7 @@ fn three_nodes_talk_all_to_all() {
         Node::start_on(listener, config(node, &peers))
     };
     let nodes: Vec<Node> = (1..=3).zip(listeners).map(start).collect();
+
     let others = |node: &Node| {
         let me = node.id.get();
         (1..=3).filter(move |peer| *peer != me)
@@ -82,12 +87,14 @@ fn three_nodes_talk_all_to_all() {
             missing.is_empty().then_some(())
         });
     }
+
     for node in &nodes {
         for peer in others(node) {
             let me = node.id.get();
             node.network.send(heartbeat(me, peer, 10 * me + peer));
         }
     }
+
     for node in &nodes {
         let mut got = [node.wait_message(), node.wait_message()];
         got.sort_by_key(|message| message.from);
@@ -100,12 +107,15 @@ fn three_nodes_talk_all_to_all() {
 
 #[test]
 fn each_side_learns_where_clients_reach_the_other() {
-    let ((first, at_1), (second, at_2)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
     let one = Node::start_on(first, config(1, &[(2, at_2)]));
     assert_eq!(one.network.client_address(id(2)), None, "not yet");
+
     let mut silent = config(2, &[(1, at_1)]);
     silent.client_address = String::new();
     let two = Node::start_on(second, silent);
+
     assert_eq!(two.wait_connected(id(1)).as_deref(), Some("client-1:1"));
     assert_eq!(two.network.client_address(id(1)).as_deref(), Some("client-1:1"));
     assert_eq!(one.wait_connected(id(2)), None, "it has none");
@@ -121,7 +131,7 @@ fn a_restarted_peer_is_connected_again_and_gets_messages() {
     one.wait_unreachable(id(2));
 
     // The system may release the port some time after the node has stopped.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let listener = loop {
         match TcpListener::bind(address) {
             Ok(listener) => break listener,
@@ -129,6 +139,7 @@ fn a_restarted_peer_is_connected_again_and_gets_messages() {
         }
         std::thread::sleep(Duration::from_millis(5));
     };
+
     let two = Node::start_on(listener, config(2, &[(1, one.address())]));
     one.wait_connected(id(2));
     one.network.send(heartbeat(1, 2, 7));
@@ -141,8 +152,10 @@ fn messages_queued_for_a_dead_peer_are_dropped_and_reported() {
     let (nobody, address) = listener();
     drop(nobody);
     let one = Node::start(config(1, &[(2, address)]));
+
     one.network.send(heartbeat(1, 2, 1));
     one.wait_unreachable(id(2));
+
     let stats = one.wait_stats(id(2), |stats| stats.dropped_unreachable == 1);
     assert!(!stats.connected);
     assert_eq!((stats.queued_messages, stats.queued_bytes), (0, 0));
@@ -165,6 +178,7 @@ fn messages_that_cannot_be_sent_are_counted_and_do_not_disturb_others() {
     one.wait_unreachable(id(2));
     one.network.send(heartbeat(1, 2, 2));
     assert_eq!(two.wait_message(), heartbeat(1, 2, 2));
+
     let stats = one.network.stats().peers[&id(2)];
     assert_eq!(stats.dropped_unsendable, 2);
     assert_eq!(stats.connects, 1, "the connection has stayed");
@@ -174,6 +188,7 @@ fn messages_that_cannot_be_sent_are_counted_and_do_not_disturb_others() {
 fn a_delayed_network_delays_messages_and_keeps_their_order() {
     let delay = Duration::from_millis(100);
     let (one, two) = pair(|config| config.network_delay = delay);
+
     let sent = Instant::now();
     for round in 0..10 {
         one.network.send(heartbeat(1, 2, round));
@@ -186,11 +201,15 @@ fn a_delayed_network_delays_messages_and_keeps_their_order() {
 
 #[test]
 fn no_event_is_reported_after_the_shutdown() {
-    let ((first, at_1), (second, at_2)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
     let is_over = Arc::new(AtomicBool::new(false));
-    let (told, told_late) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let told = Arc::new(AtomicU64::new(0));
+    let told_late = Arc::new(AtomicBool::new(false));
     let one = Network::start_on(first, config(1, &[(2, at_2)]), {
-        let (is_over, told, late) = (is_over.clone(), told.clone(), told_late.clone());
+        let is_over = is_over.clone();
+        let told = told.clone();
+        let late = told_late.clone();
         move |_| {
             late.fetch_or(is_over.load(Ordering::SeqCst), Ordering::SeqCst);
             told.fetch_add(1, Ordering::SeqCst);
@@ -199,12 +218,14 @@ fn no_event_is_reported_after_the_shutdown() {
     .expect("a valid configuration");
     let two = Node::start_on(second, config(2, &[(1, at_1)]));
     two.wait_connected(id(1));
+
     // The other node continues to send meanwhile.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while told.load(Ordering::SeqCst) < 500 {
         two.network.send(heartbeat(2, 1, 1));
         assert!(Instant::now() < deadline, "nothing is told at all");
     }
+
     one.shutdown();
     is_over.store(true, Ordering::SeqCst);
     for round in 0..500 {
@@ -212,6 +233,7 @@ fn no_event_is_reported_after_the_shutdown() {
     }
     two.wait_unreachable(id(1));
     two.network.shutdown();
+
     assert!(!told_late.load(Ordering::SeqCst));
 }
 
@@ -220,6 +242,7 @@ fn the_error_for_an_address_in_use_names_it_and_the_remedy() {
     let (_taken, address) = listener();
     let mut config = config(1, &[]);
     config.listen = address;
+
     let error = Network::start(config, |_| {}).expect_err("it is in use");
     assert!(matches!(error, StartError::Listen { .. }));
     let expected = format!(

@@ -13,7 +13,7 @@ use raft_net_tcp::{
 };
 use tempfile::TempDir;
 
-use crate::common::{Node, PATIENCE, config, id, listener, pair};
+use crate::common::{Node, TIMEOUT, config, id, listener, pair};
 
 struct Discovering {
     node: Node,
@@ -44,13 +44,16 @@ fn start_with(
     timeline: u64,
     index: u64,
 ) -> Discovering {
-    let (dir, mut config) = (tempfile::tempdir().unwrap(), config(node, peers));
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config(node, peers);
     let path = dir.path().to_owned();
     config.directory =
         Some(Directory { id: DirectoryId::new(100 * timeline + node), path, rejoins: false });
+
     discovery.last = Position::new(Term::new(1), Index::new(index));
     discovery.applied = discovery.last;
-    let ((tell, events), (found, findings)) = (channel(), channel());
+    let (tell, events) = channel();
+    let (found, findings) = channel();
     let network = Network::start_discovering(
         listener,
         config,
@@ -77,8 +80,9 @@ fn a_roster_has_the_members_of_the_log_whose_addresses_are_not_applied_yet() {
     let mut members = raft_core::ClusterConfig::of_voters([id(1)]);
     members.learners.insert(id(3));
     started.node.network.progress().note_members(members.into());
+
     let address = started.node.address().to_string();
-    let roster = inquire(&address, &Security::default(), PATIENCE).unwrap();
+    let roster = inquire(&address, &Security::default(), TIMEOUT).unwrap();
     let peers: Vec<_> = roster.peers.iter().map(|it| (it.id, it.is_voter)).collect();
     assert_eq!(peers, [(id(3), Some(false))]);
 }
@@ -89,14 +93,16 @@ fn an_unknown_caller_that_knows_more_gets_messages_and_nothing_else() {
     behind.node.network.requests().accept(|_, _| {});
     let ahead = start(2, &[(1, behind.node.address())], 7, 11);
     behind.node.wait_connected(id(2));
+
     let refused = ahead.node.network.requests().connect(id(1));
     assert!(matches!(refused, Err(RequestsError::Failed(why)) if why.contains("as a member")));
     assert_eq!(
-        inquire(&behind.node.address().to_string(), &raft_net_tcp::Security::default(), PATIENCE)
+        inquire(&behind.node.address().to_string(), &raft_net_tcp::Security::default(), TIMEOUT)
             .unwrap()
             .peers,
         []
     );
+
     behind.node.network.set_peer(id(2), "").unwrap();
     ahead.node.network.requests().connect(id(1)).unwrap();
 }
@@ -106,7 +112,7 @@ fn an_unknown_caller_that_knows_no_more_was_removed_and_finds_that_out() {
     let member = start(1, &[], 7, 10);
     let removed = start(2, &[(1, member.node.address())], 7, 10);
     assert_eq!(refusal(&removed.node), RefusalCode::Sender);
-    assert_eq!(removed.findings.recv_timeout(PATIENCE), Ok(Finding::Removed { peer: id(1) }));
+    assert_eq!(removed.findings.recv_timeout(TIMEOUT), Ok(Finding::Removed { peer: id(1) }));
 }
 
 #[test]
@@ -115,14 +121,16 @@ fn a_founder_gives_way_only_to_a_majority_that_misses_it() {
     let lost = start_on(one, 1, &[(2, at_two), (3, at_three)], 7, 100);
     let survivor = start_on(two, 2, &[(1, at_one), (3, at_three)], 7, 100);
     survivor.node.wait_connected(id(1));
+
     drop(lost);
     let twin = start_on(TcpListener::bind(at_one).unwrap(), 1, &[], 8, 3);
     assert_eq!(refusal(&survivor.node), RefusalCode::Cluster);
     assert_eq!(twin.node.network.stats_reader().foreign_nodes(), [(id(2), at_two.to_string())]);
     // Long enough for several rounds of inquiries.
     assert!(twin.findings.recv_timeout(Duration::from_secs(1)).is_err());
+
     let _third = start_on(three, 3, &[(1, at_one), (2, at_two)], 7, 100);
-    assert!(matches!(twin.findings.recv_timeout(PATIENCE), Ok(Finding::EarlierFounding { .. })));
+    assert!(matches!(twin.findings.recv_timeout(TIMEOUT), Ok(Finding::EarlierFounding { .. })));
 }
 
 #[test]
@@ -157,14 +165,17 @@ fn a_node_that_entered_a_restored_cluster_early_rejects_another_name() {
 
 #[test]
 fn a_node_that_has_not_finished_its_rejoin_is_no_witness_for_another() {
-    let (dir, mut config, (listener, address)) =
-        (TempDir::new().unwrap(), config(1, &[]), listener());
+    let dir = TempDir::new().unwrap();
+    let mut config = config(1, &[]);
+    let (listener, address) = listener();
     let path = dir.path().to_owned();
     config.directory = Some(Directory { id: DirectoryId::new(7), path, rejoins: true });
-    let (introduction, discovery) = (Introduction::new(4), Discovery::default());
+    let introduction = Introduction::new(4);
+    let discovery = Discovery::default();
     let _network =
         Network::start_discovering(listener, config, introduction, discovery, drop, drop).unwrap();
-    let outcomes = inquire_all([address.to_string()].into(), &Security::default(), PATIENCE);
+
+    let outcomes = inquire_all([address.to_string()].into(), &Security::default(), TIMEOUT);
     assert!(matches!(outcomes[..], [(_, Ok(Response::Former))]), "{outcomes:?}");
 }
 
@@ -188,11 +199,11 @@ fn only_a_node_that_dials_a_recovered_voter_is_told_of_the_recovery() {
         Network::start_discovering(listener, config(1, &[]), introduction, discovery, drop, drop)
             .unwrap();
 
-    let finding = old.findings.recv_timeout(PATIENCE).unwrap();
+    let finding = old.findings.recv_timeout(TIMEOUT).unwrap();
     assert!(matches!(finding, Finding::Recovered { point, .. } if point == expected));
 
     // This inquiry names no member, like those of version 0.2.0.
-    let roster = inquire(&address.to_string(), &Security::default(), PATIENCE).unwrap();
+    let roster = inquire(&address.to_string(), &Security::default(), TIMEOUT).unwrap();
     assert_eq!(roster.recovered_from.points(), []);
 }
 

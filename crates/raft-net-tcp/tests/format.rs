@@ -55,6 +55,7 @@ fn check_golden(body: Body, golden: &str) {
          0100000000000000 0200000000000000 0300000000000000",
     );
     expected.extend(unhex(golden));
+
     let written = body_of(std::slice::from_ref(&message));
     assert_eq!(written, expected, "{written:02x?}");
     assert_eq!(format::decode(&expected), Ok(Packet::Messages(vec![message])));
@@ -85,6 +86,7 @@ fn golden_append_with_every_kind_of_entry() {
         .zip(10..)
         .map(|(payload, index)| Entry { at: at(3, index), payload })
         .collect();
+
     check_golden(
         Body::Append { prev: at(2, 9), entries, commit: Index::new(8) },
         "04000000
@@ -112,8 +114,10 @@ fn golden_whole_frame_as_in_the_document() {
         entries: Entries::from(vec![entry]),
         commit: Index::new(8),
     });
+
     let mut frame = Vec::new();
     format::encode_messages(&mut frame, &[append]).expect("a message that can be written");
+
     let expected = unhex(
         "5b000000 c24fc39e ccd9686c
          00000000 0100000000000000
@@ -208,6 +212,7 @@ fn golden_ping_and_pong() {
     format::encode_ping(&mut out).expect("a ping");
     let pong = out.len();
     format::encode_pong(&mut out).expect("a pong");
+
     assert_eq!(out[HEADER_BYTES..pong], unhex("01000000"));
     assert_eq!(out[pong + HEADER_BYTES..], unhex("02000000"));
     assert_eq!(format::decode(&unhex("01000000")), Ok(Packet::Ping));
@@ -229,6 +234,7 @@ fn entries_with_a_gap_are_not_encoded() {
     let expected =
         FormatError::EntriesNotConsecutive { expected: Index::new(6), found: Index::new(7) };
     assert_eq!(format::encode_messages(&mut out, &[gap]), Err(expected));
+
     let beyond = append(at(1, u64::MAX), vec![noop(0)]);
     let result = format::encode_messages(&mut out, &[beyond]);
     assert_eq!(result, Err(FormatError::IndexOverflow));
@@ -262,6 +268,7 @@ fn a_valid_frame_beyond_the_limits_is_refused() {
     body.extend(&one[FRAME_OVERHEAD_BYTES..]);
     let count = MAX_MESSAGES_PER_FRAME + 1;
     body[4..12].copy_from_slice(&(count as u64).to_le_bytes());
+
     assert_eq!(format::decode(&body), Err(FormatError::TooManyMessages { count }));
 }
 
@@ -269,6 +276,7 @@ fn a_valid_frame_beyond_the_limits_is_refused() {
 fn missing_and_additional_bytes_of_commands_are_refused() {
     let entry = Entry { at: at(3, 1), payload: Payload::Command(b"abc".into()) };
     let body = body_of(&[append(at(0, 0), vec![entry])]);
+
     let missing = FormatError::BytesMissing { announced: 3, left: 2 };
     assert_eq!(format::decode(&body[..body.len() - 1]), Err(missing));
     let longer = [&body[..], b"d"].concat();
@@ -281,6 +289,7 @@ fn a_command_that_announces_4_gib_takes_no_memory() {
     let mut body = body_of(&[append(at(0, 0), vec![entry])]);
     let length = body.len();
     body[length - 4..].copy_from_slice(&[0xFF; 4]);
+
     let missing = FormatError::BytesMissing { announced: u32::MAX, left: 0 };
     assert_eq!(format::decode(&body), Err(missing));
 }
@@ -398,6 +407,7 @@ proptest! {
             let at = place.index(body.len());
             body[at] = byte;
         }
+
         if let Ok(Packet::Messages(read)) = format::decode(&body) {
             prop_assert_eq!(body_of(&read), body);
         }
@@ -411,6 +421,7 @@ proptest! {
         bytes in vec(prop_oneof![Just(0_u8), Just(1), any::<u8>()], 0..200),
     ) {
         let _ = format::decode(&bytes);
+
         let mut likely = kind.to_le_bytes().to_vec();
         likely.extend(count.to_le_bytes());
         likely.extend([0; 24]);

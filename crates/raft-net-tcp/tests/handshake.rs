@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_net_tcp::{Introduction, NetEvent, Refusal, RefusalCode};
 
 use crate::common::{
-    CLUSTER, Node, PROFILE, Stranger, VERSION, config, frame, heartbeat, hello, id, listener,
+    CLUSTER, FakePeer, Node, PROFILE, VERSION, config, frame, heartbeat, hello, id, listener,
     old_acceptance, old_hello, pair, refusal, refusal_in,
 };
 
@@ -13,12 +13,13 @@ use crate::common::{
 fn refused(hello: &[u8]) -> (u32, String) {
     let (_nobody, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut caller = Stranger::call(one.address());
+
+    let mut caller = FakePeer::call(one.address());
     caller.write(hello);
-    let answer = caller.read_frame().expect("an answer");
+    let reply = caller.read_frame().expect("an answer");
     caller.wait_closed();
     assert_eq!(one.network.stats().connections_refused, 1);
-    refusal_in(&answer)
+    refusal_in(&reply)
 }
 
 #[test]
@@ -79,6 +80,7 @@ fn an_invalid_greeting_is_refused() {
         frame((*b"raft-tcp", VERSION, CLUSTER, 2_u64, 1_u64, "", directory, (0_u32, 0_u8, 7_u32))),
         frame((*b"raft-tcp", VERSION, CLUSTER, 2_u64, 1_u64, "", directory, (0_u32, 2_u8, 7_u64))),
     ];
+
     for hello in nonsense {
         assert_eq!(refused(&hello).0, 5, "{hello:02x?}");
     }
@@ -88,8 +90,9 @@ fn an_invalid_greeting_is_refused() {
 fn the_greeting_of_a_node_is_as_documented() {
     let (played, address) = listener();
     let _one = Node::start(config(1, &[(2, address)]));
-    let (_, body) = Stranger::answer(&played);
+    let (_, body) = FakePeer::receive_hello(&played);
     let (said, run_and_packets) = body.split_at(body.len() - 12);
+
     let golden = [
         &b"raft-tcp\x03\0\0\0"[..],
         b"\xc1\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0",
@@ -108,11 +111,13 @@ fn the_greeting_of_a_node_is_as_documented() {
 fn the_previous_version_is_answered_without_a_profile() {
     let (_nobody, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut caller = Stranger::call(one.address());
+
+    let mut caller = FakePeer::call(one.address());
     let no_directory = (None::<u64>, false);
     caller.write(&frame((*b"raft-tcp", 2_u32, CLUSTER, 2_u64, 1_u64, "", no_directory)));
-    let answer = caller.read_frame().expect("an answer");
-    let said = wire::codec::decode_all(&answer).expect("an acceptance of version 2");
+
+    let reply = caller.read_frame().expect("an answer");
+    let said = wire::codec::decode_all(&reply).expect("an acceptance of version 2");
     assert_eq!((*b"raft-tcp", 2_u32, 1_u32, "client-1:1".to_owned(), no_directory), said);
     assert_eq!(one.network.introduction(id(2)), Some(Introduction::default()));
 }
@@ -121,11 +126,13 @@ fn the_previous_version_is_answered_without_a_profile() {
 fn an_earlier_version_is_answered_in_its_own_format() {
     let (_nobody, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut caller = Stranger::call(one.address());
+
+    let mut caller = FakePeer::call(one.address());
     caller.write(&old_hello(2, 1));
-    let answer = caller.read_frame().expect("an answer");
-    let said = wire::codec::decode_all(&answer).expect("an acceptance of version 1");
+    let reply = caller.read_frame().expect("an answer");
+    let said = wire::codec::decode_all(&reply).expect("an acceptance of version 1");
     assert_eq!((*b"raft-tcp", 1_u32, 1_u32, "client-1:1".to_owned()), said);
+
     caller.send(&[heartbeat(2, 1, 5)]);
     assert_eq!(one.wait_message(), heartbeat(2, 1, 5));
 }
@@ -134,10 +141,12 @@ fn an_earlier_version_is_answered_in_its_own_format() {
 fn a_node_of_an_earlier_version_is_dialled_again_in_that_version() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let (mut old, hello) = Stranger::answer(&played);
+
+    let (mut old, hello) = FakePeer::receive_hello(&played);
     assert_eq!(hello[8..12], [3, 0, 0, 0], "the newest first");
     old.write(&refusal(1, 1, "the connecting node speaks version 3"));
-    let (mut old, hello) = Stranger::answer(&played);
+
+    let (mut old, hello) = FakePeer::receive_hello(&played);
     let said = wire::codec::decode_all(&hello).expect("a greeting of version 1");
     assert_eq!((*b"raft-tcp", 1_u32, CLUSTER, 1_u64, 2_u64, "client-1:1".to_owned()), said);
     old.write(&old_acceptance());
@@ -149,11 +158,13 @@ fn a_node_of_an_earlier_version_is_dialled_again_in_that_version() {
 fn a_node_that_refuses_every_version_is_reported() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
+
     for (version, answered) in [(3_u8, 2), (2, 1), (1, 1)] {
-        let (mut other, hello) = Stranger::answer(&played);
+        let (mut other, hello) = FakePeer::receive_hello(&played);
         assert_eq!(hello[8..12], [version, 0, 0, 0]);
         other.write(&refusal(answered, 1, "that is none of mine"));
     }
+
     let told = one.wait("a refusal", |event| match event {
         NetEvent::PeerRefused { refusal, .. } => Some(refusal.code),
         _ => None,
@@ -162,11 +173,11 @@ fn a_node_that_refuses_every_version_is_reported() {
 }
 
 /// Returns what node 1 reports when the node that it dials sends this answer.
-fn told_when_answered(answer: &[u8]) -> Refusal {
+fn reported_refusal(reply: &[u8]) -> Refusal {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let (mut other, _) = Stranger::answer(&played);
-    other.write(answer);
+    let (mut other, _) = FakePeer::receive_hello(&played);
+    other.write(reply);
     one.wait("a refusal", |event| match event {
         NetEvent::PeerRefused { peer, refusal } => {
             assert_eq!(peer, id(2));
@@ -178,19 +189,21 @@ fn told_when_answered(answer: &[u8]) -> Refusal {
 
 #[test]
 fn a_refusal_by_another_version_is_understood() {
-    let told = told_when_answered(&refusal(9, 1, "run version 9"));
+    let told = reported_refusal(&refusal(9, 1, "run version 9"));
     assert_eq!((told.code, told.sentence), (RefusalCode::Version, "run version 9".into()));
-    let told = told_when_answered(&refusal(1, 77, "the stars are wrong"));
+    let told = reported_refusal(&refusal(1, 77, "the stars are wrong"));
     assert_eq!(told.code, RefusalCode::Other(77));
 }
 
 #[test]
 fn two_nodes_of_different_clusters_both_notice() {
-    let ((first, at_1), (second, at_2)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
     let one = Node::start_on(first, config(1, &[(2, at_2)]));
     let mut other = config(2, &[(1, at_1)]);
     other.cluster_id = 0xBAD;
     let two = Node::start_on(second, other);
+
     for (node, peer) in [(&one, &two), (&two, &one)] {
         node.wait("a refusal", |event| match event {
             NetEvent::PeerRefused { peer: by, refusal } => {
@@ -210,21 +223,24 @@ fn a_call_from_the_peer_ends_a_long_wait() {
     patient.timing.backoff_min = Duration::from_millis(2);
     patient.timing.backoff_max = Duration::from_hours(2);
     let one = Node::start(patient);
+
     // After a refusal, it waits for an hour or more.
-    let (mut other, _) = Stranger::answer(&played);
+    let (mut other, _) = FakePeer::receive_hello(&played);
     other.write(&refusal(1, 4, "you are not on my list"));
     one.wait("a refusal", |event| matches!(event, NetEvent::PeerRefused { .. }).then_some(()));
-    let _caller = Stranger::call_as(2, &one);
-    let _dialled = Stranger::accept(&played);
+
+    let _caller = FakePeer::call_as(2, &one);
+    let _dialled = FakePeer::accept(&played);
     one.wait_connected(id(2));
 }
 
 #[test]
 fn a_new_connection_of_a_peer_replaces_the_older_one() {
     let (one, two) = pair(|_| {});
-    let mut second = Stranger::call_as(2, &one);
+    let mut second = FakePeer::call_as(2, &one);
     second.send(&[heartbeat(2, 1, 5)]);
     assert_eq!(one.wait_message(), heartbeat(2, 1, 5));
+
     // The real peer lost its connection to it, and connects again.
     two.wait_unreachable(id(1));
     second.wait_closed();

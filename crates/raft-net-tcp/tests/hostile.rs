@@ -10,8 +10,8 @@ use raft_net_tcp::format;
 use wire::frame::{HEADER_BYTES, write_frame};
 
 use crate::common::{
-    self, CLUSTER, Node, PATIENCE, PROFILE, Stranger, VERSION, append, config, heartbeat, hello,
-    id, listener, pair,
+    self, CLUSTER, FakePeer, Node, PROFILE, TIMEOUT, VERSION, append, config, heartbeat, hello, id,
+    listener, pair,
 };
 
 /// Returns a valid frame header that announces 4 GiB.
@@ -50,26 +50,29 @@ fn strangers_are_closed_and_others_are_not_disturbed() {
         &unknown_protocol,
         &too_long,
     ];
+
     for said in strangers {
-        let mut stranger = Stranger::call(one.address());
+        let mut stranger = FakePeer::call(one.address());
         stranger.write(said);
         stranger.wait_closed();
     }
-    drop(Stranger::call(one.address()));
+    drop(FakePeer::call(one.address()));
+
     check_undisturbed(&one, &two);
     assert!(one.network.stats().connections_refused >= 5);
 }
 
 /// Starts node 1 with a peer 2 that the test plays, and with a healthy peer 3.
-fn with_mad_peer() -> (Node, Node, Stranger) {
+fn with_faulty_peer() -> (Node, Node, FakePeer) {
     let (_nobody, at_2) = listener();
-    let ((first, at_1), (third, at_3)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (third, at_3) = listener();
     let one = Node::start_on(first, config(1, &[(2, at_2), (3, at_3)]));
     let three = Node::start_on(third, config(3, &[(1, at_1)]));
     one.wait_connected(id(3));
     three.wait_connected(id(1));
-    let mad = Stranger::call_as(2, &one);
-    (one, three, mad)
+    let faulty = FakePeer::call_as(2, &one);
+    (one, three, faulty)
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn a_peer_that_sends_no_messages_is_closed() {
     let message = append(2, 1, 1, vec![0; 8 << 20]);
     format::encode_messages(&mut too_much, &[message]).expect("a message");
 
-    let (one, three, mut mad) = with_mad_peer();
+    let (one, three, mut faulty) = with_faulty_peer();
     let nonsense = [
         announcing_4_gib(),
         vec![0xFF; 100],
@@ -95,22 +98,24 @@ fn a_peer_that_sends_no_messages_is_closed() {
         too_much[..HEADER_BYTES].to_vec(),
     ];
     for said in nonsense {
-        mad.write(&said);
-        mad.wait_closed();
-        mad = Stranger::call_as(2, &one);
+        faulty.write(&said);
+        faulty.wait_closed();
+        faulty = FakePeer::call_as(2, &one);
     }
+
     one.network.send(heartbeat(1, 3, 1));
     assert_eq!(three.wait_message(), heartbeat(1, 3, 1));
-    mad.send(&[heartbeat(2, 1, 9)]);
+    faulty.send(&[heartbeat(2, 1, 9)]);
     assert_eq!(one.wait_message(), heartbeat(2, 1, 9), "the only one told");
 }
 
 #[test]
 fn messages_with_a_wrong_sender_or_receiver_are_dropped_and_counted() {
-    let (one, _three, mut mad) = with_mad_peer();
+    let (one, _three, mut faulty) = with_faulty_peer();
     let spoofed: [Message; 3] = [heartbeat(3, 1, 1), heartbeat(2, 3, 2), heartbeat(1, 2, 3)];
-    mad.send(&spoofed);
-    mad.send(&[heartbeat(3, 1, 4), heartbeat(2, 1, 5)]);
+    faulty.send(&spoofed);
+    faulty.send(&[heartbeat(3, 1, 4), heartbeat(2, 1, 5)]);
+
     assert_eq!(one.wait_message(), heartbeat(2, 1, 5), "the only one told");
     let stats = one.network.stats().peers[&id(2)];
     assert_eq!((stats.dropped_spoofed, stats.received_messages), (4, 1));
@@ -122,7 +127,8 @@ fn a_slow_greeting_is_closed_at_its_deadline() {
     let mut hasty = config(1, &[(2, address)]);
     hasty.timing.handshake_timeout = Duration::from_millis(100);
     let one = Node::start(hasty);
-    let mut slow = Stranger::call(one.address());
+
+    let mut slow = FakePeer::call(one.address());
     let mut trickling = slow.stream.try_clone().expect("a socket");
     let trickle = std::thread::spawn(move || {
         // Ends when the other side has closed the connection.
@@ -133,6 +139,7 @@ fn a_slow_greeting_is_closed_at_its_deadline() {
             std::thread::sleep(Duration::from_millis(30));
         }
     });
+
     slow.wait_closed();
     trickle.join().expect("it only writes");
     let stats = one.network.stats();
@@ -143,14 +150,17 @@ fn a_slow_greeting_is_closed_at_its_deadline() {
 fn many_silent_strangers_do_not_keep_a_peer_out() {
     let (_nobody, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut crowd: Vec<Stranger> = (0..200).map(|_| Stranger::call(one.address())).collect();
-    let mut peer = Stranger::call_as(2, &one);
+    let mut crowd: Vec<FakePeer> = (0..200).map(|_| FakePeer::call(one.address())).collect();
+
+    let mut peer = FakePeer::call_as(2, &one);
     peer.send(&[heartbeat(2, 1, 1)]);
     assert_eq!(one.wait_message(), heartbeat(2, 1, 1));
+
     // Only the allowed number of unfinished greetings remains.
     for stranger in &mut crowd[..100] {
         stranger.wait_closed();
     }
+
     one.network.shutdown();
     for stranger in &mut crowd[100..] {
         stranger.wait_closed();
@@ -163,10 +173,11 @@ fn a_peer_that_does_not_read_blocks_no_other_and_its_queue_stays_bounded() {
     let mut small = config(1, &[(2, address)]);
     small.limits.max_queued_messages = 50;
     small.limits.max_queued_bytes = 4 << 20;
-    small.timing.silence_timeout = PATIENCE * 2;
+    small.timing.silence_timeout = TIMEOUT * 2;
     let one = Node::start(small);
-    let mut deaf = Stranger::accept(&played);
+    let mut deaf = FakePeer::accept(&played);
     one.wait_connected(id(2));
+
     // More than the queue and the socket buffers of both ends can hold.
     let command = vec![7; 256 << 10];
     let count: u64 = 400;
@@ -177,6 +188,7 @@ fn a_peer_that_does_not_read_blocks_no_other_and_its_queue_stays_bounded() {
     }
     let stats = one.network.stats().peers[&id(2)];
     assert!(stats.dropped_queue_full > 0, "{stats:?}");
+
     for round in 0..10 {
         one.network.send(heartbeat(1, 2, round));
     }
@@ -194,6 +206,7 @@ fn a_peer_that_does_not_read_blocks_no_other_and_its_queue_stays_bounded() {
             }
         }
     }
+
     assert!(indexes.is_sorted());
     let dropped = usize::try_from(after.dropped_queue_full).expect("a small number");
     assert_eq!(indexes.len() + dropped, 400);
@@ -202,7 +215,7 @@ fn a_peer_that_does_not_read_blocks_no_other_and_its_queue_stays_bounded() {
 
 #[test]
 fn a_dialled_stranger_is_disconnected_after_any_invalid_answer() {
-    let answers: [&[u8]; 10] = [
+    let replies: [&[u8]; 10] = [
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         &announcing_4_gib(),
         &hello(CLUSTER, 2, 1),
@@ -215,13 +228,14 @@ fn a_dialled_stranger_is_disconnected_after_any_invalid_answer() {
         &common::frame((*b"raft-tcp", VERSION, 0_u32, 6_u32, "x".repeat(600))),
         &common::frame((*b"raft-tcp", VERSION, 0_u32, 6_u32, "go away", 0_u8)),
     ];
-    for answer in answers {
+
+    for reply in replies {
         let (played, address): (_, SocketAddr) = listener();
         let one = Node::start(config(1, &[(2, address)]));
-        let (mut other, _) = Stranger::answer(&played);
-        other.write(answer);
+        let (mut other, _) = FakePeer::receive_hello(&played);
+        other.write(reply);
         other.wait_closed();
-        let _again = Stranger::accept(&played);
+        let _again = FakePeer::accept(&played);
         one.wait_connected(id(2));
         assert_eq!(one.network.stats().peers[&id(2)].connects, 1);
     }

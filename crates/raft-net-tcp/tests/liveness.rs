@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_net_tcp::format::{self, Packet};
 
-use crate::common::{Node, PATIENCE, Stranger, append, config, heartbeat, id, listener, pair};
+use crate::common::{FakePeer, Node, TIMEOUT, append, config, heartbeat, id, listener, pair};
 
 /// Sets short timeouts, so that a silent connection is closed soon.
 fn give_up_soon(config: &mut raft_net_tcp::Config) {
@@ -19,10 +19,11 @@ fn a_peer_that_accepts_and_then_neither_reads_nor_writes_is_disconnected() {
     let mut config = config(1, &[(2, address)]);
     give_up_soon(&mut config);
     let one = Node::start(config);
-    let _half_open = Stranger::accept(&played);
+
+    let _half_open = FakePeer::accept(&played);
     one.wait_connected(id(2));
     one.wait_unreachable(id(2));
-    let _again = Stranger::accept(&played);
+    let _again = FakePeer::accept(&played);
     one.wait_connected(id(2));
 }
 
@@ -32,9 +33,10 @@ fn a_peer_that_never_answers_the_greeting_is_disconnected() {
     let mut config = config(1, &[(2, address)]);
     config.timing.handshake_timeout = Duration::from_millis(80);
     let one = Node::start(config);
-    let (mut silent, _) = Stranger::answer(&played);
+
+    let (mut silent, _) = FakePeer::receive_hello(&played);
     silent.wait_closed();
-    let _again = Stranger::accept(&played);
+    let _again = FakePeer::accept(&played);
     one.wait_connected(id(2));
 }
 
@@ -44,13 +46,15 @@ fn a_peer_that_stops_reading_during_a_large_write_is_disconnected() {
     let mut config = config(1, &[(2, address)]);
     give_up_soon(&mut config);
     let one = Node::start(config);
-    let _stuck = Stranger::accept(&played);
+    let _stuck = FakePeer::accept(&played);
     one.wait_connected(id(2));
+
     // On a slow machine the connection times out first. The messages must not wait for another.
     drop(played);
     for index in 1..=3 {
         one.network.send(append(1, 2, index, vec![0; 7 << 20]));
     }
+
     one.wait_unreachable(id(2));
     one.wait_stats(id(2), |stats| stats.dropped_unreachable >= 1);
 }
@@ -61,7 +65,8 @@ fn a_caller_that_falls_silent_is_closed() {
     let mut config = config(1, &[(2, address)]);
     give_up_soon(&mut config);
     let one = Node::start(config);
-    let mut silent = Stranger::call_as(2, &one);
+
+    let mut silent = FakePeer::call_as(2, &one);
     silent.wait_closed();
 }
 
@@ -69,8 +74,9 @@ fn a_caller_that_falls_silent_is_closed() {
 fn an_idle_connection_between_healthy_nodes_stays_open() {
     let (one, two) = pair(|config| {
         config.timing.keepalive_interval = Duration::from_millis(1);
-        config.timing.silence_timeout = PATIENCE;
+        config.timing.silence_timeout = TIMEOUT;
     });
+
     // Long enough for many pings and answers, without any message.
     one.wait_stats(id(2), |stats| stats.sent_writes > 100);
     two.network.send(heartbeat(2, 1, 1));
@@ -83,13 +89,14 @@ fn an_idle_connection_between_healthy_nodes_stays_open() {
 fn every_ping_is_answered_on_the_same_connection() {
     let (_nobody, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut caller = Stranger::call_as(2, &one);
+    let mut caller = FakePeer::call_as(2, &one);
     let mut ping = Vec::new();
     format::encode_ping(&mut ping).expect("a ping");
+
     for _ in 0..3 {
         caller.write(&ping);
-        let answer = caller.read_frame().expect("an answer");
-        assert_eq!(format::decode(&answer), Ok(Packet::Pong));
+        let reply = caller.read_frame().expect("an answer");
+        assert_eq!(format::decode(&reply), Ok(Packet::Pong));
     }
 }
 
@@ -97,7 +104,8 @@ fn every_ping_is_answered_on_the_same_connection() {
 fn a_peer_that_answers_a_ping_with_something_else_is_disconnected() {
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
-    let mut odd = Stranger::accept(&played);
+    let mut odd = FakePeer::accept(&played);
+
     odd.send(&[heartbeat(2, 1, 1)]);
     odd.wait_closed();
     one.wait_unreachable(id(2));
@@ -110,9 +118,10 @@ fn a_peer_whose_port_is_closed_is_reported_as_dead_once_it_stops_sending() {
     let one = Node::start(config(1, &[(2, address)]));
     let (dead, reports) = std::sync::mpsc::channel();
     one.network.on_dead_peer(move |peer| _ = dead.send(peer));
-    let called = Stranger::accept(&played);
+    let called = FakePeer::accept(&played);
     one.wait_connected(id(2));
-    let mut calling = Stranger::call_as(2, &one);
+    let mut calling = FakePeer::call_as(2, &one);
+
     drop((played, called));
     // Each of these messages is dropped at the end of a refused attempt.
     for round in 1..=3 {
@@ -121,8 +130,9 @@ fn a_peer_whose_port_is_closed_is_reported_as_dead_once_it_stops_sending() {
         one.wait_unreachable(id(2));
     }
     assert_eq!(reports.try_recv().ok(), None);
+
     drop(calling);
-    assert_eq!(reports.recv_timeout(PATIENCE), Ok(id(2)));
+    assert_eq!(reports.recv_timeout(TIMEOUT), Ok(id(2)));
 }
 
 #[test]
@@ -137,10 +147,10 @@ fn a_message_that_arrives_slowly_is_reported_and_confirmed_without_a_ping() {
     let mut frame = Vec::new();
     format::encode_messages(&mut frame, std::slice::from_ref(&message)).expect("a message");
 
-    let mut caller = Stranger::call_as(2, &one);
+    let mut caller = FakePeer::call_as(2, &one);
     let (reply, rest) = caller.trickle_until_reply(&frame);
     assert_eq!(format::decode(&reply), Ok(Packet::Pong));
-    assert_eq!(reports.recv_timeout(PATIENCE), Ok(id(2)));
+    assert_eq!(reports.recv_timeout(TIMEOUT), Ok(id(2)));
 
     caller.write(rest);
     assert_eq!(one.wait_message(), message);
@@ -154,7 +164,7 @@ fn a_blocked_write_continues_while_the_peer_replies() {
     let one = Node::start(config);
     let mut pong = Vec::new();
     format::encode_pong(&mut pong).expect("a pong");
-    let mut slow = Stranger::accept(&played);
+    let mut slow = FakePeer::accept(&played);
     one.wait_connected(id(2));
 
     one.network.send(append(1, 2, 1, vec![0; 7 << 20]));

@@ -6,7 +6,7 @@ mod common;
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 
-use common::{CLUSTER, Node, PATIENCE, Stranger, VERSION, config, frame, listener, refusal};
+use common::{CLUSTER, FakePeer, Node, TIMEOUT, VERSION, config, frame, listener, refusal};
 use log::{LevelFilter, Log, Metadata, Record};
 use raft_net_tcp::NetEvent;
 
@@ -51,7 +51,8 @@ impl Log for Lines {
 #[test]
 fn a_refusal_is_logged_once_on_each_side() {
     let _alone = record();
-    let ((first, _), (second, at_2)) = (listener(), listener());
+    let (first, _) = listener();
+    let (second, at_2) = listener();
     // Only one of them gets an answer: the other dials a listener that never accepts.
     let (_nobody, nowhere) = listener();
     let one = Node::start_on(first, config(1, &[(2, at_2)]));
@@ -59,7 +60,7 @@ fn a_refusal_is_logged_once_on_each_side() {
     other.cluster_id = 0xBAD;
     let two = Node::start_on(second, other);
 
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while two.network.stats().connections_refused < 5 {
         assert!(Instant::now() < deadline, "it does not keep trying");
         std::thread::sleep(Duration::from_millis(2));
@@ -76,19 +77,21 @@ fn a_refusal_is_logged_once_on_each_side() {
     assert!(lines[1].ends_with(why));
 }
 
-/// The log once said "still trying" right before the node stopped, although retrying cannot help.
+/// Retrying cannot help here, and the node may stop, so the log must not say "still trying".
 #[test]
 fn a_refusal_because_of_the_directory_announces_no_other_attempt() {
     let _alone = record();
     let (played, address) = listener();
     let one = Node::start(config(1, &[(2, address)]));
     let why = "n1 was met with another data directory: let it rejoin";
+
     for _ in 0..2 {
-        let (mut other, _) = Stranger::answer(&played);
+        let (mut other, _) = FakePeer::receive_hello(&played);
         other.write(&refusal(2, 6, why));
         one.wait("a refusal", |event| matches!(event, NetEvent::PeerRefused { .. }).then_some(()));
     }
     one.network.shutdown();
+
     assert_eq!(lines(), [format!("n2 at {address} rejected this node: {why}")]);
 }
 
@@ -99,9 +102,10 @@ fn a_copy_of_a_running_node_is_reported_with_both_addresses() {
     let (_nobody, nowhere) = listener();
     let one = Node::start(config(1, &[(2, nowhere)]));
     let claim = (Some(0xB1_u64), false);
+
     for _ in 0..4 {
         for (run, client_address) in [(0x70_u64, "original:9080"), (0x71, "copy:9080")] {
-            let mut caller = Stranger::call(one.address());
+            let mut caller = FakePeer::call(one.address());
             let profile = (1_u32, None::<u64>, run, 3_u32);
             let hello = (*b"raft-tcp", VERSION, CLUSTER, 2_u64, 1_u64, client_address);
             caller.write(&frame((hello, claim, profile)));
@@ -109,6 +113,7 @@ fn a_copy_of_a_running_node_is_reported_with_both_addresses() {
         }
     }
     one.network.shutdown();
+
     let lines = lines();
     let said: Vec<_> = lines.iter().filter(|line| line.contains("running as n2")).collect();
     assert_eq!(said.len(), 1, "{lines:?}");

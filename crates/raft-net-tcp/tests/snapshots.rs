@@ -11,7 +11,7 @@ use raft_net_tcp::{Config, NetEvent, SnapshotSink, SnapshotSource};
 use wire::frame::write_frame;
 
 use crate::common::{
-    self, CLUSTER, Node, PATIENCE, PROFILE, Stranger, VERSION, config, heartbeat, id, listener,
+    self, CLUSTER, FakePeer, Node, PROFILE, TIMEOUT, VERSION, config, heartbeat, id, listener,
     message, pair,
 };
 
@@ -150,8 +150,8 @@ fn next(piece: u64) -> Vec<u8> {
 }
 
 /// Connects to node 1 as node 2 to send a snapshot.
-fn call(node: &Node) -> Stranger {
-    let mut caller = Stranger::call(node.address());
+fn call(node: &Node) -> FakePeer {
+    let mut caller = FakePeer::call(node.address());
     caller.write(&greeting(2, 1));
     assert_eq!(caller.read_frame().expect("an answer")[..8], *b"raft-snp");
     caller
@@ -166,9 +166,9 @@ fn node_one(change: impl Fn(&mut Config)) -> (Node, TcpListener) {
 }
 
 /// Accepts connections at `listener` until one of them sends a snapshot.
-fn accept_snapshot(listener: &TcpListener) -> Stranger {
+fn accept_snapshot(listener: &TcpListener) -> FakePeer {
     loop {
-        let (mut caller, hello) = Stranger::answer(listener);
+        let (mut caller, hello) = FakePeer::receive_hello(listener);
         if hello[..8] == *b"raft-snp" {
             caller.write(&accepted());
             return caller;
@@ -183,9 +183,10 @@ fn accept_snapshot(listener: &TcpListener) -> Stranger {
 fn a_snapshot_arrives_whole_and_in_order_and_is_reported_once() {
     let (one, two) = pair(|_| {});
     let collected = collect(&two, || Ok(()));
+
     for count in [0, 1, 30] {
         one.network.snapshots().send(snapshot(1, 2), numbers(count, 100_000));
-        let pieces = collected.recv_timeout(PATIENCE).expect("it arrives");
+        let pieces = collected.recv_timeout(TIMEOUT).expect("it arrives");
         let firsts: Vec<u8> = pieces.iter().map(|piece| piece[0]).collect();
         assert_eq!(firsts, (0..30).take(usize::try_from(count).unwrap()).collect::<Vec<u8>>());
         assert!(pieces.iter().all(|piece| piece.len() == 100_000));
@@ -205,6 +206,7 @@ fn the_outcome_is_reported_after_the_receiver_has_installed_the_snapshot() {
         installs.store(true, Ordering::SeqCst);
         Ok(())
     });
+
     one.network.snapshots().send(snapshot(1, 2), numbers(3, 100));
     assert_eq!(outcome(&one), Some(AT));
     assert!(is_installed.load(Ordering::SeqCst));
@@ -217,16 +219,19 @@ fn messages_are_not_delayed_by_a_slow_snapshot() {
     };
     let (one, two) = pair(slow);
     let _collected = collect(&two, || Ok(()));
+
     // At this rate it takes a minute.
     one.network.snapshots().send(snapshot(1, 2), numbers(12, 100_000));
     for round in 0..50 {
         one.network.send(heartbeat(1, 2, round));
         assert_eq!(two.wait_message(), heartbeat(1, 2, round));
     }
+
     let progress = one.network.snapshots().progress(two.id).expect("it is on its way");
     assert!(progress.pieces < 12);
     let stats = one.network.stats().peers[&two.id];
     assert!(stats.snapshot.is_some(), "{stats:?}");
+
     one.network.snapshots().cancel_all();
     assert_eq!(outcome(&one), None);
 }
@@ -238,10 +243,12 @@ fn exempt_bytes_do_not_count_against_the_rate_and_one_transfer_can_be_cancelled(
     });
     let _collected = collect(&two, || Ok(()));
     let sender = one.network.snapshots();
+
     // At this rate each takes ten minutes.
     sender.send(snapshot(1, 2), numbers(12, 100_000));
     sender.exempt_from_rate(two.id, 1_300_000);
     assert_eq!(outcome(&one), Some(AT));
+
     sender.send(snapshot(1, 2), numbers(12, 100_000));
     sender.cancel(two.id);
     assert_eq!(outcome(&one), None);
@@ -253,6 +260,7 @@ fn after_an_interruption_the_sender_continues_where_the_receiver_asks() {
     let source = numbers(9, 50);
     let asked = Arc::clone(&source.asked);
     one.network.snapshots().send(snapshot(1, 2), source);
+
     let mut receiver = accept_snapshot(&played);
     let offered = receiver.read_frame().expect("an offer");
     receiver.write(&frame(&next(0)));
@@ -270,6 +278,7 @@ fn after_an_interruption_the_sender_continues_where_the_receiver_asks() {
         assert_eq!(said[..12], [&[1, 0, 0, 0][..], &u64::to_le_bytes(number)].concat());
         receiver.write(&frame(&next(number + 1)));
     }
+
     assert_eq!(
         receiver.read_frame().expect("the end"),
         [&[2, 0, 0, 0][..], &9_u64.to_le_bytes()].concat()
@@ -289,6 +298,7 @@ fn frame(body: &[u8]) -> Vec<u8> {
 fn after_an_interruption_the_receiver_asks_for_the_missing_pieces() {
     let (one, _played) = node_one(|_| {});
     let collected = collect(&one, || Ok(()));
+
     let mut caller = call(&one);
     caller.write(&offer(7));
     assert_eq!(caller.read_frame(), Some(next(0)));
@@ -305,8 +315,9 @@ fn after_an_interruption_the_receiver_asks_for_the_missing_pieces() {
     caller.write(&[piece(2, b"c"), end(3)].concat());
     assert_eq!(caller.read_frame(), Some(next(3)));
     assert_eq!(caller.read_frame(), Some(vec![1, 0, 0, 0]), "done");
-    let pieces = collected.recv_timeout(PATIENCE).expect("it arrived");
+    let pieces = collected.recv_timeout(TIMEOUT).expect("it arrived");
     assert_eq!(pieces, [b"a", b"b", b"c"]);
+
     // The answer was lost, and the sender asks again: no piece is received twice.
     let mut caller = call(&one);
     caller.write(&offer(7));
@@ -320,19 +331,21 @@ fn after_an_interruption_the_receiver_asks_for_the_missing_pieces() {
     let mut caller = call(&one);
     caller.write(&offer(9));
     assert_eq!(caller.read_frame(), Some(next(0)), "nothing of another snapshot");
-    assert_eq!(collected.recv_timeout(PATIENCE), Ok(vec![b"a".to_vec()]), "given up");
+    assert_eq!(collected.recv_timeout(TIMEOUT), Ok(vec![b"a".to_vec()]), "given up");
 }
 
 #[test]
 fn a_partial_snapshot_without_progress_is_dropped() {
     let (one, _played) = node_one(hasty);
     let collected = collect(&one, || panic!("it is not whole"));
+
     let mut caller = call(&one);
     caller.write(&[offer(7), piece(0, b"a")].concat());
     assert_eq!(caller.read_frame(), Some(next(0)));
     assert_eq!(caller.read_frame(), Some(next(1)));
+
     // The other side is alive, but sends nothing more.
-    assert_eq!(collected.recv_timeout(PATIENCE), Ok(vec![b"a".to_vec()]));
+    assert_eq!(collected.recv_timeout(TIMEOUT), Ok(vec![b"a".to_vec()]));
     caller.wait_closed();
 }
 
@@ -343,6 +356,7 @@ fn a_transfer_to_a_receiver_without_progress_is_aborted() {
     let mut receiver = accept_snapshot(&played);
     receiver.read_frame().expect("an offer");
     receiver.write(&frame(&next(0)));
+
     // It continues to read, but confirms nothing: the amount of unconfirmed data is limited.
     for _ in 0..4 {
         receiver.read_frame().expect("a piece");
@@ -359,9 +373,11 @@ fn a_newer_snapshot_replaces_the_older_one() {
     sender.send(snapshot(1, 2), numbers(1000, 100_000));
     let mut receiver = accept_snapshot(&played);
     receiver.read_frame().expect("an offer");
+
     sender.send(snapshot(1, 2), numbers(1, 1));
     assert_eq!(outcome(&one), None, "the older");
     receiver.wait_closed();
+
     let mut receiver = accept_snapshot(&played);
     receiver.read_frame().expect("an offer");
     receiver.write(&frame(&[1, 0, 0, 0]));
@@ -391,6 +407,7 @@ fn a_refused_snapshot_is_reported_with_the_reason_and_both_nodes_continue() {
         one.network.snapshots().send(snapshot(1, 2), numbers(count, 1));
         outcome(&one)
     };
+
     assert_eq!(send(1), None, "not wanted");
     is_wanted.store(true, Ordering::SeqCst);
     one.network.snapshots().send(snapshot(1, 2), Poison);
@@ -421,14 +438,17 @@ fn a_snapshot_that_cannot_be_sent_is_reported_as_failed() {
     let (one, two) = pair(|config| config.snapshots.max_piece_bytes = 1000);
     let _collected = collect(&two, || Ok(()));
     let sender = one.network.snapshots();
+
     for broken in [Broken(0), Broken(1001)] {
         sender.send(snapshot(1, 2), broken);
         assert_eq!(outcome(&one), None);
     }
+
     for misaddressed in [snapshot(2, 1), snapshot(1, 9), heartbeat(1, 2, 0)] {
         sender.send(misaddressed, numbers(1, 1));
         assert_eq!(outcome(&one), None);
     }
+
     sender.send(snapshot(1, 2), numbers(1, 1000));
     assert_eq!(outcome(&one), Some(AT));
 }
@@ -440,11 +460,12 @@ fn a_transfer_to_a_release_without_snapshots_is_aborted() {
     let closing = std::thread::spawn(move || {
         let mut calls = 0;
         while calls < 3 {
-            let (caller, hello) = Stranger::answer(&played);
+            let (caller, hello) = FakePeer::receive_hello(&played);
             calls += u32::from(hello[..8] == *b"raft-snp");
             drop(caller);
         }
     });
+
     assert_eq!(outcome(&one), None);
     drop(one);
     closing.join().expect("it was tried again");
@@ -454,6 +475,7 @@ fn a_transfer_to_a_release_without_snapshots_is_aborted() {
 fn invalid_bytes_only_end_the_connection() {
     let (one, _played) = node_one(|_| {});
     let collected = collect(&one, || Ok(()));
+
     let too_large = piece(0, &vec![0; (16 << 20) + 1]);
     let mut spoofed = Vec::new();
     let body = (13_u32, 1_u64, 40_u64, vec![1_u64], None::<Vec<u64>>, Vec::<u64>::new());
@@ -464,18 +486,20 @@ fn invalid_bytes_only_end_the_connection() {
         caller.write(start);
         caller.wait_closed();
     }
+
     let offered: [&[u8]; 5] = [&piece(1, b"a"), &end(1), &offer(7), &frame(b"?"), &too_large[..64]];
     for then in offered {
         let mut caller = call(&one);
         caller.write(&[&offer(7), then].concat());
         caller.wait_closed();
         assert_eq!(
-            collected.recv_timeout(PATIENCE),
+            collected.recv_timeout(TIMEOUT),
             Ok(vec![]),
             "{:?}",
             &then[..24.min(then.len())]
         );
     }
+
     let mut caller = call(&one);
     caller.write(&[offer(7), end(0)].concat());
     assert_eq!(caller.read_frame(), Some(next(0)));
@@ -490,16 +514,18 @@ fn a_shutdown_aborts_all_transfers() {
     while one.network.snapshots().progress(id(2)).is_none_or(|it| it.pieces < 3) {
         std::thread::sleep(Duration::from_millis(1));
     }
+
     let sender = one.network.snapshots();
     one.network.shutdown();
     two.network.shutdown();
-    assert!(!collected.recv_timeout(PATIENCE).expect("it is given up").is_empty());
+
+    assert!(!collected.recv_timeout(TIMEOUT).expect("it is given up").is_empty());
     assert!(one.events.try_iter().all(|event| !matches!(event, NetEvent::SnapshotSent { .. })));
     sender.send(snapshot(1, 2), numbers(1, 1));
 }
 
-/// A receiver can wait for another thread to install the snapshot. If the network was shut down
-/// meanwhile, it once waited forever for that receiver.
+/// A receiver can wait for another thread to install the snapshot. A shutdown in the meantime must
+/// not wait forever for that receiver.
 #[test]
 fn a_receiver_that_waits_during_the_installation_learns_of_the_shutdown() {
     let (one, two) = pair(|_| {});
@@ -512,8 +538,10 @@ fn a_receiver_that_waits_during_the_installation_learns_of_the_shutdown() {
         }
         Err("this node is stopping".to_owned())
     });
+
     one.network.snapshots().send(snapshot(1, 2), numbers(3, 10));
-    waits.recv_timeout(PATIENCE).expect("all of it came");
+    waits.recv_timeout(TIMEOUT).expect("all of it came");
+
     two.network.shutdown();
     assert_eq!(collected.try_recv().expect("it is over").len(), 3);
     one.network.shutdown();
@@ -541,13 +569,14 @@ fn a_snapshot_for_a_peer_that_moves_goes_on_at_the_new_address() {
 
 #[test]
 fn snapshots_from_and_to_a_removed_peer_end_at_once() {
-    // Nothing ends because it stands still.
-    let (one, played) = node_one(|config| config.snapshots.patience = PATIENCE * 4);
+    // The timeout for progress must not be what aborts the transfers.
+    let (one, played) = node_one(|config| config.snapshots.patience = TIMEOUT * 4);
     let collected = collect(&one, || panic!("it is not whole"));
     let mut caller = call(&one);
     caller.write(&[offer(7), piece(0, b"a")].concat());
     assert_eq!(caller.read_frame(), Some(next(0)));
     assert_eq!(caller.read_frame(), Some(next(1)));
+
     let source = numbers(9, 50);
     let asked = Arc::downgrade(&source.asked);
     one.network.snapshots().send(snapshot(1, 2), source);
@@ -555,11 +584,12 @@ fn snapshots_from_and_to_a_removed_peer_end_at_once() {
     receiver.read_frame().expect("an offer");
 
     assert!(one.network.remove_peer(id(2)));
-    assert_eq!(collected.recv_timeout(PATIENCE), Ok(vec![b"a".to_vec()]));
+    assert_eq!(collected.recv_timeout(TIMEOUT), Ok(vec![b"a".to_vec()]));
     caller.wait_closed();
     receiver.wait_closed();
     assert_eq!(outcome(&one), None, "the core waits for an outcome");
     assert_eq!(asked.strong_count(), 0, "the source is dropped");
+
     one.network.snapshots().send(snapshot(1, 2), numbers(1, 1));
     assert_eq!(outcome(&one), None);
 }

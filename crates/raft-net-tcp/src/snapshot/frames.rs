@@ -12,13 +12,13 @@ use crate::wire_types::{self, DecodedMessage, WireMessage};
 /// The size of a piece's metadata in the body of its frame.
 pub(crate) const PIECE_OVERHEAD_BYTES: usize = 4 + 8;
 
-/// The largest body of an offer. It has room for the members of any cluster.
+/// The largest body of an offer. It has space for the members of any cluster.
 pub(crate) const MAX_OFFER_BYTES: usize = 64 << 10;
 
 /// The largest body of a receiver's frame.
-pub(crate) const MAX_ANSWER_BYTES: usize = 1024;
+pub(crate) const MAX_REPLY_BYTES: usize = 1024;
 
-/// The longest sentence of a refusal.
+/// The maximum length of the reason in a refusal.
 const MAX_REASON_BYTES: usize = 512;
 
 /// The metadata of a sender's frame. The order of the variants is part of the format.
@@ -75,18 +75,21 @@ pub(crate) fn decode_sender_frame(body: &[u8]) -> Result<SenderFrame<'_>, Format
             SenderFrame::Offer { id, message: message.read(&mut rest)? }
         }
     };
-    match (&frame, rest.len()) {
-        (SenderFrame::Offer { message, .. }, _) if !matches!(message.body, Body::Snapshot(_)) => {
-            Err(FormatError::NotASnapshot)
-        }
-        (_, 0) => Ok(frame),
-        (_, count) => Err(FormatError::BytesLeftOver { count }),
+
+    if let SenderFrame::Offer { message, .. } = &frame
+        && !matches!(message.body, Body::Snapshot(_))
+    {
+        return Err(FormatError::NotASnapshot);
     }
+    if !rest.is_empty() {
+        return Err(FormatError::BytesLeftOver { count: rest.len() });
+    }
+    Ok(frame)
 }
 
-pub(crate) fn answer(answer: &ReceiverFrame) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn reply(reply: &ReceiverFrame) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
-    write_frame(&mut out, answer, &[])?;
+    write_frame(&mut out, reply, &[])?;
     Ok(out)
 }
 
@@ -132,19 +135,22 @@ mod tests {
         offer(&mut out, 9, &snapshot()).expect("small");
         let frame = decode_sender_frame(body(&out)).expect("ours");
         assert!(matches!(frame, SenderFrame::Offer { id: 9, message } if message == snapshot()));
+
         out.clear();
         piece(&mut out, 7, b"bytes").expect("small");
         assert_eq!(body(&out).len(), PIECE_OVERHEAD_BYTES + 5);
         let frame = decode_sender_frame(body(&out)).expect("ours");
         assert!(matches!(frame, SenderFrame::Piece { number: 7, bytes: b"bytes" }));
+
         out.clear();
         end(&mut out, 8).expect("small");
         assert!(matches!(
             decode_sender_frame(body(&out)).expect("ours"),
             SenderFrame::End { pieces: 8 }
         ));
+
         for frame in [ReceiverFrame::Next { piece: 4 }, ReceiverFrame::Done, refusal("no room")] {
-            let encoded = answer(&frame).expect("small");
+            let encoded = reply(&frame).expect("small");
             assert_eq!(decode_receiver_frame(body(&encoded)), Ok(frame));
         }
     }
@@ -154,6 +160,7 @@ mod tests {
         let mut out = Vec::new();
         offer(&mut out, 9, &message(Body::VoteReply { granted: true })).expect("small");
         assert!(matches!(decode_sender_frame(body(&out)), Err(FormatError::NotASnapshot)));
+
         out.clear();
         offer(&mut out, 9, &snapshot()).expect("small");
         for cut in 0..body(&out).len() {
@@ -164,7 +171,7 @@ mod tests {
     #[test]
     fn a_refusal_of_any_length_fits_the_answer() {
         let long = "é".repeat(2000);
-        let frame = answer(&refusal(&long)).expect("small");
-        assert!(body(&frame).len() <= MAX_ANSWER_BYTES);
+        let frame = reply(&refusal(&long)).expect("small");
+        assert!(body(&frame).len() <= MAX_REPLY_BYTES);
     }
 }

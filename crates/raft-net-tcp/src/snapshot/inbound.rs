@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::SnapshotSink;
-use crate::link::lock;
+use crate::sync::lock;
 
 /// The one snapshot that a peer is sending to this node.
 ///
@@ -16,12 +16,12 @@ use crate::link::lock;
 ///    snapshot is offered.
 #[derive(Default)]
 pub(crate) struct InboundSnapshot {
-    state: Mutex<State>,
+    state: Mutex<InboundState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct InboundState {
     is_in_use: bool,
     is_stopped: bool,
     /// How often progress was saved: shows whether `saved` is still the same.
@@ -50,16 +50,18 @@ impl InboundSnapshot {
         timeout: Duration,
     ) -> Option<(InboundSnapshotGuard<'_>, Option<SavedProgress>)> {
         let state = lock(&self.state);
-        let busy = |state: &mut State| state.is_in_use && !state.is_stopped;
+        let busy = |state: &mut InboundState| state.is_in_use && !state.is_stopped;
         let mut state = self.wait(state, timeout, busy);
         if state.is_in_use || state.is_stopped {
             return None;
         }
+
         state.is_in_use = true;
         let saved = state.saved.take();
         drop(state);
+
         // Progress of another snapshot is dropped here, after the lock is released: dropping a sink
-        // runs the owner's code.
+        // runs the application's code.
         Some((
             InboundSnapshotGuard(self),
             saved.filter(|(of, _)| *of == id).map(|(_, saved)| saved),
@@ -78,10 +80,10 @@ impl InboundSnapshot {
 
     fn wait<'a>(
         &self,
-        state: MutexGuard<'a, State>,
+        state: MutexGuard<'a, InboundState>,
         timeout: Duration,
-        condition: impl FnMut(&mut State) -> bool,
-    ) -> MutexGuard<'a, State> {
+        condition: impl FnMut(&mut InboundState) -> bool,
+    ) -> MutexGuard<'a, InboundState> {
         let waited = self.changed.wait_timeout_while(state, timeout, condition);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
@@ -93,14 +95,18 @@ impl InboundSnapshotGuard<'_> {
     pub(crate) fn save_part(self, id: u64, sink: Box<dyn SnapshotSink>, timeout: Duration) {
         let inbound_snapshot = self.0;
         let generation = self.save(id, SavedProgress::Part(sink));
-        let is_here = |state: &mut State| state.generation == generation && state.saved.is_some();
+
+        let is_here =
+            |state: &mut InboundState| state.generation == generation && state.saved.is_some();
         let mut state = inbound_snapshot.wait(lock(&inbound_snapshot.state), timeout, is_here);
         let saved = if is_here(&mut state) { state.saved.take() } else { None };
+
+        // Dropping a sink runs the application's code, so the lock is released first.
         drop(state);
         drop(saved);
     }
 
-    /// Releases the snapshot `id`, and remembers that it is installed: if the answer to the sender
+    /// Releases the snapshot `id`, and remembers that it is installed: if the reply to the sender
     /// gets lost, the sender asks again.
     pub(crate) fn save_done(self, id: u64) {
         self.save(id, SavedProgress::Done);

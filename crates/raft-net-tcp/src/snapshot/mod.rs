@@ -12,7 +12,7 @@
 //!   receiver  handshake                     next(4)  next(5)  ...          next(9) ...  done
 //! ```
 //!
-//! # What holds
+//! # Guarantees
 //!
 //! 1. Each call of [`SnapshotSender::send`] has one outcome:
 //!    [`NetEvent::SnapshotSent`](crate::NetEvent::SnapshotSent). It reports an arrival only if the
@@ -23,8 +23,8 @@
 //!    replaces the old one.
 //! 4. At most [`MAX_UNCONFIRMED`] pieces are in flight without a confirmation of the receiver.
 //!    No piece is larger than [`Snapshots::max_piece_bytes`](crate::Snapshots::max_piece_bytes).
-//! 5. A refused snapshot is reported after a pause, so that the owner does not send the next one at
-//!    once.
+//! 5. A rejected snapshot is reported after a pause, so that the application does not send the next
+//!    one immediately.
 //! 6. A transfer without progress for [`Snapshots::patience`](crate::Snapshots::patience) is
 //!    abandoned.
 //!
@@ -46,7 +46,7 @@ pub(crate) use outbound::OutboundSnapshot;
 pub use outbound::SnapshotSender;
 pub(crate) use receive::receive;
 
-/// The most pieces in flight that the receiver has not confirmed.
+/// The maximum number of pieces in flight that the receiver has not confirmed.
 pub(crate) const MAX_UNCONFIRMED: u64 = 4;
 
 /// Provides the pieces of a snapshot. They are read on a thread of the network, no faster than they

@@ -12,15 +12,17 @@ use raft_core::{Body, Message, NodeId, Position};
 use super::SnapshotSource;
 use super::send::send_snapshot;
 use crate::event::NetEvent;
-use crate::link::{Link, Shared, SocketShutdown, lock};
+use crate::link::Link;
+use crate::network_state::NetworkState;
 use crate::stats::{Counter, SnapshotProgress};
+use crate::sync::{SocketShutdown, lock};
 
 /// The snapshot that this node is sending to one peer.
 #[derive(Debug, Default)]
-pub(crate) struct OutboundSnapshot(Mutex<State>);
+pub(crate) struct OutboundSnapshot(Mutex<OutboundState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct OutboundState {
     is_stopped: bool,
     latest: Option<(Arc<Transfer>, JoinHandle<()>)>,
 }
@@ -48,7 +50,7 @@ impl Transfer {
         *lock(&self.is_cancelled)
     }
 
-    /// Waits, or returns at once if the transfer is cancelled. Returns whether it continues.
+    /// Waits, or returns immediately if the transfer is cancelled. Returns whether it continues.
     pub(super) fn pause(&self, wait: Duration) -> bool {
         let guard = lock(&self.is_cancelled);
         let waited = self.cancelled.wait_timeout_while(guard, wait, |is_cancelled| !*is_cancelled);
@@ -57,7 +59,7 @@ impl Transfer {
 }
 
 impl OutboundSnapshot {
-    /// Cancels the current transfer. The owner still gets its outcome.
+    /// Cancels the current transfer. The application still gets its outcome.
     pub(crate) fn cancel(&self) {
         if let Some((transfer, _)) = &lock(&self.0).latest {
             transfer.cancel();
@@ -96,15 +98,17 @@ impl OutboundSnapshot {
 }
 
 /// Begins to send a snapshot. An earlier transfer to the same peer is cancelled first.
-fn begin(shared: &Arc<Shared>, message: Message, source: Box<dyn SnapshotSource>) {
-    let (to, at) = (message.to, position(&message));
-    let refused = match (shared.links.get(to), at) {
+fn begin(shared: &Arc<NetworkState>, message: Message, source: Box<dyn SnapshotSource>) {
+    let to = message.to;
+    let at = position(&message);
+    let started = match (shared.links.get(to), at) {
         (Some(link), Some(at)) if message.from == shared.me.node_id => {
             start(shared, &link, message, at, source)
         }
         _ => Err("it is not a snapshot from this node to a peer".to_owned()),
     };
-    if let Err(why) = refused
+
+    if let Err(why) = started
         && !shared.is_stopped()
     {
         log::warn!("a snapshot for {to} cannot be sent: {why}");
@@ -119,8 +123,9 @@ fn position(message: &Message) -> Option<Position> {
     }
 }
 
+/// Starts the thread of a transfer. An error is a message for the log.
 fn start(
-    shared: &Arc<Shared>,
+    shared: &Arc<NetworkState>,
     link: &Arc<Link>,
     message: Message,
     at: Position,
@@ -130,31 +135,39 @@ fn start(
     if state.is_stopped {
         return Err("it was just removed from the peers".to_owned());
     }
+
     let before = state.latest.take().map(|(transfer, thread)| {
         transfer.cancel();
         thread
     });
+
     let transfer = Arc::new(Transfer::default());
-    let (theirs, own) = ((Arc::clone(shared), Arc::clone(link)), Arc::clone(&transfer));
-    let run = move || {
-        if let Some(before) = before {
-            // The outcomes must come in order, so the earlier transfer reports first. A panic has
-            // been reported by the thread itself.
-            let _ = before.join();
+    let run = {
+        let shared = Arc::clone(shared);
+        let link = Arc::clone(link);
+        let transfer = Arc::clone(&transfer);
+        move || {
+            if let Some(before) = before {
+                // The outcomes must come in order, so the earlier transfer reports first. A panic
+                // has been reported by the thread itself.
+                let _ = before.join();
+            }
+            send_snapshot(&shared, &link, &transfer, &message, at, source);
         }
-        send_snapshot(&theirs.0, &theirs.1, &own, &message, at, source);
     };
+
     let started = thread::Builder::new().name(format!("raft-snap-{}", link.peer)).spawn(run);
-    state.latest = Some((transfer, started.map_err(|error| error.to_string())?));
+    let thread = started.map_err(|error| error.to_string())?;
+    state.latest = Some((transfer, thread));
     Ok(())
 }
 
 /// A handle with which any thread can send snapshots. It may outlive the network.
 #[derive(Clone)]
-pub struct SnapshotSender(Arc<Shared>);
+pub struct SnapshotSender(Arc<NetworkState>);
 
 impl SnapshotSender {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<NetworkState>) -> Self {
         Self(shared)
     }
 

@@ -10,7 +10,7 @@ const MAX_SLICE_BYTES: usize = 64 << 10;
 /// The smallest slice, in bytes, so that a slow flow does not cost a system call for each byte.
 const MIN_SLICE_BYTES: usize = 1 << 10;
 
-/// The least number of slices per second, unless they would be smaller than the smallest.
+/// The minimum number of slices per second, as far as [`MIN_SLICE_BYTES`] allows.
 const SLICES_PER_SECOND: u64 = 20;
 
 /// Limits the rate of a flow of bytes.
@@ -48,7 +48,7 @@ impl RateLimiter {
     }
 
     /// Records that a slice of `bytes` bytes passes.
-    pub(crate) fn goes(&mut self, bytes: usize, now: Instant) {
+    pub(crate) fn consume(&mut self, bytes: usize, now: Instant) {
         if let Some(rate) = self.bytes_per_second {
             let nanos = bytes as u128 * 1_000_000_000 / u128::from(rate.get());
             let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
@@ -67,9 +67,10 @@ mod tests {
     fn bytes_in(rate: Option<u64>, span: Duration) -> usize {
         let start = Instant::now();
         let mut limiter = RateLimiter::new(rate.and_then(NonZeroU64::new), start);
-        let (mut now, mut bytes) = (start, 0);
+        let mut now = start;
+        let mut bytes = 0;
         while now < start + span && bytes < 1 << 30 {
-            limiter.goes(limiter.slice_bytes(), now);
+            limiter.consume(limiter.slice_bytes(), now);
             bytes += limiter.slice_bytes();
             now += limiter.wait(now);
         }
@@ -91,7 +92,7 @@ mod tests {
         let start = Instant::now();
         let mut limiter = RateLimiter::new(NonZeroU64::new(MIB), start);
         let later = start + Duration::from_hours(1);
-        limiter.goes(limiter.slice_bytes(), later);
+        limiter.consume(limiter.slice_bytes(), later);
         assert!(limiter.wait(later) > Duration::ZERO);
     }
 }

@@ -1,6 +1,5 @@
 //! Receives a snapshot on the thread of its connection. The progress outlives the connection.
 
-use std::fmt;
 use std::io::{self, Write};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -15,23 +14,25 @@ use super::frames::{self, ReceiverFrame, SenderFrame};
 use super::inbound::{InboundSnapshotGuard, SavedProgress};
 use crate::format::FormatError;
 use crate::handshake;
-use crate::link::{Link, Shared};
+use crate::link::Link;
+use crate::network_state::NetworkState;
 use crate::problem::Problem;
 
-/// How often a busy receiver repeats its answer within the time that the sender waits for one.
+/// How often a busy receiver repeats its reply within the time that the sender waits for one.
 const KEEPALIVES_PER_PATIENCE: u32 = 4;
 
 /// Receives the snapshot that the peer offers on this connection, after the handshake.
 pub(crate) fn receive(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     stream: &dyn Transport,
     frames: &mut FrameReader,
 ) {
     let peer = link.peer;
-    match (ReceiveSession { shared, link, stream, frames }).run() {
+    let session = ReceiveSession { shared, link, stream, frames };
+    match session.run() {
         Ok(()) => log::debug!("finished receiving from {peer}"),
-        Err(end @ (CloseReason::Garbage(_) | CloseReason::NotTaken(_)))
+        Err(end @ (CloseReason::Garbage(_) | CloseReason::Rejected(_)))
             if shared.may_log(Some(peer), Problem::SnapshotReceived) =>
         {
             log::warn!("the snapshot from {peer} was not accepted: {end}");
@@ -41,17 +42,19 @@ pub(crate) fn receive(
 }
 
 /// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 enum CloseReason {
     /// The connection failed, the sender closed it, or nothing arrived for too long.
     Broken(String),
     /// The sender violated the protocol.
     Garbage(String),
     /// This node refused the snapshot.
-    NotTaken(String),
+    Rejected(String),
 }
 
 struct ReceiveSession<'a> {
-    shared: &'a Shared,
+    shared: &'a NetworkState,
     link: &'a Link,
     stream: &'a dyn Transport,
     frames: &'a mut FrameReader,
@@ -63,25 +66,28 @@ impl ReceiveSession<'_> {
         self.stream.socket().set_read_timeout(Some(patience))?;
         self.stream.socket().set_write_timeout(Some(patience))?;
         let (id, message) = self.read_offer()?;
+
         let link = self.link;
         let Some((guard, saved)) =
             link.inbound_snapshot.acquire(id, self.shared.timing.handshake_timeout)
         else {
             return Err(CloseReason::Broken("the previous connection is still busy".to_owned()));
         };
+
         let mut sink = match saved {
             Some(SavedProgress::Done) => {
                 guard.save_done(id);
-                return self.answer(&ReceiverFrame::Done);
+                return self.reply(&ReceiverFrame::Done);
             }
             Some(SavedProgress::Part(sink)) => sink,
             None => self.open(message)?,
         };
+
         let largest = self.shared.snapshots.max_piece_bytes + frames::PIECE_OVERHEAD_BYTES;
         self.frames.set_max_body_bytes(largest);
         match self.take_pieces(&mut *sink) {
             Ok(()) => self.finish(guard, id, sink),
-            Err(CloseReason::NotTaken(sentence)) => Err(self.refuse(sentence)),
+            Err(CloseReason::Rejected(sentence)) => Err(self.refuse(sentence)),
             Err(CloseReason::Garbage(what)) => Err(CloseReason::Garbage(what)),
             Err(broken) => {
                 guard.save_part(id, sink, patience);
@@ -116,11 +122,12 @@ impl ReceiveSession<'_> {
     fn take_pieces(&mut self, sink: &mut dyn SnapshotSink) -> Result<(), CloseReason> {
         loop {
             let due = sink.next_piece();
-            self.answer(&ReceiverFrame::Next { piece: due })?;
+            self.reply(&ReceiverFrame::Next { piece: due })?;
+
             match frames::decode_sender_frame(&self.next_body(Some(due))?)? {
                 SenderFrame::Piece { number, bytes } if number == due => {
                     self.link.counters.received_bytes.add(bytes.len());
-                    sink.take(bytes).map_err(CloseReason::NotTaken)?;
+                    sink.take(bytes).map_err(CloseReason::Rejected)?;
                 }
                 SenderFrame::End { pieces } if pieces == due => return Ok(()),
                 SenderFrame::Piece { number, .. } | SenderFrame::End { pieces: number } => {
@@ -134,7 +141,7 @@ impl ReceiveSession<'_> {
         }
     }
 
-    /// Lets the sink install the snapshot. That may take long, so the sender gets an answer from
+    /// Lets the sink install the snapshot. That may take long, so the sender gets a reply from
     /// time to time, or it would take this node for dead.
     fn finish(
         &mut self,
@@ -142,50 +149,53 @@ impl ReceiveSession<'_> {
         id: u64,
         sink: Box<dyn SnapshotSink>,
     ) -> Result<(), CloseReason> {
-        let asks_again = self.shared.snapshots.patience / KEEPALIVES_PER_PATIENCE;
-        let patience = ReceiverFrame::Next { piece: sink.next_piece() };
+        let interval = self.shared.snapshots.patience / KEEPALIVES_PER_PATIENCE;
+        let keepalive = ReceiverFrame::Next { piece: sink.next_piece() };
         let shared = self.shared;
+
         let outcome = thread::scope(|scope| {
-            let (tell, outcome) = channel();
+            let (sender, outcome) = channel();
             let work = move || {
-                // The receiver waits in the loop below, unless it has panicked.
-                let _ = tell.send(sink.finish(&|| shared.is_stopped()));
+                // The loop below waits for the outcome, unless its thread has panicked.
+                let _ = sender.send(sink.finish(&|| shared.is_stopped()));
             };
             let name = "raft-net-snap".to_owned();
             if let Err(error) = thread::Builder::new().name(name).spawn_scoped(scope, work) {
                 return Err(format!("cannot spawn a thread: {error}"));
             }
+
             loop {
-                match outcome.recv_timeout(asks_again) {
+                match outcome.recv_timeout(interval) {
                     Ok(outcome) => return outcome,
                     Err(RecvTimeoutError::Disconnected) => {
                         return Err("the snapshot could not be received".to_owned());
                     }
                     // If the connection is broken, the sender asks again on the next one.
-                    Err(RecvTimeoutError::Timeout) => drop(self.answer(&patience)),
+                    Err(RecvTimeoutError::Timeout) => drop(self.reply(&keepalive)),
                 }
             }
         });
+
         match outcome {
             Ok(()) => {
                 guard.save_done(id);
-                self.answer(&ReceiverFrame::Done)
+                self.reply(&ReceiverFrame::Done)
             }
             Err(sentence) => Err(self.refuse(sentence)),
         }
     }
 
-    /// Tells the sender why this node refuses the snapshot, and returns the reason for the own log.
+    /// Tells the sender why this node rejects the snapshot, and returns the reason for the log.
     fn refuse(&mut self, sentence: String) -> CloseReason {
-        match self.answer(&frames::refusal(&sentence)) {
-            Ok(()) => CloseReason::NotTaken(sentence),
+        match self.reply(&frames::refusal(&sentence)) {
+            Ok(()) => CloseReason::Rejected(sentence),
             Err(broken) => broken,
         }
     }
 
-    fn answer(&mut self, answer: &ReceiverFrame) -> Result<(), CloseReason> {
+    fn reply(&mut self, reply: &ReceiverFrame) -> Result<(), CloseReason> {
         let frame =
-            frames::answer(answer).map_err(|error| CloseReason::Garbage(error.to_string()))?;
+            frames::reply(reply).map_err(|error| CloseReason::Garbage(error.to_string()))?;
         let mut stream = self.stream;
         Ok(stream.write_all(&frame)?)
     }
@@ -195,17 +205,18 @@ impl ReceiveSession<'_> {
     fn next_body(&mut self, due: Option<u64>) -> Result<Vec<u8>, CloseReason> {
         let mut stream = self.stream;
         let interval = self.shared.snapshots.patience / KEEPALIVES_PER_PATIENCE;
-        let mut answered_at = Instant::now();
+        let mut replied_at = Instant::now();
+
         loop {
             if let Some(body) = self.frames.next_frame()? {
                 return Ok(body.to_vec());
             }
             if let Some(piece) = due
                 && self.frames.has_partial()
-                && answered_at.elapsed() >= interval
+                && replied_at.elapsed() >= interval
             {
-                self.answer(&ReceiverFrame::Next { piece })?;
-                answered_at = Instant::now();
+                self.reply(&ReceiverFrame::Next { piece })?;
+                replied_at = Instant::now();
             }
 
             match self.frames.fill(&mut stream) {
@@ -237,13 +248,5 @@ impl From<FrameError> for CloseReason {
 impl From<FormatError> for CloseReason {
     fn from(error: FormatError) -> Self {
         Self::Garbage(error.to_string())
-    }
-}
-
-impl fmt::Display for CloseReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Broken(why) | Self::Garbage(why) | Self::NotTaken(why) => f.write_str(why),
-        }
     }
 }

@@ -1,11 +1,13 @@
 //! Sends one snapshot: connects, sends the pieces, resumes after a broken connection.
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use pacing::Backoff;
 use raft_core::{Message, Position};
 use wire::frame::FrameReader;
 use wire::transport::Transport;
@@ -16,17 +18,17 @@ use super::rate_limiter::RateLimiter;
 use super::{MAX_UNCONFIRMED, SnapshotSource};
 use crate::event::NetEvent;
 use crate::handshake::{self, HandshakeError, Purpose};
-use crate::link::{Link, Shared};
+use crate::link::Link;
+use crate::network_state::NetworkState;
 use crate::outgoing::{ConnectError, OpenConnection, open_connection};
 use crate::problem::Problem;
-use pacing::Backoff;
 
-/// The limit for answers that are read during a write: the keepalives of more than an hour.
+/// The limit for replies that are read during a write: the keepalives of more than an hour.
 const MAX_BUFFERED_BYTES: usize = 64 << 10;
 
-/// Sends one snapshot, and delivers the outcome to the owner.
+/// Sends one snapshot, and delivers the outcome to the application.
 pub(super) fn send_snapshot(
-    shared: &Shared,
+    shared: &NetworkState,
     link: &Link,
     transfer: &Transfer,
     message: &Message,
@@ -37,7 +39,10 @@ pub(super) fn send_snapshot(
     let started = Instant::now();
     log::info!("sending {to} a snapshot that ends at index {}", at.index);
     let outcome = SendSession::new(shared, link, transfer, message, source).run();
-    let (pieces, bytes, took) = (transfer.pieces.get(), transfer.bytes.get(), started.elapsed());
+
+    let pieces = transfer.pieces.get();
+    let bytes = transfer.bytes.get();
+    let took = started.elapsed();
     let amount = format!("{pieces} pieces, {bytes} bytes, in {took:.1?}");
     match &outcome {
         Ok(()) => {
@@ -55,33 +60,28 @@ pub(super) fn send_snapshot(
         }
         Err(_) => {}
     }
-    if let Err(Failure::Final(_)) = &outcome {
-        // The owner may send the next snapshot as soon as it gets the outcome, and that one would
-        // be refused for the same reason.
+
+    if let Err(Failure::Permanent(_)) = &outcome {
+        // The application may send the next snapshot as soon as it gets the outcome, and that one
+        // would be refused for the same reason.
         transfer.pause(shared.timing.backoff_max);
     }
     shared.emit(NetEvent::SnapshotSent { to, arrived: outcome.is_ok().then_some(at) });
 }
 
-/// Why a snapshot did not arrive.
+/// Why a snapshot did not arrive. Reasons are escaped for display: the other node may have written
+/// them, and must not be able to forge log lines.
+#[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// The owner cancelled it.
+    /// The application cancelled the transfer.
+    #[error("it was cancelled")]
     Cancelled,
     /// The connection broke. Another one may succeed.
+    #[error("{}", .0.escape_debug())]
     Broken(String),
     /// Another attempt would fail as well.
-    Final(String),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Cancelled => write!(f, "it was cancelled"),
-            // Escaped: the other node may have written the sentence, and must not be able to forge
-            // log lines.
-            Self::Broken(why) | Self::Final(why) => write!(f, "{}", why.escape_debug()),
-        }
-    }
+    #[error("{}", .0.escape_debug())]
+    Permanent(String),
 }
 
 fn broken(error: impl fmt::Display) -> Failure {
@@ -89,7 +89,7 @@ fn broken(error: impl fmt::Display) -> Failure {
 }
 
 struct SendSession<'a> {
-    shared: &'a Shared,
+    shared: &'a NetworkState,
     link: &'a Link,
     transfer: &'a Transfer,
     message: &'a Message,
@@ -101,23 +101,23 @@ struct SendSession<'a> {
     exempted_bytes: u64,
     /// How many pieces the source has provided so far. The receiver cannot ask for a later one.
     known: u64,
-    /// When the receiver last answered.
+    /// When the receiver last replied.
     last_progress: Instant,
 }
 
 impl<'a> SendSession<'a> {
     fn new(
-        shared: &'a Shared,
+        shared: &'a NetworkState,
         link: &'a Link,
         transfer: &'a Transfer,
         message: &'a Message,
         source: Box<dyn SnapshotSource>,
     ) -> Self {
-        // The keys of the hasher are random: the standard library has no other source.
-        use std::hash::{BuildHasher, RandomState};
         let last_progress = Instant::now();
         let rate = RateLimiter::new(shared.snapshots.max_bytes_per_second, last_progress);
+        // The keys of the hasher are random: the standard library has no other source.
         let id = RandomState::new().hash_one(message.to);
+
         Self {
             shared,
             link,
@@ -145,12 +145,14 @@ impl<'a> SendSession<'a> {
                 Err(Failure::Broken(why)) => why,
                 other => return other,
             };
+
             if self.last_progress > last_progress {
                 backoff.reset();
             }
             if self.last_progress.elapsed() >= self.shared.snapshots.patience {
                 return Err(Failure::Broken(why));
             }
+
             log::debug!("the snapshot for {} was interrupted: {why}; resuming", self.link.peer);
             if !self.transfer.pause(backoff.next_wait()) {
                 return Err(Failure::Cancelled);
@@ -169,45 +171,56 @@ impl<'a> SendSession<'a> {
             &self.transfer.socket_shutdown,
         );
         let OpenConnection { stream, mut frames, .. } = called.map_err(connect_failure)?;
+
         stream.socket().set_read_timeout(Some(timeout)).map_err(broken)?;
         stream.socket().set_write_timeout(Some(timeout)).map_err(broken)?;
-        frames.set_max_body_bytes(frames::MAX_ANSWER_BYTES);
-        self.converse(&mut SnapshotConnection { stream: &*stream, frames, timeout })
+        frames.set_max_body_bytes(frames::MAX_REPLY_BYTES);
+        self.transmit(&mut SnapshotConnection { stream: &*stream, frames, timeout })
     }
 
-    fn converse(&mut self, connection: &mut SnapshotConnection<'_>) -> Result<(), Failure> {
+    /// Offers the snapshot, sends the pieces that the receiver lacks, and waits until the receiver
+    /// has installed it.
+    fn transmit(&mut self, connection: &mut SnapshotConnection<'_>) -> Result<(), Failure> {
         let mut buffer = Vec::new();
-        frames::offer(&mut buffer, self.id, self.message).map_err(final_)?;
+        frames::offer(&mut buffer, self.id, self.message).map_err(permanent)?;
         self.write(connection, &buffer)?;
-        let Some(mut confirmed) = self.next_answer(connection)? else { return Ok(()) };
+
+        // The reply says where to resume, or that an earlier connection has completed the transfer.
+        let Some(mut confirmed) = self.next_reply(connection)? else { return Ok(()) };
         if confirmed > self.known {
-            return Err(Failure::Final(format!("it requested piece {confirmed} out of order")));
+            return Err(Failure::Permanent(format!("it requested piece {confirmed} out of order")));
         }
+
         let mut next = confirmed;
         loop {
             while next - confirmed >= MAX_UNCONFIRMED {
-                let answer = self.next_answer(connection)?;
-                confirmed = in_order(answer, confirmed, next)?;
+                let reply = self.next_reply(connection)?;
+                confirmed = in_order(reply, confirmed, next)?;
             }
-            let Some(piece) = self.source.piece(next).map_err(Failure::Final)? else { break };
+
+            let Some(piece) = self.source.piece(next).map_err(Failure::Permanent)? else { break };
             self.known = self.known.max(next + 1);
             let limit = self.shared.snapshots.max_piece_bytes;
             if piece.len() > limit {
                 let size = piece.len();
                 let why = format!("piece {next} has {size} bytes, above the limit of {limit}");
-                return Err(Failure::Final(why));
+                return Err(Failure::Permanent(why));
             }
+
             buffer.clear();
-            frames::piece(&mut buffer, next, &piece).map_err(final_)?;
+            frames::piece(&mut buffer, next, &piece).map_err(permanent)?;
             self.write(connection, &buffer)?;
             self.transfer.pieces.add(1);
             next += 1;
         }
+
         buffer.clear();
-        frames::end(&mut buffer, next).map_err(final_)?;
+        frames::end(&mut buffer, next).map_err(permanent)?;
         self.write(connection, &buffer)?;
-        while let Some(answer) = self.next_answer(connection)? {
-            confirmed = in_order(Some(answer), confirmed, next)?;
+
+        // The receiver keeps replying while it installs the snapshot.
+        while let Some(reply) = self.next_reply(connection)? {
+            confirmed = in_order(Some(reply), confirmed, next)?;
         }
         Ok(())
     }
@@ -226,11 +239,12 @@ impl<'a> SendSession<'a> {
             if !self.transfer.pause(wait) {
                 return Err(Failure::Cancelled);
             }
+
             connection.write_all(slice)?;
             if is_exempt {
                 self.exempted_bytes = exempted_bytes;
             } else {
-                self.rate.goes(slice.len(), Instant::now());
+                self.rate.consume(slice.len(), Instant::now());
             }
             self.transfer.bytes.add(slice.len());
         }
@@ -239,24 +253,24 @@ impl<'a> SendSession<'a> {
 
     /// Waits for the receiver. Returns the piece that it asks for, or `None` if the snapshot is
     /// installed.
-    fn next_answer(
+    fn next_reply(
         &mut self,
         connection: &mut SnapshotConnection<'_>,
     ) -> Result<Option<u64>, Failure> {
-        let answer = connection.answer()?;
+        let reply = connection.reply()?;
         self.last_progress = Instant::now();
-        match answer {
+        match reply {
             ReceiverFrame::Next { piece } => Ok(Some(piece)),
             ReceiverFrame::Done => Ok(None),
-            ReceiverFrame::Refused { sentence } => Err(Failure::Final(sentence)),
+            ReceiverFrame::Refused { sentence } => Err(Failure::Permanent(sentence)),
         }
     }
 }
 
 fn connect_failure(why: ConnectError) -> Failure {
     match why {
-        ConnectError::Refused(refusal) | ConnectError::NotWanted(refusal) => {
-            Failure::Final(refusal.sentence)
+        ConnectError::Refused(refusal) | ConnectError::NotAdmitted(refusal) => {
+            Failure::Permanent(refusal.sentence)
         }
         ConnectError::NotReached(HandshakeError::Closed) => broken(
             "it closed the connection during the handshake: its release may not support \
@@ -266,13 +280,13 @@ fn connect_failure(why: ConnectError) -> Failure {
     }
 }
 
-fn final_(error: impl fmt::Display) -> Failure {
-    Failure::Final(error.to_string())
+fn permanent(error: impl fmt::Display) -> Failure {
+    Failure::Permanent(error.to_string())
 }
 
 /// Checks that the receiver confirms only sent pieces, and never fewer than before.
-fn in_order(answer: Option<u64>, confirmed: u64, next: u64) -> Result<u64, Failure> {
-    match answer {
+fn in_order(reply: Option<u64>, confirmed: u64, next: u64) -> Result<u64, Failure> {
+    match reply {
         Some(piece) if (confirmed..=next).contains(&piece) => Ok(piece),
         Some(piece) => Err(Failure::Broken(format!("it requested piece {piece} out of order"))),
         None => Err(Failure::Broken("it reported completion before the last piece".to_owned())),
@@ -294,7 +308,7 @@ impl SnapshotConnection<'_> {
         broken(error)
     }
 
-    /// Writes `bytes`, for as long as the receiver reads or answers. On a slow link, a large socket
+    /// Writes `bytes`, for as long as the receiver reads or replies. On a slow link, a large socket
     /// buffer can stay full for longer than the timeout.
     fn write_all(&mut self, mut bytes: &[u8]) -> Result<(), Failure> {
         while !bytes.is_empty() {
@@ -302,7 +316,7 @@ impl SnapshotConnection<'_> {
                 Ok(0) => return Err(broken("it closed the connection")),
                 Ok(count) => bytes = &bytes[count..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if handshake::is_interruption(&error) && self.buffer_answers()? => {}
+                Err(error) if handshake::is_interruption(&error) && self.buffer_replies()? => {}
                 Err(error) => return Err(self.broke(&error)),
             }
         }
@@ -310,7 +324,7 @@ impl SnapshotConnection<'_> {
     }
 
     /// Reads without blocking, and returns true if the receiver has sent anything.
-    fn buffer_answers(&mut self) -> Result<bool, Failure> {
+    fn buffer_replies(&mut self) -> Result<bool, Failure> {
         if self.frames.unread().len() >= MAX_BUFFERED_BYTES {
             return Ok(false);
         }
@@ -321,7 +335,7 @@ impl SnapshotConnection<'_> {
         Ok(matches!(read, Ok(1..)))
     }
 
-    fn answer(&mut self) -> Result<ReceiverFrame, Failure> {
+    fn reply(&mut self) -> Result<ReceiverFrame, Failure> {
         loop {
             if let Some(body) = self.frames.next_frame().map_err(broken)? {
                 return frames::decode_receiver_frame(body).map_err(broken);

@@ -14,7 +14,7 @@ use serde::Serialize;
 use wire::frame::{FrameReader, write_frame};
 
 /// Time limit for everything. A successful test never waits so long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default cluster id.
 pub(crate) const CLUSTER: u64 = 0xC1;
@@ -25,12 +25,12 @@ pub(crate) fn id(id: u64) -> NodeId {
 
 /// Returns timeouts that are long enough for a busy machine, with short pauses between attempts to
 /// connect.
-pub(crate) fn calm() -> Timing {
+pub(crate) fn generous_timing() -> Timing {
     Timing {
         keepalive_interval: Duration::from_millis(50),
-        silence_timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        handshake_timeout: PATIENCE,
+        silence_timeout: TIMEOUT,
+        connect_timeout: TIMEOUT,
+        handshake_timeout: TIMEOUT,
         backoff_min: Duration::from_millis(5),
         backoff_max: Duration::from_millis(50),
     }
@@ -61,7 +61,7 @@ impl Node {
 
     /// Waits for the next event for which `wanted` returns a value. Skips other events.
     pub(crate) fn wait<T>(&self, what: &str, mut wanted: impl FnMut(NetEvent) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok(event) = self.events.recv_timeout(left) else {
@@ -99,7 +99,7 @@ impl Node {
         peer: NodeId,
         wanted: impl Fn(&PeerStats) -> bool,
     ) -> PeerStats {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let stats = self.network.stats().peers[&peer];
             if wanted(&stats) {
@@ -120,7 +120,7 @@ pub(crate) fn config(node: u64, peers: &[(u64, SocketAddr)]) -> Config {
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let peers = peers.iter().map(|(peer, address)| (id(*peer), address.to_string())).collect();
     let mut config = Config::new(id(node), CLUSTER, listen, peers);
-    config.timing = calm();
+    config.timing = generous_timing();
     config.client_address = format!("client-{node}:1");
     config
 }
@@ -134,11 +134,13 @@ pub(crate) fn listener() -> (TcpListener, SocketAddr) {
 /// Starts nodes 1 and 2, and waits until both have connected to each other. `change` can adapt
 /// their configurations.
 pub(crate) fn pair(change: impl Fn(&mut Config)) -> (Node, Node) {
-    let ((first, at_1), (second, at_2)) = (listener(), listener());
+    let (first, at_1) = listener();
+    let (second, at_2) = listener();
     let start = |listener, mut config: Config| {
         change(&mut config);
         Node::start_on(listener, config)
     };
+
     let one = start(first, config(1, &[(2, at_2)]));
     let two = start(second, config(2, &[(1, at_1)]));
     one.wait_connected(two.id);
@@ -171,15 +173,15 @@ pub(crate) fn append(from: u64, to: u64, index: u64, command: Vec<u8>) -> Messag
 }
 
 /// The other side of a connection, played by the test.
-pub(crate) struct Stranger {
+pub(crate) struct FakePeer {
     pub(crate) stream: TcpStream,
     frames: FrameReader,
 }
 
-impl Stranger {
+impl FakePeer {
     pub(crate) fn new(stream: TcpStream) -> Self {
         stream.set_nodelay(true).expect("a socket");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         Self { stream, frames: FrameReader::new(64 << 20) }
     }
 
@@ -198,8 +200,8 @@ impl Stranger {
 
     /// Accepts the next connection at `listener`. Returns it with its greeting, which is not
     /// answered yet.
-    pub(crate) fn answer(listener: &TcpListener) -> (Self, Vec<u8>) {
-        let patient = socket2::SockRef::from(listener).set_read_timeout(Some(PATIENCE));
+    pub(crate) fn receive_hello(listener: &TcpListener) -> (Self, Vec<u8>) {
+        let patient = socket2::SockRef::from(listener).set_read_timeout(Some(TIMEOUT));
         patient.expect("a socket");
         let (stream, _) = listener.accept().expect("a connection");
         let mut other = Self::new(stream);
@@ -209,7 +211,7 @@ impl Stranger {
 
     /// Accepts the next connection at `listener`, and answers its greeting.
     pub(crate) fn accept(listener: &TcpListener) -> Self {
-        let (mut other, _) = Self::answer(listener);
+        let (mut other, _) = Self::receive_hello(listener);
         other.write(&acceptance("played:1"));
         other
     }
@@ -225,7 +227,7 @@ impl Stranger {
         for sent in 1..frame.len() {
             self.write(&frame[sent - 1..sent]);
             if self.stream.peek(&mut [0]).is_ok() {
-                self.stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+                self.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
                 return (self.read_frame().expect("an open connection"), &frame[sent..]);
             }
         }
@@ -267,9 +269,9 @@ impl Stranger {
     /// Waits until the other side has closed the connection, and ignores everything it sends
     /// before.
     pub(crate) fn wait_closed(&mut self) {
-        let mut room = [0; 4096];
+        let mut buffer = [0; 4096];
         loop {
-            match self.stream.read(&mut room) {
+            match self.stream.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return,

@@ -34,7 +34,9 @@ fn at(term: u64, index: u64) -> Position {
 }
 
 fn messages(bodies: Vec<Body>) -> Vec<u8> {
-    let (from, to, term) = (NodeId::new(1), NodeId::new(2), Term::new(3));
+    let from = NodeId::new(1);
+    let to = NodeId::new(2);
+    let term = Term::new(3);
     let message = |body| Message { from, to, term, body };
     let messages: Vec<Message> = bodies.into_iter().map(message).collect();
     let mut frame = Vec::new();

@@ -1,8 +1,10 @@
-//! Inquiries: any node may ask another for its [`Roster`], also one without a data directory. An
-//! inquiry changes nothing.
+//! Inquiries: a node asks another for its [`Roster`], the members and addresses that it knows. Any
+//! node may ask, even one without a data directory. An inquiry changes nothing.
+//!
+//! A response has up to three parts, and each release reads those that it knows: a [`WireRoster`],
+//! a [`WireState`] and a [`WireSupplement`].
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,8 +22,9 @@ use wire::transport::Transport;
 
 use crate::dial;
 use crate::handshake::{self, HandshakeError, Hello, Protocol, Purpose, WirePosition};
-use crate::link::{Shared, SocketShutdown};
+use crate::network_state::NetworkState;
 use crate::security::Security;
+use crate::sync::SocketShutdown;
 
 /// The largest encoded roster: enough for hundreds of peers.
 const MAX_ROSTER_BYTES: usize = 256 << 10;
@@ -35,6 +38,24 @@ struct WireRoster {
     applied: WirePosition,
     /// Id, addresses, whether it was met, whether it is connected.
     peers: Vec<(u64, Vec<String>, bool, bool)>,
+}
+
+impl WireRoster {
+    /// Converts the response of the node at `address`. Invalid addresses of peers are dropped.
+    fn into_roster(self, address: &str) -> Roster {
+        let mut roster = Roster::new(NodeId::new(self.node_id), address, self.cluster_id);
+        roster.timeline = self.timeline;
+        roster.applied = self.applied.into();
+
+        for (id, mut addresses, was_met, is_connected) in self.peers {
+            addresses.retain(|address| handshake::is_address(address));
+            let mut peer = RosterPeer::new(NodeId::new(id), addresses);
+            peer.was_met = was_met;
+            peer.is_connected = is_connected;
+            roster.peers.push(peer);
+        }
+        roster
+    }
 }
 
 /// Follows the roster. The order of the variants and fields is the format, and later releases may
@@ -83,27 +104,19 @@ impl WireSupplement {
 }
 
 /// Why a node did not respond to an inquiry or accept a connection for requests.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestsError {
     /// It runs an older release, which has only connections for Raft messages and snapshots.
+    #[error("it runs an earlier release")]
     Unsupported,
     /// One side has rejected the other's certificate, or its lack of TLS, for this reason.
+    #[error("{0}")]
     Tls(String),
     /// It was unreachable or rejected this node, for this reason.
+    #[error("{0}")]
     Failed(String),
 }
-
-impl fmt::Display for RequestsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsupported => f.write_str("it runs an earlier release"),
-            Self::Tls(why) | Self::Failed(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for RequestsError {}
 
 /// Asks the node at `address` (`host:port`) for its roster. Each step may take `timeout`.
 ///
@@ -134,16 +147,25 @@ pub fn inquire_all(
         ask(address, security, &anonymous_inquiry(), timeout, &SocketShutdown::default())
             .map_err(|why| explain(address, security, timeout, &why))
     };
+
     thread::scope(|scope| {
-        let start = |address: String| {
+        let mut inquiries = Vec::with_capacity(addresses.len());
+        for address in addresses {
             let target = address.clone();
-            (address, thread::Builder::new().spawn_scoped(scope, move || ask(&target)))
-        };
-        let inquiries: Vec<_> = addresses.into_iter().map(start).collect();
+            let thread = thread::Builder::new().spawn_scoped(scope, move || ask(&target));
+            inquiries.push((address, thread));
+        }
+
         // A node that could not be asked is left out: it has not been silent.
-        let finished =
-            inquiries.into_iter().map(|(at, thread)| Some((at, thread.ok()?.join().ok()?)));
-        finished.flatten().collect()
+        let mut responses = Vec::new();
+        for (address, thread) in inquiries {
+            if let Ok(thread) = thread
+                && let Ok(response) = thread.join()
+            {
+                responses.push((address, response));
+            }
+        }
+        responses
     })
 }
 
@@ -151,7 +173,7 @@ pub(crate) fn anonymous_inquiry() -> Vec<u8> {
     handshake::anonymous_hello(Protocol::newest(Purpose::Inquiry), 0)
 }
 
-/// Turns the failure of a connection of a newer kind into an error.
+/// Explains why an inquiry or a connection to join has failed.
 pub(crate) fn explain(
     address: &str,
     security: &Security,
@@ -159,13 +181,14 @@ pub(crate) fn explain(
     why: &HandshakeError,
 ) -> RequestsError {
     // An earlier release closes a connection of an unknown kind, but so does a proxy without a node
-    // behind it. Only a node rejects an unknown version in so many words.
+    // behind it. Only a node replies to a hello of an unknown version.
     let is_node = || {
         let probe = Protocol { purpose: Purpose::Messages, version: u32::MAX };
         let hello = handshake::anonymous_hello(probe, 0);
         let reply = exchange(address, security, &hello, timeout, &SocketShutdown::default());
-        reply.is_ok_and(|(_, body)| handshake::read_answer(probe, &body).is_ok())
+        reply.is_ok_and(|(_, body)| handshake::read_reply(probe, &body).is_ok())
     };
+
     match why {
         HandshakeError::Closed if is_node() => RequestsError::Unsupported,
         HandshakeError::Tls(why) => RequestsError::Tls(why.clone()),
@@ -173,6 +196,7 @@ pub(crate) fn explain(
     }
 }
 
+/// Sends the inquiry `hello` to `address`, and decodes the response.
 pub(crate) fn ask(
     address: &str,
     security: &Security,
@@ -187,21 +211,13 @@ pub(crate) fn ask(
 /// Decodes the response of the node at `address` to an inquiry.
 pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, HandshakeError> {
     let (wire, rest): (WireRoster, _) = handshake::read_message(Purpose::Inquiry, body)?;
-    let mut roster = Roster::new(NodeId::new(wire.node_id), address, wire.cluster_id);
-    roster.timeline = wire.timeline;
-    roster.applied = wire.applied.into();
-    for (id, mut addresses, was_met, is_connected) in wire.peers {
-        addresses.retain(|address| handshake::is_address(address));
-        let mut peer = RosterPeer::new(NodeId::new(id), addresses);
-        peer.was_met = was_met;
-        peer.is_connected = is_connected;
-        roster.peers.push(peer);
-    }
+    let mut roster = wire.into_roster(address);
+    // The response of version 0.1.2 ends here.
     if rest.is_empty() {
         return Ok(Response::Running(roster));
     }
 
-    // A state of a later release is no permission to found a cluster.
+    // An unknown state, of a later release, must not permit this node to bootstrap a cluster.
     let Ok((state, rest)) = codec::decode(rest) else { return Ok(Response::Starting) };
     let supplement = codec::decode(rest).ok().map(|(supplement, _)| supplement);
 
@@ -213,6 +229,7 @@ pub(crate) fn read_response(address: &str, body: &[u8]) -> Result<Response, Hand
                     roster.recovered_from.push(point);
                 }
             }
+
             roster.last = last.map(Into::into);
             roster.is_recovering = is_recovering;
             roster.directory = directory;
@@ -274,7 +291,11 @@ pub(crate) fn exchange_at(
 }
 
 /// Responds to an inquiry at a running network.
-pub(crate) fn respond(shared: &Shared, stream: &dyn Transport, hello: &Hello) -> io::Result<()> {
+pub(crate) fn respond(
+    shared: &NetworkState,
+    stream: &dyn Transport,
+    hello: &Hello,
+) -> io::Result<()> {
     // Without discovery, a network does not know how recent its peers are.
     let Some(discoverer) = &shared.discoverer else { return Ok(()) };
     let mut response = discoverer.response(shared);
@@ -297,6 +318,7 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
         applied: Position::ORIGIN.into(),
         peers: Vec::new(),
     };
+
     let supplement = WireSupplement::of(&response);
     let state = match response {
         Response::Running(roster) => {
@@ -306,10 +328,12 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
                 ((id.get(), addresses, was_met, is_connected), further)
             };
             let (peers, further) = roster.peers.into_iter().map(split).unzip();
+
             let Roster {
                 cluster_id, timeline, directory, is_voter, lineage, is_recovering, ..
             } = roster;
-            let (node_id, applied) = (roster.node_id.get(), roster.applied.into());
+            let node_id = roster.node_id.get();
+            let applied = roster.applied.into();
             let last = roster.last.map(Into::into);
             wire = WireRoster { node_id, cluster_id, timeline, applied, peers };
             WireState::Running { directory, is_voter, lineage, peers: further, is_recovering, last }
@@ -322,8 +346,9 @@ pub(crate) fn write_response(mut stream: &dyn Transport, response: Response) -> 
     };
 
     let protocol = Protocol::newest(Purpose::Inquiry);
-    stream.write_all(&match supplement {
+    let frame = match supplement {
         Some(supplement) => handshake::encode(protocol, &(wire, state, supplement)),
         None => handshake::encode(protocol, &(wire, state)),
-    })
+    };
+    stream.write_all(&frame)
 }
