@@ -11,7 +11,7 @@ use tokio::sync::mpsc::Receiver;
 pub(crate) enum Body {
     Whole(Bytes),
     /// The only message of a gRPC call that has succeeded. HTTP/2 adds the content type and the
-    /// status, so nearly all answers need no map of fields.
+    /// status, so nearly all responses need no map of fields.
     Message(Bytes),
     /// Whatever arrives, until its sender is dropped. Boxes keep an idle channel small.
     Stream(Receiver<Box<Streamed>>),
@@ -27,7 +27,7 @@ pub(crate) enum Streamed {
 }
 
 impl Body {
-    /// An answer that consists of its head.
+    /// A response that consists of its head.
     pub(crate) const EMPTY: Self = Self::Whole(Bytes::new());
 }
 
@@ -48,6 +48,7 @@ impl hyper::body::Body for Body {
                     *self = Self::Parts(parts.into_iter(), frames);
                     return self.poll_frame(context);
                 }
+
                 *self = Self::Stream(frames);
                 match std::task::ready!(next) {
                     Some(Streamed::Frame(frame)) => Some(frame),

@@ -1,5 +1,5 @@
-//! [`Connections`]: takes over connections from the thread that accepts them, and takes the answers
-//! of the node. It passes both to the right thread of the gateway.
+//! [`Connections`]: takes over connections from the thread that accepts them, and takes the
+//! responses of the node. It passes both to the right thread of the gateway.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -32,13 +32,14 @@ pub struct Connections {
     memory: ResponseMemory,
 }
 
-/// The way to one thread of the gateway.
+/// The queues to one thread of the gateway.
 #[derive(Debug)]
 struct Mailbox {
     // The queue needs no bound: the sender limits the number of connections.
     events: UnboundedSender<Event>,
-    // The same is true for answers: the number of requests is limited.
+    // The same is true for responses: the number of requests is limited.
     answers: UnboundedSender<Responses>,
+    /// The number of the thread's open connections.
     open: Arc<AtomicUsize>,
 }
 
@@ -87,22 +88,26 @@ pub struct Inboxes {
     pub(crate) connections: Connections,
 }
 
-/// Creates the way for connections to a gateway, which can be started later. It has this number of
+/// Creates the queues to a gateway, which can be started later. The gateway has this number of
 /// threads, but at least one and at most [`MAX_THREADS`].
 pub fn connections(threads: usize) -> (Connections, Inboxes) {
-    let queues = |_| {
-        let ((sender, events), (responder, answers)) = (unbounded_channel(), unbounded_channel());
-        let mailbox = Mailbox { events: sender, answers: responder, open: Arc::default() };
-        (mailbox, Inbox { events, answers })
-    };
-    let (mailboxes, by_thread): (Vec<_>, _) =
-        (0..threads.clamp(1, MAX_THREADS)).map(queues).unzip();
-    let ((relay, relayed), memory) = (Relay::new(), ResponseMemory::default());
+    let threads = threads.clamp(1, MAX_THREADS);
+    let (mailboxes, by_thread): (Vec<_>, _) = (0..threads).map(|_| Mailbox::new()).unzip();
+
+    let (relay, relayed) = Relay::new();
+    let memory = ResponseMemory::default();
     let connections = Connections { threads: mailboxes.into(), relay, memory };
     (connections.clone(), Inboxes { by_thread, relayed, connections })
 }
 
 impl Mailbox {
+    fn new() -> (Self, Inbox) {
+        let (event_sender, events) = unbounded_channel();
+        let (response_sender, answers) = unbounded_channel();
+        let mailbox = Self { events: event_sender, answers: response_sender, open: Arc::default() };
+        (mailbox, Inbox { events, answers })
+    }
+
     fn send(&self, event: Event) {
         // An error means that the gateway has stopped, and drops the event.
         let _ = self.events.send(event);
@@ -140,8 +145,8 @@ impl Connections {
         self.threads[0].send(Event::MetricsPort(listener, tls));
     }
 
-    /// Answers requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is dropped
-    /// when all answers have arrived.
+    /// Responds to requests of the gateway ([`Node::submit`](crate::Node::submit)). `held` is
+    /// dropped when all responses have arrived.
     pub fn answer(
         &self,
         responses: impl IntoIterator<Item = RpcResponse>,
@@ -149,6 +154,8 @@ impl Connections {
     ) {
         let responses = responses.into_iter();
         let share = responses.size_hint().1.unwrap_or(0).div_ceil(self.threads.len());
+
+        // Each thread gets the responses to its own requests, as one batch.
         let mut batches = [const { Vec::new() }; MAX_THREADS];
         for response in responses {
             let batch = &mut batches[response.id().map_or(0, thread_of)];
@@ -157,6 +164,7 @@ impl Connections {
             }
             batch.push(response);
         }
+
         let held = Arc::new(held);
         for (thread, responses) in self.threads.iter().zip(batches) {
             if !responses.is_empty() {
@@ -170,11 +178,15 @@ impl Connections {
     /// `after` runs, which is within [`DRAIN_TIMEOUT`](crate::DRAIN_TIMEOUT).
     pub fn drain(&self, after: AfterDrain) {
         let after = Arc::new(after);
-        self.threads.iter().for_each(|thread| thread.send(Event::Drain(Arc::clone(&after))));
+        for thread in self.threads.iter() {
+            thread.send(Event::Drain(Arc::clone(&after)));
+        }
     }
 
     pub(crate) fn stop(&self) {
-        self.threads.iter().for_each(|thread| thread.send(Event::Stop));
+        for thread in self.threads.iter() {
+            thread.send(Event::Stop);
+        }
     }
 
     pub fn threads(&self) -> usize {
@@ -186,7 +198,7 @@ impl Connections {
         &self.memory
     }
 
-    /// Returns the way to the leader for requests of the native protocol.
+    /// Returns the relay that forwards requests of the native protocol to the leader.
     pub fn relay(&self) -> &Relay {
         &self.relay
     }

@@ -60,12 +60,14 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
             None => response(StatusCode::NOT_FOUND, TEXT, "not found: the console is at /\n"),
         };
     };
-    // No link, image or form of another site can send such a request.
+
+    // A call must be a POST of JSON, which no link, image or form of another site can send.
     let is_json = |value: &HeaderValue| value.as_bytes().starts_with(JSON.as_bytes());
     if head.method != Method::POST {
         body.discard().await;
         return wrong_method("POST");
-    } else if !head.headers.get(CONTENT_TYPE).is_some_and(is_json) {
+    }
+    if !head.headers.get(CONTENT_TYPE).is_some_and(is_json) {
         body.discard().await;
         return response(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, "a call must be JSON\n");
     }
@@ -75,7 +77,9 @@ pub(crate) async fn serve<N: Node>(calls: &Calls<N>, request: Request<Incoming>)
         let why = "the request is incomplete, or larger than max-request-bytes allows\n";
         return response(StatusCode::PAYLOAD_TOO_LARGE, TEXT, why);
     };
-    let (name, body) = (name.to_owned(), body.to_bytes().into());
+
+    let name = name.to_owned();
+    let body = body.to_bytes().into();
     match Answer::to(|answer| calls.node().console_call(calls.caller, name, body, answer)).await {
         Some((status, json)) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -99,7 +103,8 @@ fn response(
     let mut response = Response::new(Body::Whole(text.into()));
     *response.status_mut() = status;
     for (name, value) in HEADERS.into_iter().chain([("content-type", content_type)]) {
-        let (name, value) = (HeaderName::from_static(name), HeaderValue::from_static(value));
+        let name = HeaderName::from_static(name);
+        let value = HeaderValue::from_static(value);
         response.headers_mut().insert(name, value);
     }
     response

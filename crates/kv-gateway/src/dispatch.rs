@@ -25,6 +25,7 @@ pub(crate) fn thread_of(id: u64) -> usize {
     id as usize % MAX_THREADS
 }
 
+/// A batch of the node's responses, for one thread.
 pub(crate) struct Responses {
     pub(crate) responses: Vec<RpcResponse>,
     /// The node's memory reservation, which is released when every thread has delivered its part.
@@ -40,12 +41,12 @@ impl fmt::Debug for Responses {
 pub(crate) struct Dispatcher<N: Node> {
     pub(crate) node: Arc<N>,
     thread: usize,
-    state: Mutex<State<N::Request>>,
+    state: Mutex<InFlight<N::Request>>,
     has_queued: Notify,
     permits: Arc<Semaphore>,
 }
 
-struct State<R> {
+struct InFlight<R> {
     /// The requests in flight with their IDs, each of which names its slot.
     slots: Vec<Option<(u64, Waiter)>>,
     free_slots: Vec<usize>,
@@ -84,7 +85,7 @@ impl<N: Node> Dispatcher<N> {
 
     fn with_permits(node: Arc<N>, thread: usize, permits: Arc<Semaphore>) -> Self {
         let state =
-            State { slots: Vec::new(), free_slots: Vec::new(), count: 0, queued: Vec::new() };
+            InFlight { slots: Vec::new(), free_slots: Vec::new(), count: 0, queued: Vec::new() };
         Self { node, thread, state: Mutex::new(state), has_queued: Notify::new(), permits }
     }
 
@@ -92,12 +93,12 @@ impl<N: Node> Dispatcher<N> {
     pub(crate) async fn send(&self, caller: Caller, call: Rpc<'_>, timeout: Duration) -> RpcResult {
         let permit = self.permits.acquire().await.map_err(|_| RpcError::ShuttingDown)?;
         let (sender, result) = oneshot::channel();
-        self.queue(permit, (caller, call), timeout, || Waiter::Task(sender))?;
+        self.queue(permit, caller, call, timeout, || Waiter::Task(sender))?;
         result.await.unwrap_or(Err(RpcError::ShuttingDown))
     }
 
-    /// Sends a request unless it would have to wait, or is not admitted. Only then does it create
-    /// the callback.
+    /// Sends a request unless it would have to wait, or is not admitted. The callback is created
+    /// only for a request that is sent.
     pub(crate) fn try_send(
         &self,
         caller: Caller,
@@ -106,23 +107,27 @@ impl<N: Node> Dispatcher<N> {
         callback: impl FnOnce() -> Callback,
     ) -> Option<()> {
         let permit = self.permits.try_acquire().ok()?;
-        self.queue(permit, (caller, call), timeout, || Waiter::Callback(callback())).ok()
+        self.queue(permit, caller, call, timeout, || Waiter::Callback(callback())).ok()
     }
 
     fn queue(
         &self,
         permit: SemaphorePermit<'_>,
-        (caller, call): (Caller, Rpc<'_>),
+        caller: Caller,
+        call: Rpc<'_>,
         timeout: Duration,
         waiter: impl FnOnce() -> Waiter,
     ) -> Result<(), RpcError> {
         let timeout_millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let mut state = self.state();
-        // The permits keep it below `MAX_REQUESTS`.
+
+        // From its highest bits to its lowest, an ID has the count, the slot and the thread. The
+        // permits keep the slot below `MAX_REQUESTS`.
         let slot = state.free_slots.last().copied().unwrap_or(state.slots.len());
-        let place = slot * MAX_THREADS + self.thread;
-        let id = state.count.wrapping_mul((MAX_REQUESTS * MAX_THREADS) as u64) + place as u64;
+        let low_bits = slot * MAX_THREADS + self.thread;
+        let id = state.count.wrapping_mul((MAX_REQUESTS * MAX_THREADS) as u64) + low_bits as u64;
         let request = self.node.admit(caller, RpcRequest::new(id, timeout_millis, call))?;
+
         // The response returns the permit: the node executes the request even if its client
         // disconnects.
         permit.forget();
@@ -131,6 +136,7 @@ impl<N: Node> Dispatcher<N> {
         }
         state.slots[slot] = Some((id, waiter()));
         state.count += 1;
+
         state.queued.push(request);
         if state.queued.len() == 1 {
             self.has_queued.notify_one();
@@ -152,6 +158,7 @@ impl<N: Node> Dispatcher<N> {
         }
     }
 
+    /// Passes the node's responses to their waiters, until the channel closes.
     pub(crate) async fn deliver(&self, mut batches: UnboundedReceiver<Responses>) {
         let _closer = Closer(self);
         while let Some(Responses { responses, held }) = batches.recv().await {
@@ -165,8 +172,10 @@ impl<N: Node> Dispatcher<N> {
                 }
                 ended += 1;
             }
+
             self.permits.add_permits(ended);
-            // This task runs after those that were just woken, which count large responses again.
+            // The reservation is released in a new task. That runs after the tasks that were just
+            // woken, which charge their large responses to the memory limit again.
             tokio::spawn(async move { drop(held) });
         }
     }
@@ -179,7 +188,7 @@ impl<N: Node> Dispatcher<N> {
         Some(waiter)
     }
 
-    fn state(&self) -> MutexGuard<'_, State<N::Request>> {
+    fn state(&self) -> MutexGuard<'_, InFlight<N::Request>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

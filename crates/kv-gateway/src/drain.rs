@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+/// How long a drain waits for requests in flight.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a connection still accepts requests that its client sent before it knew of the drain.
@@ -36,7 +37,7 @@ impl Drain {
     }
 
     pub(crate) async fn begun(&self) {
-        // It cannot fail: `self` is a sender.
+        // The channel cannot close, because `self` is a sender.
         let _ = self.0.subscribe().wait_for(|has_begun| *has_begun).await;
     }
 
@@ -44,6 +45,7 @@ impl Drain {
         Hold(self.0.subscribe())
     }
 
+    /// Waits until every [`Hold`] is dropped.
     pub(crate) async fn finished(&self) {
         self.0.closed().await;
     }

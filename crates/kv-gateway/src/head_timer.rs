@@ -40,7 +40,8 @@ impl HeadTimer {
 
 impl Timer for HeadTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-        // A connection is handed over because its first request has begun.
+        // The first timeout starts immediately: a connection is handed over to the gateway only
+        // after its first bytes.
         let is_first = self.is_first.swap(false, Ordering::Relaxed);
         self.has_input.store(is_first, Ordering::Relaxed);
         Box::pin(Timeout { has_input: Arc::clone(&self.has_input), duration, started: None })
@@ -79,6 +80,7 @@ impl Future for Timeout {
             // No waker is needed: hyper polls this after each read that leaves the head incomplete.
             return Poll::Pending;
         }
+
         let duration = self.duration;
         let started = self.started.get_or_insert_with(|| Box::pin(tokio::time::sleep(duration)));
         started.as_mut().poll(context)

@@ -1,4 +1,4 @@
-//! Answers whether the node is healthy, in etcd's words: its clients and probes compare them.
+//! Reports whether the node is healthy, in etcd's words: its clients and probes compare them.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use kv_proto::admin::Alarm;
 use serde_json::json;
 
-use crate::node::{Node, Questions};
+use crate::node::{Node, NodeQueries};
 use crate::report::Report;
 
 const INCOMPLETE: &str = "the node has no complete state yet";
@@ -20,7 +20,7 @@ pub(crate) enum Probe {
     Ready,
 }
 
-/// The parameters behind the `?` of the address.
+/// The query string of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Parameters<'a>(pub(crate) &'a str);
 
@@ -38,8 +38,9 @@ impl Parameters<'_> {
     }
 }
 
+/// Serves `/health`.
 pub(crate) async fn health<N: Node>(
-    node: &Questions<N>,
+    node: &NodeQueries<N>,
     parameters: Parameters<'_>,
 ) -> (StatusCode, String) {
     verdict(problem(node, parameters).await)
@@ -55,16 +56,18 @@ pub(crate) fn verdict(reason: Option<String>) -> (StatusCode, String) {
     (status, json!({ "health": word, "reason": reason.unwrap_or_default() }).to_string())
 }
 
-async fn problem<N: Node>(node: &Questions<N>, parameters: Parameters<'_>) -> Option<String> {
+async fn problem<N: Node>(node: &NodeQueries<N>, parameters: Parameters<'_>) -> Option<String> {
     let range_error = |why| format!("RANGE ERROR:etcdserver: {why}");
     let report = match node.report().await {
         Ok(report) => report,
         Err(why) => return Some(range_error(why)),
     };
+
     let mut alarms = report.all_alarms().into_iter().map(|(kind, _)| kind.name());
     if let Some(name) = alarms.find(|name| !parameters.is("exclude", name)) {
         return Some(format!("ALARM {name}"));
     }
+
     if parameters.is("serializable", "true") {
         return report.store.is_incomplete.then(|| format!("RANGE ERROR:etcdserver: {INCOMPLETE}"));
     }
@@ -77,16 +80,17 @@ async fn problem<N: Node>(node: &Questions<N>, parameters: Parameters<'_>) -> Op
 /// One check of a probe: its name, and why it failed.
 type Check = (&'static str, Result<(), String>);
 
-/// Answers `/livez` and `/readyz`. `only` is the name of a single check. Returns `None` if there is
+/// Serves `/livez` and `/readyz`. `only` is the name of a single check. Returns `None` if there is
 /// no such check.
 pub(crate) async fn probe<N: Node>(
-    node: &Questions<N>,
+    node: &NodeQueries<N>,
     probe: Probe,
     only: Option<&str>,
     parameters: Parameters<'_>,
 ) -> Option<(StatusCode, String)> {
     let names = check_names(probe, only, parameters)?;
     let report = node.report().await.map_err(|why| why.to_string());
+
     let mut checks: Vec<Check> = Vec::new();
     for name in names {
         let outcome = match name {
@@ -105,9 +109,10 @@ pub(crate) fn probe_waiting(
     only: Option<&str>,
     parameters: Parameters<'_>,
 ) -> Option<(StatusCode, String)> {
-    // No check of readiness can pass without a node. The reason may be long, so it appears once.
     let names = check_names(probe, only, parameters)?;
-    // Beside `data_corruption` it would be a false alarm.
+
+    // No check of readiness can pass without a node. The reason may be long, so it appears once,
+    // and preferably not beside `data_corruption`, where it would be a false alarm.
     let explained = names.iter().find(|name| **name != "data_corruption").or(names.first());
     let check = |name: &&'static str| match probe {
         Probe::Live => (*name, Ok(())),
@@ -132,17 +137,18 @@ fn check_names(
     if only.is_some_and(|only| !names.contains(&only)) {
         return None;
     }
-    let is_asked = |name: &&&str| match only {
-        Some(only) => **name == only,
+
+    let asked = names.iter().copied().filter(|name| match only {
+        Some(only) => *name == only,
         None => !parameters.is("exclude", name),
-    };
-    Some(names.iter().filter(is_asked).copied().collect())
+    });
+    Some(asked.collect())
 }
 
 fn render(checks: Vec<Check>, parameters: Parameters<'_>) -> (StatusCode, String) {
     let mut text = String::new();
-    let is_fine = checks.iter().all(|(_, outcome)| outcome.is_ok());
-    if !is_fine || parameters.has("verbose") {
+    let is_healthy = checks.iter().all(|(_, outcome)| outcome.is_ok());
+    if !is_healthy || parameters.has("verbose") {
         for (name, outcome) in checks {
             // Writing to a string cannot fail.
             let _ = match outcome {
@@ -151,18 +157,22 @@ fn render(checks: Vec<Check>, parameters: Parameters<'_>) -> (StatusCode, String
             };
         }
     }
-    let status = if is_fine { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, text + if is_fine { "ok\n" } else { "" })
+
+    if is_healthy {
+        (StatusCode::OK, text + "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, text)
+    }
 }
 
-/// Carries out a check that needs only the report.
+/// Runs a check that needs only the report.
 fn check(probe: Probe, name: &str, report: &Result<Report, String>) -> Result<(), String> {
     let report = report.as_ref().map_err(Clone::clone)?;
     match name {
         "data_corruption" if report.store.is_corrupt || report.alarms.has(Alarm::Corrupt) => {
             Err("alarm activated: CORRUPT".to_owned())
         }
-        // A restart would only make the node begin again.
+        // A node with an incomplete state is still live: after a restart, it would begin again.
         "serializable_read" if report.store.is_incomplete && probe == Probe::Ready => {
             Err(INCOMPLETE.to_owned())
         }

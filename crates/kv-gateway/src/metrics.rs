@@ -20,8 +20,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram, Unknown};
 use prometheus_client::registry::Registry;
 
-use crate::etcd::{CLUSTER_VERSION, VERSION};
-use crate::etcd::{CODE_NAMES, Meters};
+use crate::etcd::{CLUSTER_VERSION, CODE_NAMES, Meters, VERSION};
 use crate::process::Process;
 use crate::report::{
     ClientReport, Durations, LeaseReport, LogReport, PeerReport, PortReport, RaftReport, Report,
@@ -68,6 +67,7 @@ impl Collector for Numbers {
         let mut page = Page(encoder);
         let Report { node_id, version, raft, peers, log, store, commits, clients, .. } =
             &self.report;
+
         page.build_info(version)?;
         let cluster_version = CLUSTER_VERSION.trim_end_matches(".0");
         for (name, label) in [
@@ -76,12 +76,14 @@ impl Collector for Numbers {
         ] {
             page.labelled(Gauge, name, "The version of etcd's API", once(([label], 1)))?;
         }
+
         page.raft(raft)?;
         page.awaited(&raft.awaited_members)?;
         page.peers(*node_id, peers, self.report.peer_connections_refused)?;
         page.foreign_nodes(&self.report.foreign_nodes)?;
         page.last_rejoin(&self.report)?;
         page.capped_flags(&self.report)?;
+
         page.log(log)?;
         page.store(store)?;
         page.operations(&self.report.operations)?;
@@ -91,6 +93,7 @@ impl Collector for Numbers {
         for name in ["kv_store_commit_seconds", "etcd_disk_backend_commit_duration_seconds"] {
             page.histogram(name, help, once((None, commits)))?;
         }
+
         page.clients(clients, &self.meters)?;
         page.calls(&self.meters)?;
         page.ports(&self.report.ports)?;
@@ -144,6 +147,7 @@ impl Page<'_> {
             "Whether the node is a learner",
             u64::from(raft.is_learner),
         )?;
+
         self.gauge(&["kv_raft_term"], "The term of the node", raft.term)?;
         self.gauge(&["kv_raft_last_index"], "The last log index", raft.last_index)?;
         self.gauge(&["kv_raft_commit_index"], "The last committed index", raft.commit_index)?;
@@ -152,6 +156,7 @@ impl Page<'_> {
         self.counter(&["etcd_server_proposals_committed"], help, raft.commit_index)?;
         let help = "The last applied index";
         self.counter(&["etcd_server_proposals_applied"], help, raft.applied_index)?;
+
         self.gauge(
             &["kv_raft_proposals_pending", "etcd_server_proposals_pending"],
             "Pending writes from this node's clients",
@@ -162,6 +167,7 @@ impl Page<'_> {
             "Client writes on this node that failed or have an unknown outcome",
             raft.failed_proposals,
         )?;
+
         let help = "Leader changes seen by the node, including changes to no leader";
         self.counter(&["kv_raft_leader_changes"], help, raft.leader_changes)?;
         self.counter(
@@ -174,6 +180,7 @@ impl Page<'_> {
         self.counter(&["kv_raft_elections_won"], help, raft.elections_won)?;
         let help = "Times the node stepped down after losing contact with a quorum";
         self.counter(&["kv_raft_quorums_lost"], help, raft.quorums_lost)?;
+
         let help = "Invalid messages received from peers";
         self.counter(&["kv_raft_messages_dropped"], help, raft.dropped_messages)
     }
@@ -193,6 +200,7 @@ impl Page<'_> {
         let labels = nodes.iter().map(|(id, address)| {
             [("peer", id.to_string()), ("address", address.replace(|it| !is_plain(it), "?"))]
         });
+
         let values = labels.collect::<BTreeSet<_>>().into_iter().map(|labels| (labels, 1));
         let help = "A node of another cluster or timeline that this node met in the last minute";
         self.labelled(Gauge, "kv_foreign_node", help, values)
@@ -206,6 +214,7 @@ impl Page<'_> {
             "Entries that the peer lacks; reported only by the leader",
             lags,
         )?;
+
         let connected = |peer: &PeerReport| u64::from(peer.is_connected);
         self.labelled(
             Gauge,
@@ -222,6 +231,7 @@ impl Page<'_> {
             "Whether the node can send to the peer",
             peers.iter().map(|peer| (both(peer), connected(peer))),
         )?;
+
         self.peer_counters(
             ["kv_peer_sent_bytes", "etcd_network_peer_sent_bytes"],
             "To",
@@ -240,11 +250,13 @@ impl Page<'_> {
             "Messages dropped because the peer was unreachable or too slow",
             peers.iter().map(|peer| (peer, peer.failed_messages)),
         )?;
+
         let help = "The round-trip time to the peer";
         let times = peers.iter().map(|it| (Some(("peer", it.id.to_string())), &it.round_trips));
         self.histogram("kv_peer_round_trip_seconds", help, times)?;
         let times = peers.iter().map(|it| (Some(("To", format!("{:x}", it.id))), &it.round_trips));
         self.histogram("etcd_network_peer_round_trip_time_seconds", help, times)?;
+
         let help = "Connections to the Raft port that the node refused";
         self.counter(&["kv_peer_connections_refused"], help, refused)
     }
@@ -254,6 +266,7 @@ impl Page<'_> {
         for name in ["kv_log_sync_seconds", "etcd_disk_wal_fsync_duration_seconds"] {
             self.histogram(name, help, once((None, &log.syncs)))?;
         }
+
         self.counter(
             &["kv_log_written_bytes", "etcd_disk_wal_write_bytes"],
             "Bytes of entries written to the log",
@@ -267,6 +280,7 @@ impl Page<'_> {
         self.gauge(&["kv_store_keys", "etcd_debugging_mvcc_keys_total"], help, store.keys)?;
         self.counter(&["etcd_mvcc_put"], "Keys that were put", store.puts)?;
         self.counter(&["etcd_mvcc_delete"], "Keys that were deleted", store.deletes)?;
+
         self.gauge(&["kv_store_history_bytes"], "The size of old versions", store.history_bytes)?;
         let help = "The memory for the index of old versions, which keep-memory limits";
         self.gauge(&["kv_store_history_memory_bytes"], help, store.history_memory_bytes)?;
@@ -280,6 +294,7 @@ impl Page<'_> {
         self.gauge(&["kv_store_history_seconds"], help, store.history_seconds)?;
         let help = "Overwritten and deleted versions retained";
         self.gauge(&["kv_store_old_versions"], help, store.old_versions)?;
+
         self.gauge(
             &["kv_store_revision", "etcd_debugging_mvcc_current_revision"],
             "The current revision",
@@ -290,6 +305,7 @@ impl Page<'_> {
             "The oldest revision that can be read",
             store.compacted_revision,
         )?;
+
         self.gauge(
             &["kv_store_size_bytes", "etcd_mvcc_db_total_size_in_bytes"],
             "The size of the state file",
@@ -297,6 +313,7 @@ impl Page<'_> {
         )?;
         let help = "The size of the versions that can be read, which the quota limits";
         self.gauge(&["etcd_mvcc_db_total_size_in_use_in_bytes"], help, store.in_use_bytes)?;
+
         let help = "What the scrub has read from the disk and verified";
         self.counter(&["kv_store_scrubbed_bytes"], help, store.scrubbed_bytes)?;
         self.counter(
@@ -306,10 +323,12 @@ impl Page<'_> {
         )?;
         let help = "State files that are rewritten because of damage that no client can read";
         self.counter(&["kv_store_flawed_segments"], help, store.flaws)?;
+
         let help = "Whether the node rejects writes because its disk is full";
         self.gauge(&["kv_disk_full"], help, u64::from(store.is_disk_full))?;
         let help = "Whether the node's state diverges from the majority's";
         self.gauge(&["kv_state_corrupt"], help, u64::from(store.is_corrupt))?;
+
         let Some(free_bytes) = store.free_bytes else { return Ok(()) };
         self.gauge(&["kv_disk_free_bytes"], "Free space for the data directory", free_bytes)?;
         let reachable = store.size_bytes.saturating_add(free_bytes);
@@ -345,6 +364,7 @@ impl Page<'_> {
         self.counter(&["kv_client_connections_refused"], help, clients.refused_connections)?;
         let help = "TLS handshakes of clients that failed or timed out";
         self.counter(&["kv_client_handshakes_rejected"], help, clients.rejected_handshakes)?;
+
         self.counter(
             &["kv_client_received_bytes", "etcd_network_client_grpc_received_bytes"],
             "Bytes received from clients",
@@ -355,6 +375,7 @@ impl Page<'_> {
             "Bytes sent to clients",
             clients.sent_bytes + meters.sent_bytes.get(),
         )?;
+
         let requests = clients.requests.iter();
         self.histogram(
             "kv_request_seconds",
@@ -373,6 +394,7 @@ impl Page<'_> {
     fn calls(&mut self, meters: &Meters) -> fmt::Result {
         let started = meters.methods.iter().map(|it| (it.labels.clone(), it.started.get()));
         self.labelled(Counter, "grpc_server_started", "Calls of etcd's API that began", started)?;
+
         let handled = meters.methods.iter().flat_map(|method| {
             // A rate misses the first errors unless their series exists before. Methods that no
             // client uses would add 900 series that way.
@@ -399,7 +421,9 @@ impl Page<'_> {
         if timed.peek().is_none() {
             return Ok(());
         }
-        let (name, help) = ("grpc_server_handling_seconds", "The latency of calls of etcd's API");
+
+        let name = "grpc_server_handling_seconds";
+        let help = "The latency of calls of etcd's API";
         let mut encoder = self.0.encode_descriptor(name, help, None, Histogram)?;
         timed.try_for_each(|(labels, seconds)| seconds.encode(encoder.encode_family(labels)?))
     }
@@ -409,6 +433,7 @@ impl Page<'_> {
             let values = ports.iter().filter_map(|it| Some(([("port", it.name)], value(it)?)));
             self.labelled(Gauge, name, help, values)
         };
+
         let help = "Whether the port is open beyond loopback: without verified TLS, or to anyone";
         gauge("kv_port_unprotected", help, |it| Some(it.is_unprotected.into()))?;
         let help = "Whether a host name that resolves to loopback hides the port from the network";
@@ -436,6 +461,7 @@ impl Page<'_> {
             let help = "When the cluster's own certificate authority expires, since the Unix epoch";
             self.gauge(&["kv_authority_expiry_timestamp_seconds"], help, at)?;
         }
+
         let Some(at) = report.user_certificate_expires_at else { return Ok(()) };
         let help = "When the next user certificate without a successor expires, since the epoch";
         self.gauge(&["kv_user_certificate_expiry_timestamp_seconds"], help, at)
@@ -470,6 +496,7 @@ impl Page<'_> {
             "Watches whose clients are lagging",
             watches.stalled,
         )?;
+
         let help = "Changes that were read for watches";
         self.counter(&["kv_watch_scanned_changes"], help, watches.scanned_changes)?;
         let help = "Previous values that were loaded for watches";
@@ -505,6 +532,7 @@ impl Page<'_> {
         encoder.encode_counter::<NoLabelSet, f64, f64>(&process.cpu_seconds, None)?;
         let help = "The process start time in Unix seconds";
         self.gauge(&["process_start_time_seconds"], help, process.started_at)?;
+
         let numbers = [
             (
                 "process_resident_memory_bytes",
@@ -562,6 +590,7 @@ impl Page<'_> {
         if values.peek().is_none() {
             return Ok(());
         }
+
         let mut encoder = self.0.encode_descriptor(name, help, None, kind)?;
         values.try_for_each(|(labels, value)| match (kind, encoder.encode_family(&labels)?) {
             (Counter, mut it) => it.encode_counter::<NoLabelSet, u64, f64>(&value, None),
@@ -580,6 +609,7 @@ impl Page<'_> {
     ) -> fmt::Result {
         let own = values.clone().map(|(peer, value)| (labels("peer", peer), value));
         self.labelled(Counter, name, help, own)?;
+
         // etcd writes the ids of members in hexadecimal.
         let etcd = values.map(|(peer, value)| ([(etcd_label, format!("{:x}", peer.id))], value));
         self.labelled(Counter, etcd_name, help, etcd)
@@ -595,6 +625,7 @@ impl Page<'_> {
         if values.peek().is_none() {
             return Ok(());
         }
+
         let mut encoder = self.0.encode_descriptor(name, help, None, Histogram)?;
         for (label, Durations { counts, total_seconds }) in values {
             let count = counts.iter().map(|(_, count)| count).sum();

@@ -82,7 +82,7 @@ async fn serve_connection<N: Node>(
     let service = service_fn(move |request: hyper::Request<_>| {
         let routes = Arc::clone(&routes);
         let request = request.map(drop);
-        async move { Ok::<_, Infallible>(routes.answer_monitoring(&request).await) }
+        async move { Ok::<_, Infallible>(routes.serve_monitoring(&request).await) }
     });
 
     let connection = http1::Builder::new()
@@ -101,7 +101,7 @@ async fn encrypt(socket: TcpStream, tls: &ServerTls) -> io::Result<Socket> {
     // The client port offers HTTP/2, which Prometheus and curl would then use on this port too.
     let mut handshake = tls.accept_without_alpn(Arc::clone(&socket))?;
 
-    // The successor is `unsafe`: see `Socket::new`.
+    // The replacement for `AsyncFd::new` is `unsafe`: see `Socket::new`.
     #[allow(deprecated)]
     let readiness = AsyncFd::new(socket)?;
     readiness.async_io(Interest::READABLE | Interest::WRITABLE, |_| handshake.advance()).await?;

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::report::Report;
 use crate::watches::WatchCall;
 
-/// The most questions that the node has to answer at a time. Further requests wait.
+/// The maximum number of pending queries about the node. Further ones wait.
 pub const MAX_QUESTIONS: usize = 16;
 
 /// The node behind the gateway. Every method that takes a [`Caller`] passes the node's admission.
@@ -97,7 +97,7 @@ pub trait Node: Send + Sync + 'static {
         drop((caller, name, body, answer));
     }
 
-    /// Responds with the next keys of a lease behind `after`, or with the first ones once this node
+    /// Responds with the keys of a lease that follow `after`, or with the first ones once this node
     /// could serve a linearizable read. The gateway must check the right to read them.
     fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
         drop((lease, after, answer));
@@ -186,11 +186,11 @@ pub struct MemberConnection {
     pub welcome: Welcome,
 }
 
-/// The way back for an answer. Only the first one counts.
+/// The channel on which the node responds to a query. Only the first response counts.
 pub struct Answer<T>(Sender<T>);
 
 impl<T> Answer<T> {
-    /// Asks a question. The result is `None` if the node drops the answer.
+    /// Runs a query, and waits for its response. Returns `None` if the node drops the channel.
     pub(crate) async fn to(question: impl FnOnce(Self)) -> Option<T> {
         let (sender, mut answer) = mpsc::channel(1);
         question(Self(sender));
@@ -198,12 +198,12 @@ impl<T> Answer<T> {
     }
 
     pub fn send(&self, answer: T) {
-        // The client may have left, or was answered already.
+        // The client may have left, or may have a response already.
         let _ = self.0.try_send(answer);
     }
 }
 
-// Derived, these would ask for the same of `T`.
+// Derived implementations would require `T: Clone` and `T: Debug`.
 impl<T> Clone for Answer<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
@@ -216,30 +216,24 @@ impl<T> fmt::Debug for Answer<T> {
     }
 }
 
-/// Asks the node, a limited number of questions at a time.
-pub(crate) struct Questions<N> {
+/// Queries the node, with a timeout and a limit on concurrency.
+pub(crate) struct NodeQueries<N> {
     node: Arc<N>,
     caller: Caller,
     permits: Arc<Semaphore>,
     timeout: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+/// Why a query got no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("request timed out")]
     TimedOut,
-    Refused,
+    #[error("the node rejected the request")]
+    Rejected,
 }
 
-impl fmt::Display for NoAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::TimedOut => "request timed out",
-            Self::Refused => "the node rejected the request",
-        })
-    }
-}
-
-impl<N: Node> Questions<N> {
+impl<N: Node> NodeQueries<N> {
     pub(crate) fn new(node: Arc<N>, timeout: Duration) -> Self {
         Self {
             node,
@@ -253,32 +247,32 @@ impl<N: Node> Questions<N> {
         Self { node: Arc::clone(&self.node), caller, permits: Arc::clone(&self.permits), ..*self }
     }
 
-    pub(crate) async fn report(&self) -> Result<Report, NoAnswer> {
+    pub(crate) async fn report(&self) -> Result<Report, QueryError> {
         self.ask(|answer| self.node.report(self.caller, answer)).await
     }
 
-    pub(crate) async fn confirm_read(&self) -> Result<(), NoAnswer> {
+    pub(crate) async fn confirm_read(&self) -> Result<(), QueryError> {
         self.ask(|answer| self.node.confirm_read(self.caller, answer)).await
     }
 
     pub(crate) async fn snapshot(
         &self,
         consistency: Consistency,
-    ) -> Result<OpenSnapshot, NoAnswer> {
+    ) -> Result<OpenSnapshot, QueryError> {
         self.ask(|answer| self.node.snapshot(self.caller, consistency, answer)).await
     }
 
-    pub(crate) async fn own_leases(&self) -> Result<Result<Vec<LeaseId>, RpcError>, NoAnswer> {
+    pub(crate) async fn own_leases(&self) -> Result<Result<Vec<LeaseId>, RpcError>, QueryError> {
         self.ask(|answer| self.node.own_leases(self.caller, answer)).await
     }
 
-    pub(crate) async fn defragment(&self) -> Result<Option<Defragmentation>, NoAnswer> {
+    pub(crate) async fn defragment(&self) -> Result<Option<Defragmentation>, QueryError> {
         self.ask(|answer| self.node.defragment(self.caller, answer)).await
     }
 
     /// Returns false while the node knows no leader. etcd's tools for a cluster that has lost its
     /// quorum then expect the node's own state.
-    pub(crate) async fn has_leader(&self) -> Result<bool, NoAnswer> {
+    pub(crate) async fn has_leader(&self) -> Result<bool, QueryError> {
         Ok(self.report().await?.raft.leader.is_some())
     }
 
@@ -286,18 +280,18 @@ impl<N: Node> Questions<N> {
         &self,
         lease: LeaseId,
         after: Option<Bytes>,
-    ) -> Result<LeaseKeys, NoAnswer> {
+    ) -> Result<LeaseKeys, QueryError> {
         self.ask(|answer| self.node.lease_keys(lease, after, answer)).await
     }
 
-    async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, NoAnswer> {
+    async fn ask<T>(&self, question: impl FnOnce(Answer<T>)) -> Result<T, QueryError> {
         let answered = async {
             let _permit: Option<SemaphorePermit<'_>> = self.permits.acquire().await.ok();
             Answer::to(question).await
         };
         match timeout(self.timeout, answered).await {
-            Ok(answer) => answer.ok_or(NoAnswer::Refused),
-            Err(_) => Err(NoAnswer::TimedOut),
+            Ok(answer) => answer.ok_or(QueryError::Rejected),
+            Err(_) => Err(QueryError::TimedOut),
         }
     }
 }

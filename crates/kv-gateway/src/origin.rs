@@ -1,16 +1,16 @@
-//! Keeps web pages of strangers away from the node.
+//! Rejects cross-origin requests, so that foreign web pages cannot use the node.
 //!
-//! A browser runs programs of any page that its user opens, and lets them send requests to
+//! A browser runs the scripts of any page that its user opens, and lets them send requests to
 //! addresses that only the user's machine reaches. It adds the `Origin` of the page to each request
-//! that could change something, and to each one whose answer goes to another origin. So a request
+//! that could change something, and to each one whose response goes to another origin. So a request
 //! with an `Origin` is served only if the node itself has sent the page.
 //!
-//! A page could also come from a name that its owner later points to the node: then `Origin` and
-//! `Host` are equal. So the node must know the name in `Host`. Other programs send no `Origin`, and
-//! may use any name.
+//! A page could also come from a name that its owner later points to the node (DNS rebinding): then
+//! `Origin` and `Host` are equal. So the node must know the name in `Host`. Clients other than
+//! browsers send no `Origin`, and may use any name.
 //!
-//! The operator can allow other origins. Their pages may read the answers too, so a browser must be
-//! told.
+//! The operator can allow other origins. Their pages may read the responses too, so a browser must
+//! be told.
 //!
 //! A proxy that replaces `Host` looks exactly like a stranger, and `X-Forwarded-Host` is no better
 //! proof than `Host`. So the operator must allow its origin, and each denial says how.
@@ -36,11 +36,11 @@ static DENIALS: Mutex<LogThrottle<String>> =
 const MAX_SHOWN_BYTES: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     /// HTTP/1.1 requires exactly one `Host`.
     NoHost,
-    /// The request comes from a web page of a stranger.
-    Stranger,
+    /// The request comes from a web page whose origin is not allowed.
+    ForeignOrigin,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,37 +56,41 @@ pub(crate) struct Origins {
 pub(crate) fn check<B>(
     request: &Request<B>,
     origins: &Origins,
-) -> Result<Option<HeaderValue>, Refusal> {
+) -> Result<Option<HeaderValue>, Rejection> {
     let host = host(request);
     // The header may be empty (RFC 9112, section 3.2).
     let has_host = host.is_some() || request.headers().get_all(HOST).iter().count() == 1;
     if !has_host && request.version() == Version::HTTP_11 {
-        return Err(Refusal::NoHost);
+        return Err(Rejection::NoHost);
     }
+
     let mut senders = request.headers().get_all(ORIGIN).iter();
     let Some(sender) = senders.next() else { return Ok(None) };
     if senders.next().is_some() {
-        return Err(Refusal::Stranger);
+        return Err(Rejection::ForeignOrigin);
     }
+
     let is_sender = |allowed: &String| allowed.as_bytes().eq_ignore_ascii_case(sender.as_bytes());
     if origins.allowed.iter().any(is_sender) {
         return Ok(Some(sender.clone()));
     }
-    let host = host.filter(|host| is_own(host, &origins.names)).ok_or(Refusal::Stranger)?;
+
+    // Any other page must come from this node itself.
+    let host = host.filter(|host| is_own(host, &origins.names)).ok_or(Rejection::ForeignOrigin)?;
     let is_same = |origin: &str| {
         let page = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
         page.is_some_and(|page| page.eq_ignore_ascii_case(host.as_str()))
     };
-    if sender.to_str().is_ok_and(is_same) { Ok(None) } else { Err(Refusal::Stranger) }
+    if sender.to_str().is_ok_and(is_same) { Ok(None) } else { Err(Rejection::ForeignOrigin) }
 }
 
-/// Tells the browser that the page from `origin` may read the answer. What such a page may send is
-/// asked in advance, with the method `OPTIONS`.
+/// Tells the browser that the page from `origin` may read the response. What such a page may send
+/// is asked in advance, with the method `OPTIONS`.
 pub(crate) fn allow(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("*"));
-    // Another page may get another answer.
+    // Another page may get another response.
     headers.insert(VARY, HeaderValue::from_static("Origin"));
 }
 
@@ -156,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    fn check_page(host: &str, origin: &str) -> Result<Option<HeaderValue>, Refusal> {
+    fn check_page(host: &str, origin: &str) -> Result<Option<HeaderValue>, Rejection> {
         let request = Request::get("/metrics").header(HOST, host).header(ORIGIN, origin);
         let names = vec!["node1.example".to_owned()];
         let allowed = vec!["https://admin.example".to_owned()];
@@ -171,7 +175,11 @@ mod tests {
         allow(allowed, &mut headers);
         assert_eq!(headers[ACCESS_CONTROL_ALLOW_ORIGIN], origin);
         for other in ["http://admin.example", "https://admin.example:8443"] {
-            assert_eq!(check_page("10.0.0.1:9080", other), Err(Refusal::Stranger), "{other}");
+            assert_eq!(
+                check_page("10.0.0.1:9080", other),
+                Err(Rejection::ForeignOrigin),
+                "{other}"
+            );
         }
     }
 
@@ -197,7 +205,7 @@ mod tests {
             ("user@10.0.0.1", "http://10.0.0.1"),
         ];
         for (host, origin) in cases {
-            assert_eq!(check_page(host, origin), Err(Refusal::Stranger), "{host} {origin}");
+            assert_eq!(check_page(host, origin), Err(Rejection::ForeignOrigin), "{host} {origin}");
         }
     }
 
@@ -219,9 +227,11 @@ mod tests {
     #[test]
     fn one_host_is_required() {
         let none = Request::get("/metrics").body(()).unwrap();
-        assert_eq!(check(&none, &Origins::default()), Err(Refusal::NoHost));
+        assert_eq!(check(&none, &Origins::default()), Err(Rejection::NoHost));
+
         let two = Request::get("/metrics").header(HOST, "10.0.0.1").header(HOST, "10.0.0.2");
-        assert_eq!(check(&two.body(()).unwrap(), &Origins::default()), Err(Refusal::NoHost));
+        assert_eq!(check(&two.body(()).unwrap(), &Origins::default()), Err(Rejection::NoHost));
+
         let old = Request::get("/metrics").version(Version::HTTP_10).body(()).unwrap();
         assert_eq!(check(&old, &Origins::default()), Ok(None), "a check of an old load balancer");
     }

@@ -4,14 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_proto::{Caller, RpcError, RpcRequest};
+use kv_proto::{Caller, RpcError, RpcRequest, RpcResult};
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::calls::Calls;
 use crate::node::Node;
-use kv_proto::RpcResult;
 
 /// The maximum memory of all requests in flight. Further ones are rejected as busy.
 const MAX_BYTES: usize = 64 << 20;
@@ -55,6 +54,7 @@ impl Relay {
         let Ok(memory) = Arc::clone(&self.memory).try_acquire_many_owned(bytes) else {
             return respond(Err(RpcError::Busy));
         };
+
         let request = Relayed { caller, body, timeout, respond: Box::new(respond), memory };
         if let Err(SendError(request)) = self.queue.send(request) {
             (request.respond)(Err(RpcError::ShuttingDown));
@@ -62,14 +62,16 @@ impl Relay {
     }
 }
 
+/// Executes each relayed request in a task of its own.
 pub(crate) async fn serve<N: Node>(mut requests: UnboundedReceiver<Relayed>, calls: Calls<N>) {
     while let Some(Relayed { caller, body, timeout, respond, memory }) = requests.recv().await {
         let calls = calls.for_caller(caller);
         tokio::spawn(async move {
-            respond(match RpcRequest::decode(&body) {
+            let result = match RpcRequest::decode(&body) {
                 Ok(request) => calls.call_once(&request.call, timeout).await,
                 Err(error) => Err(error),
-            });
+            };
+            respond(result);
             drop(memory);
         });
     }

@@ -39,7 +39,7 @@ pub struct Report {
     pub leases: LeaseReport,
     /// The protection of the client port and the Raft port.
     pub ports: Vec<PortReport>,
-    /// If the cluster issues certificates: when its authority expires, in seconds since 1970.
+    /// If the cluster issues certificates: when its CA expires, in seconds since 1970.
     pub authority_expires_at: Option<u64>,
     /// The same for the next certificate of a user that has not been renewed.
     pub user_certificate_expires_at: Option<u64>,
@@ -96,7 +96,7 @@ pub struct RaftReport {
     pub elections_won: u64,
     /// How often this node gave up leadership because it heard from no majority.
     pub quorums_lost: u64,
-    /// Messages from other nodes that made no sense.
+    /// Invalid messages from other nodes.
     pub dropped_messages: u64,
     /// The members that must respond before a node that was rolled back counts towards a quorum.
     pub awaited_members: Vec<u64>,
@@ -135,7 +135,7 @@ pub struct StoreReport {
     /// The older versions that can still be read, or are not removed yet.
     pub old_versions: u64,
     pub history_bytes: u64,
-    /// The memory for finding them, which `keep-memory` limits.
+    /// The memory for the index of old versions, which `keep-memory` limits.
     pub history_memory_bytes: u64,
     /// The counted memory of keys, leases and history.
     pub memory_bytes: u64,
@@ -179,7 +179,7 @@ pub struct LeaseReport {
 pub struct ClientReport {
     pub connections: u64,
     pub http_connections: u64,
-    /// The most connections of both kinds together.
+    /// The maximum number of connections of both kinds together.
     pub max_connections: u64,
     /// Connections that were refused, because there were too many.
     pub refused_connections: u64,
@@ -201,7 +201,7 @@ pub struct RequestReport {
     pub durations: Durations,
 }
 
-/// How often something took how long.
+/// A histogram of durations.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Durations {
     /// The number of durations up to each limit in seconds, and above the limit before it. The

@@ -1,4 +1,4 @@
-//! Finds the answer to a request by its path.
+//! [`Routes`]: checks the origin of a request, and finds its handler by the path.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -19,14 +19,14 @@ use crate::http2::{Head, Limits, Service, StreamHandle};
 use crate::incoming::Incoming;
 use crate::metrics;
 use crate::node::Node;
-use crate::origin::{self, Origins, Refusal};
+use crate::origin::{self, Origins, Rejection};
 use crate::process::Process;
 use crate::settings::Settings;
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
 
-/// Answers requests with the help of the node.
+/// Serves the HTTP requests of one caller.
 pub(crate) struct Routes<N: Node> {
     etcd: Arc<Etcd<N>>,
     origins: Arc<Origins>,
@@ -38,22 +38,26 @@ pub(crate) struct Routes<N: Node> {
 impl<N: Node> Service for Routes<N> {
     fn begin(self: &Arc<Self>, head: Head, stream: StreamHandle) {
         if !etcd::is_grpc(&head) || head.fields.get("origin").is_some() {
-            let (routes, body) = (Arc::clone(self), stream.clone());
-            return stream.answer_later(async move { routes.answer_rare(head, body).await });
+            let routes = Arc::clone(self);
+            let body = stream.clone();
+            return stream.answer_later(async move { routes.serve_rare(head, body).await });
         }
+
+        // The most frequent calls need no task, if the node knows their sender already.
         let token = etcd::grpc_token(&head.fields);
         let call = GrpcCall::new(head, stream.clone(), self.etcd.calls().message_limit());
         let sender = self.etcd.for_known_sender(token.as_ref(), self.certified.as_deref());
         if sender.as_ref().and_then(|etcd| etcd.begin_directly(&call)).is_some() {
             return;
         }
+
         let routes = Arc::clone(self);
         stream.answer_later(async move {
             let sender = match sender {
                 Some(known) => known,
                 None => Box::pin(routes.sender(token)).await,
             };
-            sender.answer(call).await
+            sender.serve_grpc(call).await
         });
     }
 
@@ -64,14 +68,15 @@ impl<N: Node> Service for Routes<N> {
             streams: limit(Setting::MaxStreams),
             advertised_streams: self.etcd.settings().max_concurrent_streams,
             memory_bytes: limit(Setting::MaxAnswerMemory),
-            explain: etcd::explain_refusal,
+            explain: etcd::explain_rejection,
         }
     }
 }
 
 impl<N: Node> Routes<N> {
     pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
-        let (names, allowed) = (settings.names.clone(), settings.allowed_origins.clone());
+        let names = settings.names.clone();
+        let allowed = settings.allowed_origins.clone();
         let etcd = Arc::new(Etcd::new(node, settings));
         Self {
             etcd,
@@ -92,10 +97,11 @@ impl<N: Node> Routes<N> {
     }
 
     /// Returns the routes of a client's connection.
-    pub(crate) fn for_arrival(&self, caller: Caller, arrival: &Accepted) -> Self {
+    pub(crate) fn for_connection(&self, caller: Caller, accepted: &Accepted) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
-        etcd.is_encrypted = arrival.stream.is_encrypted();
-        let (origins, certified) = (Arc::clone(&self.origins), arrival.certified.clone());
+        etcd.is_encrypted = accepted.stream.is_encrypted();
+        let origins = Arc::clone(&self.origins);
+        let certified = accepted.certified.clone();
         Self { etcd: Arc::new(etcd), origins, certified, ..*self }
     }
 
@@ -103,55 +109,57 @@ impl<N: Node> Routes<N> {
         &self.etcd
     }
 
-    /// Answers a request of HTTP/2 that is no call of gRPC, or that comes from a web page.
-    async fn answer_rare(&self, head: Head, body: StreamHandle) -> Response<Body> {
+    /// Serves an HTTP/2 request that is not a gRPC call, or that comes from a web page.
+    async fn serve_rare(&self, head: Head, body: StreamHandle) -> Response<Body> {
         if !etcd::is_grpc(&head) {
-            return self.answer_any(head.into_request(Incoming::Http2(body))).await;
+            return self.serve_http(head.into_request(Incoming::Http2(body))).await;
         }
+
         let token = etcd::grpc_token(&head.fields);
         let call = GrpcCall::new(head.clone(), body, self.etcd.calls().message_limit());
-        let serve = |_| async move { self.sender(token).await.answer(call).await };
+        let serve = |_| async move { self.sender(token).await.serve_grpc(call).await };
         self.for_origin(head.into_request(()), serve).await
     }
 
-    /// Answers any request but a call of gRPC, in any version of HTTP.
-    pub(crate) async fn answer_any(&self, request: Request<Incoming>) -> Response<Body> {
+    /// Serves any request but a gRPC call, in any version of HTTP.
+    pub(crate) async fn serve_http(&self, request: Request<Incoming>) -> Response<Body> {
         self.for_origin(request, |request| self.serve(request)).await
     }
 
-    /// Lets `serve` answer a request, unless its origin is not allowed.
+    /// Passes a request to `serve`, unless its origin is not allowed.
     async fn for_origin<B, F: Future<Output = Response<Body>>>(
         &self,
         request: Request<B>,
         serve: impl FnOnce(Request<B>) -> F,
     ) -> Response<Body> {
-        let stranger = match origin::check(&request, &self.origins) {
+        let allowed_origin = match origin::check(&request, &self.origins) {
             Ok(allowed) => allowed,
-            Err(Refusal::NoHost) => {
+            Err(Rejection::NoHost) => {
                 let why = "one Host header is required\n";
-                let mut refused = response(StatusCode::BAD_REQUEST, TEXT, why);
-                refused.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                return refused;
+                let mut rejection = response(StatusCode::BAD_REQUEST, TEXT, why);
+                rejection.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                return rejection;
             }
-            Err(Refusal::Stranger) if console::is_for_file(&request) => None,
-            Err(Refusal::Stranger) => {
+            Err(Rejection::ForeignOrigin) if console::is_for_file(&request) => None,
+            Err(Rejection::ForeignOrigin) => {
                 return response(StatusCode::FORBIDDEN, TEXT, origin::deny_origin(&request));
             }
         };
+
         // Besides browsers, HAProxy sends this method by default. etcd accepts it for any path.
-        let mut answer = if request.method() == Method::OPTIONS {
+        let mut reply = if request.method() == Method::OPTIONS {
             response(StatusCode::OK, TEXT, "")
         } else {
             serve(request).await
         };
-        if let Some(stranger) = stranger {
-            origin::allow(stranger, answer.headers_mut());
+        if let Some(allowed_origin) = allowed_origin {
+            origin::allow(allowed_origin, reply.headers_mut());
         }
-        answer
+        reply
     }
 
-    /// Answers a request on the port that has only the metrics and the health checks.
-    pub(crate) async fn answer_monitoring(&self, request: &Request<()>) -> Response<Body> {
+    /// Serves a request on the port that has only the metrics and the health checks.
+    pub(crate) async fn serve_monitoring(&self, request: &Request<()>) -> Response<Body> {
         let path = request.uri().path();
         let parameters = request.uri().query().unwrap_or("");
         if !matches!(path.split('/').nth(1), Some("metrics" | "health" | "livez" | "readyz")) {
@@ -163,6 +171,7 @@ impl<N: Node> Routes<N> {
             let why = "not found: this port serves /metrics, /health, /livez and /readyz\n";
             return response(StatusCode::NOT_FOUND, TEXT, why);
         }
+
         if origin::check(request, &self.origins).is_err() {
             return response(StatusCode::FORBIDDEN, TEXT, "invalid Host or Origin\n");
         }
@@ -183,17 +192,21 @@ impl<N: Node> Routes<N> {
                 request.into_body().discard().await;
                 return console::forbidden(why);
             }
+
             let etcd = self.sender(etcd::token(request.headers())).await;
             return Box::pin(console::serve(etcd.calls(), request)).await;
         }
+
         let (head, body) = request.into_parts();
-        let (path, parameters) = (head.uri.path(), head.uri.query().unwrap_or(""));
+        let path = head.uri.path();
+        let parameters = head.uri.query().unwrap_or("");
         if head.method == Method::POST
             && let Some(method) = etcd::json_method(path)
         {
             let etcd = self.sender(etcd::token(&head.headers)).await;
-            return etcd.answer_json(method, &head.headers, body).await;
+            return etcd.serve_json(method, &head.headers, body).await;
         }
+
         body.discard().await;
         if etcd::is_grpc_path(path) {
             let why = "a gRPC call needs HTTP/2 and the content type application/grpc; the JSON \
@@ -212,6 +225,7 @@ impl<N: Node> Routes<N> {
             Some((first, rest)) => (first, Some(rest)),
             None => (path.trim_start_matches('/'), None),
         };
+
         match (first, rest) {
             _ if etcd::json_method(path).is_some() => method_not_allowed("POST"),
             ("metrics", None) => self.metrics().await,
@@ -222,7 +236,8 @@ impl<N: Node> Routes<N> {
             ("livez", only) => self.probe(Probe::Live, only, parameters).await,
             ("readyz", only) => self.probe(Probe::Ready, only, parameters).await,
             ("version", None) => {
-                let (server, cluster) = (etcd::VERSION, etcd::CLUSTER_VERSION);
+                let server = etcd::VERSION;
+                let cluster = etcd::CLUSTER_VERSION;
                 let versions =
                     json!({ "etcdserver": server, "etcdcluster": cluster, "storage": cluster });
                 response(StatusCode::OK, JSON, versions.to_string())
@@ -233,15 +248,11 @@ impl<N: Node> Routes<N> {
 
     async fn metrics(&self) -> Response<Body> {
         match self.etcd.node.report().await {
-            Ok(report) => response(
-                StatusCode::OK,
-                metrics::CONTENT_TYPE,
-                metrics::encode(
-                    report,
-                    Process::now(self.started_at),
-                    Arc::clone(self.etcd.meters()),
-                ),
-            ),
+            Ok(report) => {
+                let process = Process::now(self.started_at);
+                let page = metrics::encode(report, process, Arc::clone(self.etcd.meters()));
+                response(StatusCode::OK, metrics::CONTENT_TYPE, page)
+            }
             Err(why) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{why}\n")),
         }
     }
@@ -260,9 +271,9 @@ impl<N: Node> Routes<N> {
 }
 
 fn method_not_allowed(allowed: &'static str) -> Response<Body> {
-    let mut refused = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
-    refused.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
-    refused
+    let mut rejection = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+    rejection.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    rejection
 }
 
 fn not_found() -> Response<Body> {

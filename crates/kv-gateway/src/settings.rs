@@ -16,7 +16,7 @@ pub struct Settings {
     pub member_rules: MemberRules,
     pub cluster_id: u64,
     pub node_id: u64,
-    /// How long the node may take to answer a question.
+    /// How long the node may take to respond.
     pub answer_timeout: Duration,
     /// The minimum election timeout.
     pub election_timeout: Duration,

@@ -44,12 +44,14 @@ impl Socket {
     pub(crate) fn new(stream: Arc<dyn Transport>) -> io::Result<Self> {
         stream.socket().set_nonblocking(true)?;
         if stream.is_encrypted() {
-            // The successor is `unsafe`. It requires that the descriptor stays open and the same,
-            // which holds because `Encrypted` owns it. A duplicate would halve the client limit.
+            // The replacement for `AsyncFd::new` is `unsafe`. It requires that the descriptor stays
+            // open and the same, which holds because `Encrypted` owns it. A duplicate would halve
+            // the client limit.
             #[allow(deprecated)]
             let stream = AsyncFd::new(Encrypted(stream))?;
             return Ok(Self::Encrypted { stream, is_new: true });
         }
+
         TcpStream::from_std(stream.socket().try_clone()?).map(Self::Plain)
     }
 
@@ -73,6 +75,7 @@ impl AsyncRead for Socket {
             Self::Plain(socket) => return Pin::new(socket).poll_read(context, buffer),
             Self::Encrypted { stream, is_new } => (stream, is_new),
         };
+
         loop {
             let ready = if *is_new { None } else { Some(ready!(stream.poll_read_ready(context))?) };
             let space = buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES));
@@ -97,6 +100,7 @@ impl AsyncWrite for Socket {
             Self::Plain(socket) => return Pin::new(socket).poll_write(context, bytes),
             Self::Encrypted { stream, .. } => stream,
         };
+
         loop {
             let mut ready = ready!(stream.poll_write_ready(context))?;
             match stream.get_ref().0.send(bytes) {
@@ -115,7 +119,9 @@ impl AsyncWrite for Socket {
         if let Self::Plain(socket) = &mut *self {
             return Pin::new(socket).poll_write_vectored(context, parts);
         }
-        self.poll_write(context, parts.iter().find(|it| !it.is_empty()).map_or(&[], |it| it))
+
+        let first = parts.iter().find(|part| !part.is_empty());
+        self.poll_write(context, first.map_or(&[], |part| part))
     }
 
     fn is_write_vectored(&self) -> bool {

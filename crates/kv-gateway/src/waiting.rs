@@ -62,7 +62,8 @@ impl Waiting {
             match version {
                 HttpVersion::Http1 => self.serve_http1(socket, first_bytes).await,
                 HttpVersion::Http2 => {
-                    let (service, stop) = (Arc::new(self), sleep(HTTP2_LIFETIME));
+                    let service = Arc::new(self);
+                    let stop = sleep(HTTP2_LIFETIME);
                     http2::serve(socket, first_bytes, service, Memory::default(), limit, stop).await
                 }
             }
@@ -73,12 +74,14 @@ impl Waiting {
     async fn serve_http1(&self, socket: Socket, first_bytes: Vec<u8>) -> io::Result<()> {
         let (receiver, sender) = split(socket);
         let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
+
         let service = service_fn(|request: Request<hyper::body::Incoming>| async {
             let (head, mut body) = request.into_parts();
             // Closing a socket with unread input would reset it, and could lose the response.
             while let Some(Ok(_)) = body.frame().await {}
             Ok::<_, Infallible>(self.respond(&Request::from_parts(head, ())))
         });
+
         let mut builder = http1::Builder::new();
         // The next request needs a new connection, which may reach the running node.
         builder.keep_alive(false).max_buf_size(MAX_HEAD_BYTES);
@@ -89,17 +92,13 @@ impl Waiting {
         if origin::check(request, &Origins::default()).is_err() {
             return response(StatusCode::FORBIDDEN, TEXT, "invalid Host or Origin\n");
         }
-        let (path, query) = (request.uri().path(), request.uri().query().unwrap_or(""));
-        let probe =
-            |probe, only| match health::probe_waiting(&self.reason, probe, only, Parameters(query))
-            {
-                Some((status, text)) => response(status, TEXT, text),
-                None => response(StatusCode::NOT_FOUND, TEXT, "not found: no such check\n"),
-            };
+
+        let path = request.uri().path();
+        let query = request.uri().query().unwrap_or("");
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         match (parts.next().unwrap_or_default(), parts.next()) {
-            ("livez", only) => probe(Probe::Live, only),
-            ("readyz", only) => probe(Probe::Ready, only),
+            ("livez", only) => self.probe(Probe::Live, only, query),
+            ("readyz", only) => self.probe(Probe::Ready, only, query),
             ("health", None) => {
                 let (status, text) = health::verdict(Some(self.reason.clone()));
                 response(status, JSON, text)
@@ -113,6 +112,13 @@ impl Waiting {
         }
     }
 
+    fn probe(&self, probe: Probe, only: Option<&str>, query: &str) -> Response<Body> {
+        match health::probe_waiting(&self.reason, probe, only, Parameters(query)) {
+            Some((status, text)) => response(status, TEXT, text),
+            None => response(StatusCode::NOT_FOUND, TEXT, "not found: no such check\n"),
+        }
+    }
+
     fn rejection(&self) -> String {
         format!("the node is waiting: {}", self.reason)
     }
@@ -123,7 +129,9 @@ impl Service for Waiting {
         if etcd::is_grpc(&head) {
             return stream.answer(etcd::grpc_unavailable(self.rejection()));
         }
-        let (response, body) = (self.respond(&head.into_request(())), stream.clone());
+
+        let response = self.respond(&head.into_request(()));
+        let body = stream.clone();
         stream.answer_later(async move {
             Incoming::Http2(body).discard().await;
             response

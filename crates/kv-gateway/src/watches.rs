@@ -11,9 +11,8 @@ use tokio::sync::mpsc::UnboundedSender;
 /// What a client wants from the [`Node`](crate::Node) about one of its watches.
 #[derive(Debug)]
 pub enum WatchCall {
-    /// Begins a watch, whose answers go to `answers`. The first one is `Created`,
-    /// unless the watch is refused. The last one is `Ended`. The node must refuse an
-    /// id that another watch of the stream has.
+    /// Begins a watch. Its first response is `Created`, unless the watch is rejected, and its last
+    /// one is `Ended`. The node must reject an id that another watch of the stream has.
     Create {
         /// The client's number for the watch.
         id: u64,
@@ -26,19 +25,19 @@ pub enum WatchCall {
     Progress(u64),
     /// Ends the watch with this number. Has no effect if there is none.
     Cancel(u64),
-    /// Ends all watches of the stream, without an answer.
+    /// Ends all watches of the stream, without a response.
     Close,
 }
 
-/// Is dropped when a client has taken an answer.
+/// A guard that counts a response as unfetched. It is dropped when the client has the response.
 pub type Unfetched = Option<Box<dyn Send>>;
 
-/// Takes the answers to the watches of one stream, from any thread.
+/// Takes the responses to the watches of one stream, from any thread.
 #[derive(Clone, Debug)]
 pub struct WatchSender(pub(crate) UnboundedSender<Box<WatchAnswer>>);
 
 impl WatchSender {
-    /// Sends an answer. The client may have left.
+    /// Sends a response. The client may have left.
     pub fn send(&self, answer: WatchAnswer) {
         let _ = self.0.send(Box::new(answer));
     }

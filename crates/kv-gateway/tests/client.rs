@@ -85,12 +85,13 @@ pub(crate) fn serve_with(
         head_timeout,
         max_concurrent_streams: None,
     };
+
     let (connections, inboxes) = kv_gateway::connections(THREADS);
     let gateway = Gateway::start(inboxes, Fake(Box::new(say)), settings).unwrap();
     Served { gateway, connections, listener: TcpListener::bind("127.0.0.1:0").unwrap() }
 }
 
-/// The numbers of a node in order, which leads.
+/// The report of a healthy leader.
 pub(crate) fn healthy() -> Report {
     let raft = RaftReport { is_leader: true, leader: Some(1), ..RaftReport::default() };
     Report { node_id: 1, version: "1.2.3", raft, ..Report::default() }
@@ -121,6 +122,7 @@ impl Served {
         let (first, rest) = request.split_at(request.len().min(5));
         let mut client = self.connect(HttpVersion::Http1, first.as_bytes());
         client.write_all(rest.as_bytes()).unwrap();
+
         let mut answer = String::new();
         client.read_to_string(&mut answer).unwrap();
         answer

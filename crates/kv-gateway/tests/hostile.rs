@@ -26,6 +26,7 @@ fn a_bad_request_gets_an_error() {
         ("GET /health/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n", "404"),
         (&long_name, "431"),
     ];
+
     for (request, status) in cases {
         let mut client = served.connect(HttpVersion::Http1, b"");
         // The gateway may answer and close the connection before it has read everything.
@@ -36,6 +37,7 @@ fn a_bad_request_gets_an_error() {
         let shown = &request[..request.len().min(80)];
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{shown:?}: {answer:?}");
     }
+
     assert_eq!(served.get("/health").0, 200);
 }
 
@@ -55,8 +57,10 @@ fn the_rest_of_a_request_that_never_comes_closes_the_connection() {
 #[test]
 fn an_idle_connection_stays_open_until_a_request_stalls() {
     let served = serve_with(Duration::from_millis(50), || (Some(healthy()), Some(())));
-    let (request, half) = (b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n", b"GET /ver");
+    let request = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n";
+    let half = b"GET /ver";
     let mut client = BufReader::new(served.connect(HttpVersion::Http1, request));
+
     for next in [request.as_slice(), half] {
         assert!(client.skip_until(b'}').unwrap() > 0, "the connection was closed");
         // When this one is closed, the timeout has passed.
@@ -72,6 +76,7 @@ fn a_body_that_never_comes_delays_no_answer() {
     let mut client = served.connect(HttpVersion::Http1, b"GET ");
     let head = "/health HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\nhalf";
     client.write_all(head.as_bytes()).unwrap();
+
     let mut answer = [0; 15];
     client.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, b"HTTP/1.1 200 OK");
@@ -86,6 +91,7 @@ fn pages_of_other_origins_are_refused() {
             "GET /metrics HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\n{close}\r\n\r\n"
         ))
     };
+
     assert!(page("10.0.0.1:9080", "http://10.0.0.1:9080").starts_with("HTTP/1.1 200 "));
     assert!(page("node1.example", "https://node1.example").starts_with("HTTP/1.1 200 "));
     assert!(page("10.0.0.1:9080", "http://evil.example").starts_with("HTTP/1.1 403 "));
@@ -116,14 +122,18 @@ fn http_2_is_served_too() {
         let length = u8::try_from(body.len()).unwrap();
         [&[0, 0, length, kind, flags, 0, 0, 0, stream], body].concat()
     };
+
     // GET and http from the static table, then a path and a host as plain text.
     let mut headers = vec![0x82, 0x86, 0x04, 7];
     headers.extend_from_slice(b"/health");
     headers.extend_from_slice(&[0x01, 8]);
     headers.extend_from_slice(b"10.0.0.1");
-    let (settings, end_of_headers_and_stream) = (4, 0x5);
+
+    let settings = 4;
+    let end_of_headers_and_stream = 0x5;
     client.write_all(&frame(settings, 0, 0, &[])).unwrap();
     client.write_all(&frame(1, end_of_headers_and_stream, 1, &headers)).unwrap();
+
     loop {
         let mut head = [0; 9];
         client.read_exact(&mut head).unwrap();
@@ -132,7 +142,8 @@ fn http_2_is_served_too() {
         client.read_exact(&mut body).unwrap();
         let data = 0;
         if head[3] == data {
-            break assert_eq!(body, br#"{"health":"true","reason":""}"#);
+            assert_eq!(body, br#"{"health":"true","reason":""}"#);
+            break;
         }
     }
 }
@@ -144,6 +155,7 @@ fn a_stop_ends_every_connection() {
     let half = served.connect(HttpVersion::Http1, b"GET /metr");
     let idle = served.connect(HttpVersion::Http1, b"");
     let http2 = served.connect(HttpVersion::Http2, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+
     served.stop();
     for mut client in [half, idle, http2] {
         let mut rest = Vec::new();

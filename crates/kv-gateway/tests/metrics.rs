@@ -39,6 +39,7 @@ fn report() -> Report {
         round_trips: durations(),
     };
     let operation = |operation| RequestReport { operation, durations: durations() };
+
     Report {
         raft,
         peers: vec![peer(2, 0), peer(17, 1000)],
@@ -65,6 +66,7 @@ fn each_number_has_our_name_and_that_of_etcd() {
     let (status, text) = serve(|| (Some(report()), None)).get("/metrics");
     assert_eq!(status, 200);
     let page = Page::read(&text);
+
     let expected = [
         ("kv_raft_has_leader", 1.0),
         ("etcd_server_has_leader", 1.0),
@@ -90,6 +92,7 @@ fn each_number_has_our_name_and_that_of_etcd() {
         ("kv_requests_failed_total{reason=\"busy\"}", 4.0),
         ("kv_build_info{version=\"1.2.3\"}", 1.0),
     ];
+
     for (series, value) in expected {
         assert!((page.value(series) - value).abs() < 1e-9, "{series} {}", page.value(series));
     }
@@ -103,6 +106,7 @@ fn empty_numbers_are_a_correct_page_too() {
     let infinite = Durations { counts: vec![(f64::INFINITY, 0)], total_seconds: 0.0 };
     let log = LogReport { syncs: infinite, ..Default::default() };
     let report = Report { log, ..Default::default() };
+
     let page = Page::read(&serve(move || (Some(report.clone()), None)).get("/metrics").1);
     assert!(page.value("kv_raft_has_leader") < 0.5);
 }
@@ -119,10 +123,14 @@ fn complete_report() -> Report {
     report.rejoined_at = Some(1);
     report.capped_flags = vec!["max-request-bytes"];
     report.foreign_nodes = vec![(9, "10.0.0.9:8080".into())];
-    let (expires_at_unix_seconds, has_invalid_files) = (Some(1), Some(false));
+
+    let expires_at_unix_seconds = Some(1);
+    let has_invalid_files = Some(false);
     report.ports =
         vec![PortReport { expires_at_unix_seconds, has_invalid_files, ..PortReport::default() }];
-    (report.authority_expires_at, report.user_certificate_expires_at) = (Some(1), Some(1));
+    report.authority_expires_at = Some(1);
+    report.user_certificate_expires_at = Some(1);
+
     let problem = Some(ArchiveProblem::new(ArchiveTask::Upload, ProblemCause::Full));
     report.backup = Some(BackupHealth { age: Some(Duration::ZERO), is_stale: false, problem });
     report
@@ -137,21 +145,24 @@ fn the_reference_has_every_metric() {
         the `grpc_server_*`\nseries of etcd's API. A metric is absent while a node has no value \
         for it.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
         .to_owned();
+
     let mut families: Vec<_> = text.split("# HELP ").skip(1).collect();
     families.retain(|it| !it.starts_with("grpc_"));
     families.sort_by_key(|it| (!it.starts_with("kv_"), *it));
     for family in families {
         let [help, kind, sample] = family.lines().take(3).collect::<Vec<_>>()[..] else { panic!() };
-        let ((name, help), kind) =
-            (help.split_once(' ').unwrap(), kind.rsplit(' ').next().unwrap());
+        let (name, help) = help.split_once(' ').unwrap();
+        let kind = kind.rsplit(' ').next().unwrap();
         let labels = sample.split(['{', ',']).filter_map(|it| Some(it.split_once("=\"")?.0));
         let labels = labels.filter(|it| *it != "le").collect::<Vec<_>>().join(", ");
         writeln!(page, "| `{name}` | {kind} | {labels} | {help} |").unwrap();
     }
+
     for name in include_str!("../src/metrics.rs").split("\"kv_").skip(1) {
         let name = format!("`kv_{}", name.split('"').next().unwrap());
         assert!(page.contains(&name), "the report lacks {name}");
     }
+
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     if env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, &page).unwrap();

@@ -23,7 +23,9 @@ impl Page {
     /// Reads a page, or panics with the line that is wrong.
     pub fn read(text: &str) -> Self {
         assert!(text.ends_with('\n'), "the last line has no end");
-        let (mut page, mut family) = (Self::default(), Family::default());
+
+        let mut page = Self::default();
+        let mut family = Family::default();
         for line in text.lines() {
             if let Some(help) = line.strip_prefix("# HELP ") {
                 family.end();
@@ -42,6 +44,7 @@ impl Page {
                 page.read_sample(line, &mut family);
             }
         }
+
         family.end();
         page
     }
@@ -53,6 +56,7 @@ impl Page {
             Some((name, labels)) => (name, read_labels(labels, line)),
             None => (series, BTreeMap::new()),
         };
+
         let part = name.strip_prefix(&family.name).unwrap_or_else(|| panic!("{line}"));
         match (family.kind.as_str(), part) {
             ("counter" | "gauge" | "untyped", "") | ("histogram", "_sum") => {}
@@ -63,6 +67,7 @@ impl Page {
             }
             _ => panic!("it belongs to no metric: {line}"),
         }
+
         assert!(self.samples.insert(series.to_owned(), value).is_none(), "it comes twice: {line}");
         family.samples += 1;
     }
@@ -102,6 +107,7 @@ fn read_labels(text: &str, line: &str) -> BTreeMap<String, String> {
         // No value of ours needs an escape.
         assert!(is_name(name) && !value.contains(['\\', '\n']), "{line}");
         assert!(labels.insert(name.to_owned(), value.to_owned()).is_none(), "{line}");
+
         match after.strip_prefix(',') {
             Some(next) => rest = next,
             None => break assert_eq!(after, "}", "{line}"),

@@ -29,12 +29,14 @@ fn assert_succeeds(mut client: TcpStream) {
 
 #[test]
 fn every_thread_serves_a_connection_at_the_same_time() {
-    let ((sender, names), together) = (channel(), Barrier::new(THREADS));
+    let (sender, names) = channel();
+    let together = Barrier::new(THREADS);
     let served = serve(move || {
         sender.send(thread::current().name().unwrap().to_owned()).unwrap();
         together.wait();
         (Some(healthy()), Some(()))
     });
+
     // The second time, the threads have their numbers of connections back at zero.
     for _ in 0..2 {
         let clients = send_requests(&served);
@@ -56,13 +58,16 @@ fn a_drain_ends_with_the_last_request_of_any_thread() {
         }
         (Some(healthy()), Some(()))
     });
+
     let clients = send_requests(&served);
     let [first, second, third] = clients;
     [first, third].into_iter().for_each(assert_succeeds);
     steps.wait();
+
     let (sender, drained) = channel();
     served.connections.drain(AfterDrain::new(move || sender.send(()).unwrap()));
     assert!(drained.recv_timeout(Duration::from_millis(100)).is_err(), "one thread is busy");
+
     steps.wait();
     assert_succeeds(second);
     drained.recv().unwrap();

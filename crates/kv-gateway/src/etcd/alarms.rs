@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use kv_proto::admin::Alarm;
 use kv_proto::{AlarmCommand, ClusterCommand, Rpc, RpcError};
 
-use super::Etcd;
 use super::messages::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use super::server::Etcd;
 use super::status::{Result, Status};
 use crate::node::Node;
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse> {
         let header = Some(self.current_header().await?);
+
         let unknown = |_| Status::invalid("etcdserver: unknown alarm or action");
         let kind = match AlarmType::try_from(request.alarm).map_err(unknown)? {
             AlarmType::None => None,
@@ -25,12 +26,15 @@ impl<N: Node> Etcd<N> {
         if action != AlarmAction::Get {
             self.administer("alarm").await?;
         }
-        // Another node may just have changed them. Without a leader, or with a corrupt state, the
-        // operator still needs to see what this node knows.
+
+        // Another node may just have changed the alarms. A failure to catch up is ignored: without
+        // a leader, or with a corrupt state, the operator still needs to see what this node knows.
         if self.calls.has_leader().await {
             let _ = self.calls.confirm().await;
         }
-        let (report, member) = (self.node.report().await?, request.member_id);
+
+        let report = self.node.report().await?;
+        let member = request.member_id;
         let mut listed = BTreeSet::new();
         match (action, kind) {
             (AlarmAction::Get, _) => {
@@ -48,6 +52,7 @@ impl<N: Node> Etcd<N> {
             }
             _ => {}
         }
+
         let alarm = |(kind, member_id)| {
             let kind = if kind == Alarm::NoSpace { AlarmType::Nospace } else { AlarmType::Corrupt };
             AlarmMember { member_id, alarm: kind as i32 }
@@ -59,6 +64,7 @@ impl<N: Node> Etcd<N> {
         let mut bytes = Vec::new();
         ClusterCommand::Alarm(command).encode(&mut bytes).map_err(RpcError::from)?;
         self.calls.call(&Rpc::Write(&bytes)).await?;
+
         // From now on, the status and the probes of this node show the change.
         Ok(self.calls.confirm().await.map(drop)?)
     }

@@ -16,8 +16,8 @@ use kv_proto::auth::{
 };
 use kv_proto::{AdminReply, ClusterCommand, Principal, Rpc, RpcError, RpcReply};
 
-use super::Etcd;
 use super::messages::{self as m, Permission, PermissionType, ResponseHeader};
+use super::server::Etcd;
 use super::status::{Result, Status};
 use crate::calls::unexpected;
 use crate::http2::Fields;
@@ -32,7 +32,7 @@ pub(crate) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned()
 }
 
-/// Does the same for a call of gRPC.
+/// Returns the token of a gRPC call.
 pub(crate) fn grpc_token(fields: &Fields) -> Option<HeaderValue> {
     let token = fields.get("token").or_else(|| fields.get("authorization"))?;
     HeaderValue::from_maybe_shared(token.clone()).ok()
@@ -42,8 +42,17 @@ fn credential(token: &HeaderValue) -> Credential<'_> {
     Credential::Token(token.as_bytes().strip_prefix(b"Bearer ").unwrap_or(token.as_bytes()))
 }
 
-/// Returns what a method needs before it begins. Most of them look at the node as the node itself,
-/// so a method that is not listed needs root.
+/// Whether [`Etcd::authorize`] may decide on a state that the leader has not confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Freshness {
+    /// The response needs the current state, so a node that is behind fails.
+    Required,
+    /// The leader checks the permission again, so a failure to catch up is ignored.
+    BestEffort,
+}
+
+/// Returns the permission that a method needs before it begins. Most methods query the node with
+/// the node's own rights, so a method that is not listed needs root.
 pub(super) fn action_of(service: &str, method: &str) -> Option<Action> {
     match (service, method) {
         // These do nothing but execute operations as their caller.
@@ -83,13 +92,16 @@ impl<N: Node> Etcd<N> {
         if let Some(known) = self.for_known_sender(token, certified) {
             return known;
         }
-        // Without a leader this fails, and the request gets what this node knows.
+
+        // The node may not have applied the login or the user yet. Without a leader it cannot catch
+        // up, and its own state decides.
         Box::pin(self.calls.confirm_while_led()).await;
         let unknown = if token.is_some() { Principal::Invalid } else { Principal::Anonymous };
         self.for_known_sender(token, certified).unwrap_or_else(|| self.for_principal(unknown, None))
     }
 
-    /// Does the same, but returns `None` if the node may have to catch up to know the sender.
+    /// Like [`for_sender`](Self::for_sender), but returns `None` if the node may have to catch up
+    /// to know the sender.
     pub(crate) fn for_known_sender(
         self: &Arc<Self>,
         token: Option<&HeaderValue>,
@@ -103,6 +115,8 @@ impl<N: Node> Etcd<N> {
         self.calls.node().identify(credential).map(|principal| self.for_principal(principal, token))
     }
 
+    /// Returns this service for a principal. Consecutive requests with the same credentials share
+    /// one instance.
     fn for_principal(&self, principal: Principal, token: Option<&HeaderValue>) -> Arc<Self> {
         let caller = self.calls.caller.identified_as(principal);
         let mut last = self.last_sender.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,19 +132,19 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    /// Checks that the caller may do what the gateway executes by itself. If the response
-    /// `needs_current_state`, a node that is behind fails. Otherwise the leader checks again.
+    /// Checks that the caller may do what the gateway executes by itself.
     pub(super) async fn authorize(
         &self,
         action: Action,
-        needs_current_state: bool,
+        freshness: Freshness,
     ) -> std::result::Result<(), RpcError> {
         // This node may not have applied a revocation yet.
-        if action != Action::Observe && needs_current_state {
+        if action != Action::Observe && freshness == Freshness::Required {
             self.calls.while_led(self.calls.confirm_here()).await.transpose()?;
         } else if action != Action::Observe {
             self.calls.confirm_while_led().await;
         }
+
         let name = if action == Action::Observe { "status" } else { "administration" };
         tokio::select! {
             biased;
@@ -144,7 +158,7 @@ impl<N: Node> Etcd<N> {
 
     /// As [`authorize`](Self::authorize) for root, and records the operation in the audit log.
     pub(super) async fn administer(&self, name: &'static str) -> std::result::Result<(), RpcError> {
-        self.authorize(Action::Administer, true).await?;
+        self.authorize(Action::Administer, Freshness::Required).await?;
         self.calls.node().audit(self.calls.caller, (name, None), None);
         Ok(())
     }
@@ -229,9 +243,9 @@ impl<N: Node> Etcd<N> {
 
     pub(super) async fn user_get(
         &self,
-        it: m::AuthUserGetRequest,
+        request: m::AuthUserGetRequest,
     ) -> Result<m::AuthUserGetResponse> {
-        let (header, roles) = self.names(AuthCall::User(it.name)).await?;
+        let (header, roles) = self.names(AuthCall::User(request.name)).await?;
         Ok(m::AuthUserGetResponse { header, roles })
     }
 
@@ -253,9 +267,9 @@ impl<N: Node> Etcd<N> {
 
     pub(super) async fn role_get(
         &self,
-        it: m::AuthRoleGetRequest,
+        request: m::AuthRoleGetRequest,
     ) -> Result<m::AuthRoleGetResponse> {
-        match self.ask(AuthCall::Role(it.role)).await? {
+        match self.ask(AuthCall::Role(request.role)).await? {
             (header, AuthReply::Permissions(all)) => {
                 Ok(m::AuthRoleGetResponse { header, perm: all.into_iter().map(to_etcd).collect() })
             }
@@ -270,6 +284,7 @@ impl<N: Node> Etcd<N> {
                 BASE64_STANDARD.decode(hashed).ok().and_then(|it| String::from_utf8(it).ok());
             return Ok(hash.ok_or(RpcError::Auth(AuthError::InvalidHash))?.into());
         }
+
         match self.ask(AuthCall::Hash(password.into())).await? {
             (_, AuthReply::Hash(hash)) => Ok(hash),
             _ => Err(unexpected().into()),
@@ -280,6 +295,7 @@ impl<N: Node> Etcd<N> {
         let mut bytes = Vec::new();
         ClusterCommand::Auth(change).encode(&mut bytes)?;
         let (header, _) = self.calls.call(&Rpc::Write(&bytes)).await?;
+
         // The client expects its change in force on this node, also for reads that may be stale.
         self.calls.confirm_while_led().await;
         Ok(Some(self.header(&header)))
@@ -319,6 +335,7 @@ fn to_etcd(permission: auth::Permission) -> Permission {
         Right::Write => PermissionType::Write,
         Right::ReadWrite => PermissionType::Readwrite,
     };
-    let (key, range_end) = (permission.key.into(), permission.range_end.into());
+    let key = permission.key.into();
+    let range_end = permission.range_end.into();
     Permission { perm_type: perm_type as i32, key, range_end }
 }

@@ -1,7 +1,7 @@
 //! The service `Cluster`: the members.
 //!
-//! A change is recorded first, and the leader carries it out in steps. Clients expect its effect
-//! with the answer, so the methods wait for it. A new voter counts for the majority only when it
+//! A change is recorded first, and the leader executes it in steps. Clients expect its effect
+//! with the response, so the methods wait for it. A new voter counts for the majority only when it
 //! has started and caught up, but is listed as a voter from the start.
 
 use std::time::{Duration, Instant};
@@ -12,33 +12,39 @@ use kv_proto::{
     StatusReply, Wanted,
 };
 
-use super::Etcd;
 use super::messages::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use super::reconfiguration::Change;
+use super::server::Etcd;
 use super::status::{
     BAD_URLS, Code, LEARNER_NOT_READY, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result, Status, TIMED_OUT,
     TOO_FEW_STARTED, URL_EXISTS,
 };
 use crate::node::Node;
 use crate::report::Report;
-use crate::settings::Settings;
 
-/// The pause between two looks at a change under way.
+/// The interval at which a change in progress is polled.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the leader may take for a recorded change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// etcd chooses TLS for each peer, and a node for all of them.
+/// etcd chooses TLS for each peer, while a node uses it for all of its peers or for none.
 const NO_PEER_TLS: Status = Status::new(
     Code::InvalidArgument,
     "etcdserver: given member URLs are invalid, because the members use no TLS between them: \
      restart all of them with https peer URLs instead",
 );
+
+/// The scheme of a member's URLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
+}
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn member_list(
@@ -54,28 +60,36 @@ impl<N: Node> Etcd<N> {
 
     /// Announces a member. It takes its place when it starts with `--join`.
     pub(super) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse> {
-        let raft_address = address(&request.peer_urls, self.shared.settings.peers_use_tls)?;
+        let raft_address = address(&request.peer_urls, self.peer_scheme())?;
         let role = if request.is_learner { NewMember::Learner } else { NewMember::Voter };
         let mut id = self.free_id(&raft_address).await?;
         self.check(Change::Add { is_learner: request.is_learner }).await?;
+
         loop {
-            let (address, client_address) = (raft_address.clone(), String::new());
-            let add = MemberCommand::Add { id, raft_address: address, client_address, role };
+            let add = MemberCommand::Add {
+                id,
+                raft_address: raft_address.clone(),
+                client_address: String::new(),
+                role,
+            };
             match self.change_members(add).await {
                 Ok(()) => break,
                 // Concurrent additions choose the same id, and one of them gets it.
                 Err(error @ RpcError::InvalidArgument { .. }) => {
                     let next = self.free_id(&raft_address).await?;
-                    if std::mem::replace(&mut id, next) == next {
+                    if next == id {
                         return Err(error.into());
                     }
+                    id = next;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        self.keep_urls(id, request.peer_urls).await?;
+
+        self.record_urls(id, request.peer_urls).await?;
         self.wait_until(|report| follows_as_learner(report, id) || is_connected(report, id))
             .await?;
+
         let (header, members) = self.members().await?;
         let member = members.iter().find(|member| member.id == id).cloned();
         Ok(MemberAddResponse { header: Some(header), member, members })
@@ -87,6 +101,7 @@ impl<N: Node> Etcd<N> {
         if is_taken(raft_address, members.iter()) {
             return Err(URL_EXISTS);
         }
+
         // The ids of removed members are not used again.
         let records = self.node.report().await?.members;
         let used = members.iter().map(|member| member.id).chain(records.0.keys().copied());
@@ -102,7 +117,8 @@ impl<N: Node> Etcd<N> {
         let (header, mut members) = self.members().await?;
         find(&members, id)?;
         self.check(Change::Remove(id)).await?;
-        self.keep_address(id).await?;
+
+        self.record_address(id).await?;
         members.retain(|member| member.id != id);
         self.change_members(MemberCommand::Remove { id }).await.map_err(|error| match error {
             RpcError::InvalidArgument { reason } if reason == NO_SUCCESSOR => {
@@ -111,6 +127,7 @@ impl<N: Node> Etcd<N> {
             RpcError::InvalidArgument { .. } => TOO_FEW_STARTED,
             error => error.into(),
         })?;
+
         // The removal is final, but the next list must show that too. The removed node itself gets
         // no further entries.
         if id != self.member_id {
@@ -129,20 +146,23 @@ impl<N: Node> Etcd<N> {
         &self,
         MemberUpdateRequest { id, peer_urls }: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse> {
-        let address = address(&peer_urls, self.shared.settings.peers_use_tls)?;
+        let address = address(&peer_urls, self.peer_scheme())?;
         let members = self.confirmed_members().await?;
         find(&members, id)?;
         if is_taken(&address, members.iter().filter(|member| member.id != id)) {
             return Err(URL_EXISTS);
         }
-        let (raft_address, client_address) = (address.clone(), String::new());
-        // First, because the move may cut this node off.
-        self.keep_urls(id, peer_urls.clone()).await?;
-        self.change_members(MemberCommand::Move { id, raft_address, client_address }).await?;
+
+        // The URLs are recorded first, because the move may cut this node off.
+        self.record_urls(id, peer_urls.clone()).await?;
+        let command =
+            MemberCommand::Move { id, raft_address: address, client_address: String::new() };
+        self.change_members(command).await?;
         // If this is the node that moves, the leader may not reach it any more.
         if id != self.member_id {
             self.calls.confirm().await?;
         }
+
         let (header, mut members) = self.members().await?;
         for member in members.iter_mut().filter(|member| member.id == id) {
             member.peer_urls.clone_from(&peer_urls);
@@ -160,48 +180,61 @@ impl<N: Node> Etcd<N> {
         if !is_connected(&self.node.report().await?, id) {
             return Err(LEARNER_NOT_READY);
         }
+
         self.check(Change::Promote).await?;
         self.change_members(MemberCommand::Promote { id }).await?;
         self.wait_until(|report| !follows_as_learner(report, id)).await?;
         self.calls.confirm().await?;
+
         let (header, members) = self.members().await?;
         Ok(MemberPromoteResponse { header: Some(header), members })
     }
 
+    /// Applies etcd's `--strict-reconfig-check`, if it is enabled.
     async fn check(&self, change: Change) -> Result<()> {
         if !self.shared.settings.member_rules.checks_quorum {
             return Ok(());
         }
-        let (members, report) = (self.members().await?.1, self.node.report().await?);
+
+        let (_, members) = self.members().await?;
+        let report = self.node.report().await?;
         change.check(&members, |id| is_connected(&report, id))
     }
 
-    /// Records the address of a founder that has not done so itself. The cluster would forget it.
-    async fn keep_address(&self, id: u64) -> Result<()> {
+    /// Records the address of an initial member that has no record, so that the cluster still knows
+    /// the address after the member's removal.
+    async fn record_address(&self, id: u64) -> Result<()> {
         if !self.shared.settings.member_rules.keeps_removed_urls {
             return Ok(());
         }
+
         let records = self.node.report().await?.members;
         let is_recorded = records.0.get(&id).is_some_and(|it| !it.raft_address.is_empty());
-        let member = self.calls.status().await?.1.members.into_iter().find(|it| it.id == id);
-        if let Some(member) = member.filter(|_| !is_recorded) {
-            let (raft_address, client_address) = (member.raft_address, String::new());
+        let (_, status) = self.calls.status().await?;
+        if !is_recorded
+            && let Some(member) = status.members.into_iter().find(|member| member.id == id)
+        {
+            let raft_address = member.raft_address;
+            let client_address = String::new();
             self.change_members(MemberCommand::Move { id, raft_address, client_address }).await?;
         }
         Ok(())
     }
 
     /// Records the peer URLs of a member, unless its address is all there is to them.
-    async fn keep_urls(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
+    async fn record_urls(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
         let known = self.node.report().await?.profiles.0.remove(&id);
         if known.is_none() && peer_urls.len() == 1 {
             return Ok(());
         }
+
         let MemberProfile { name, client_urls, .. } = known.unwrap_or_default();
-        let (profile, mut bytes) = (MemberProfile::new(name, peer_urls, client_urls), Vec::new());
+        let profile = MemberProfile::new(name, peer_urls, client_urls);
+        let mut bytes = Vec::new();
         ClusterCommand::Describe(id, Box::new(profile))
             .encode(&mut bytes)
             .map_err(RpcError::from)?;
+
         match self.calls.call(&Rpc::Write(&bytes)).await {
             // While an older release is a member, only the first URL is listed.
             Ok(_) | Err(RpcError::LevelMissing(_)) => Ok(self.calls.confirm().await.map(drop)?),
@@ -212,10 +245,11 @@ impl<N: Node> Etcd<N> {
     async fn change_members(&self, command: MemberCommand) -> std::result::Result<(), RpcError> {
         let mut bytes = Vec::new();
         ClusterCommand::Members(command).encode(&mut bytes)?;
+
         let started = Instant::now();
         loop {
             match self.calls.call(&Rpc::Write(&bytes)).await {
-                // An earlier removal is under way.
+                // An earlier removal is in progress.
                 Err(RpcError::Busy) if started.elapsed() < CHANGE_TIMEOUT => {
                     tokio::time::sleep(CHANGE_PAUSE).await;
                 }
@@ -237,7 +271,7 @@ impl<N: Node> Etcd<N> {
         tokio::time::timeout(CHANGE_TIMEOUT, done).await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Returns the members after every change that any node has answered.
+    /// Returns the members after every change that any node has acknowledged.
     async fn confirmed_members(&self) -> Result<Vec<messages::Member>> {
         self.calls.confirm().await?;
         Ok(self.members().await?.1)
@@ -247,15 +281,14 @@ impl<N: Node> Etcd<N> {
     async fn members(&self) -> Result<(ResponseHeader, Vec<messages::Member>)> {
         let (header, StatusReply { members, .. }) = self.calls.status().await?;
         let Report { members: records, mut profiles, .. } = self.node.report().await?;
-        let Settings { clients_use_tls, peers_use_tls, .. } = self.shared.settings;
-        // While the ports serve both, a client must not be led from TLS back to plaintext.
-        let clients_use_tls = clients_use_tls || self.is_encrypted;
+
         let members = members.into_iter().map(|member| {
             let record = records.0.get(&member.id);
             let is_announced = record.is_some_and(MemberRecord::is_announced);
             let profile = profiles.0.remove(&member.id).unwrap_or_default();
-            let client_urls =
-                member.client_address.map(|it| urls(&it, clients_use_tls, profile.client_urls));
+            let client_urls = member
+                .client_address
+                .map(|address| urls(&address, self.client_scheme(), profile.client_urls));
             messages::Member {
                 id: member.id,
                 name: match profile.name {
@@ -263,13 +296,24 @@ impl<N: Node> Etcd<N> {
                     name if is_announced || !name.is_empty() => name,
                     _ => format!("node{}", member.id),
                 },
-                peer_urls: urls(&member.raft_address, peers_use_tls, profile.peer_urls),
+                peer_urls: urls(&member.raft_address, self.peer_scheme(), profile.peer_urls),
                 client_urls: client_urls.unwrap_or_default(),
                 is_learner: record
                     .is_some_and(|it| it.wanted == Wanted::Member(NewMember::Learner)),
             }
         });
+
         Ok((ResponseHeader { revision: 0, ..self.header(&header) }, members.collect()))
+    }
+
+    fn peer_scheme(&self) -> Scheme {
+        if self.shared.settings.peers_use_tls { Scheme::Https } else { Scheme::Http }
+    }
+
+    fn client_scheme(&self) -> Scheme {
+        // While the ports serve both, a client must not be led from TLS back to plaintext.
+        let uses_tls = self.shared.settings.clients_use_tls || self.is_encrypted;
+        if uses_tls { Scheme::Https } else { Scheme::Http }
     }
 }
 
@@ -278,7 +322,7 @@ fn find(members: &[messages::Member], id: u64) -> Result<&messages::Member> {
 }
 
 fn is_taken<'m>(address: &str, mut members: impl Iterator<Item = &'m messages::Member>) -> bool {
-    let urls = [false, true].map(|uses_tls| url(address, uses_tls));
+    let urls = [url(address, Scheme::Http), url(address, Scheme::Https)];
     members.any(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
 }
 
@@ -291,31 +335,37 @@ fn follows_as_learner(report: &Report, id: u64) -> bool {
         || report.peers.iter().any(|peer| peer.id == id && peer.is_learner)
 }
 
-fn url(address: &str, uses_tls: bool) -> String {
-    format!("{}://{address}", if uses_tls { "https" } else { "http" })
+fn url(address: &str, scheme: Scheme) -> String {
+    match scheme {
+        Scheme::Http => format!("http://{address}"),
+        Scheme::Https => format!("https://{address}"),
+    }
 }
 
 /// Returns the URLs that a member has announced, unless it has moved since, or they lack its TLS.
-fn urls(address: &str, uses_tls: bool, announced: Vec<String>) -> Vec<String> {
+fn urls(address: &str, scheme: Scheme, announced: Vec<String>) -> Vec<String> {
     let is_at_address = |url: &String| {
         let given = url.split_once("://").map_or("", |(_, rest)| rest.trim_end_matches('/'));
         let is_there = given.eq_ignore_ascii_case(address);
-        url.starts_with("unix") || is_there && !(uses_tls && url.starts_with("http://"))
+        let lacks_tls = scheme == Scheme::Https && url.starts_with("http://");
+        url.starts_with("unix") || (is_there && !lacks_tls)
     };
-    if announced.iter().any(is_at_address) { announced } else { vec![url(address, uses_tls)] }
+
+    if announced.iter().any(is_at_address) { announced } else { vec![url(address, scheme)] }
 }
 
 /// Returns the address in the first URL of a member. Nodes connect only to that one.
-fn address(urls: &[String], uses_tls: bool) -> Result<String> {
+fn address(urls: &[String], scheme: Scheme) -> Result<String> {
     let [url, ..] = urls else { return Err(BAD_URLS) };
     let secure = url.strip_prefix("https://");
-    if secure.is_some() && !uses_tls {
+    if secure.is_some() && scheme == Scheme::Http {
         return Err(NO_PEER_TLS);
     }
+
     let address = secure.or(url.strip_prefix("http://")).unwrap_or(url).trim_end_matches('/');
     let (host, port) = address.rsplit_once(':').ok_or(BAD_URLS)?;
-    let is_fine = !host.is_empty() && !address.contains('/') && port.parse::<u16>().is_ok();
-    if is_fine { Ok(address.to_owned()) } else { Err(BAD_URLS) }
+    let is_valid = !host.is_empty() && !address.contains('/') && port.parse::<u16>().is_ok();
+    if is_valid { Ok(address.to_owned()) } else { Err(BAD_URLS) }
 }
 
 #[cfg(test)]
@@ -325,9 +375,10 @@ mod tests {
     #[test]
     fn members_have_a_url_with_a_port() {
         let address = |urls: &[&str]| {
-            address(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>(), false)
+            address(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>(), Scheme::Http)
         };
-        assert_eq!(super::address(&["https://a:1".into()], true), Ok("a:1".to_owned()));
+
+        assert_eq!(super::address(&["https://a:1".into()], Scheme::Https), Ok("a:1".to_owned()));
         assert_eq!(address(&["http://10.0.0.4:8080"]), Ok("10.0.0.4:8080".to_owned()));
         assert_eq!(address(&["http://[::1]:8080/"]), Ok("[::1]:8080".to_owned()));
         assert_eq!(address(&["https://a:1"]), Err(NO_PEER_TLS));

@@ -30,7 +30,7 @@ pub(super) fn lease_number(lease: LeaseId) -> i64 {
     lease.get().cast_signed()
 }
 
-/// Converts a pair. The key and the value stay where they are.
+/// Converts a pair without copying its key or value.
 pub(super) fn key_value(pair: KeyValue) -> messages::KeyValue {
     messages::KeyValue {
         key: Bytes::from_owner(pair.key),

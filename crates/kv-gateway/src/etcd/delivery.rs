@@ -1,25 +1,20 @@
-//! Sends large responses in slices, at the pace of their clients.
+//! [`PacedSender`]: sends large responses in slices, at the pace of their clients.
 //!
 //! The connection gets one small copy at a time. So the response itself stays here, where it counts
 //! against the [`ResponseMemory`] and can be dropped if its client stops reading.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
+use kv_node::memory::{Charge, ResponseMemory};
 use tokio::time::{Instant, timeout};
 
-use super::Etcd;
+use super::blocking::run_blocking;
+use super::format::Format;
 use super::grpc::PREFIX_BYTES;
-use super::json;
-use super::lists::List;
-use super::meters::Metered;
-use super::ranges::aside;
 use super::status::{Code, Result, Status};
-use super::stream::{Answers, Format};
-use crate::body::Body;
-use crate::node::Node;
+use super::stream::Responder;
+use super::to_json;
 
 /// The size of a slice. A stream whose client does not read keeps up to two.
 const SLICE_BYTES: usize = 32 << 10;
@@ -44,75 +39,27 @@ const STALLED: Status = Status::new(
     "etcdserver: the response was dropped because the client read too slowly (max-answer-memory)",
 );
 
-/// The response to a call with one request.
-pub(super) enum Unary {
-    /// A message with the prefix of gRPC, which the connection can take as it is.
-    Small(Bytes),
-    Large(Large),
-}
-
-/// A response that must be [delivered](Etcd::deliver).
-pub(super) enum Large {
-    Message(Bytes, Charge),
-    List(Box<List>),
-}
-
-impl Unary {
-    pub(super) fn new(message: Bytes, memory: &ResponseMemory) -> Self {
-        if message.len() <= SMALL_RESPONSE_BYTES {
-            return Self::Small(message);
-        }
-        let charge = memory.charge(message.len());
-        Self::Large(Large::Message(message, charge))
-    }
-}
-
-impl<N: Node> Etcd<N> {
-    /// Starts to send a response, and returns the body that it arrives in.
-    pub(super) fn deliver(
-        self: &Arc<Self>,
-        response: Large,
-        format: Format,
-        metered: Metered,
-    ) -> Body {
-        let etcd = Arc::clone(self);
-        let (answers, body) = Answers::new(format, self.meters(), &metered);
-        tokio::spawn(async move {
-            let sender = Sender { answers: &answers, memory: &etcd.shared.memory };
-            let sent = async {
-                match response {
-                    Large::Message(message, charge) => sender.message(message, charge).await,
-                    Large::List(list) => list.send_whole(&etcd.calls, sender).await,
-                }
-            };
-            let result = tokio::select! {
-                result = sent => result,
-                () = answers.closed() => return,
-            };
-            answers.end(metered.finish(result)).await;
-        });
-        body
-    }
-}
-
+/// Sends to one client, and watches whether other reads wait for memory meanwhile.
 #[derive(Clone, Copy)]
-pub(super) struct Sender<'a> {
-    pub(super) answers: &'a Answers,
+pub(super) struct PacedSender<'a> {
+    pub(super) responder: &'a Responder,
     pub(super) memory: &'a ResponseMemory,
 }
 
-impl Sender<'_> {
+impl PacedSender<'_> {
     /// Sends encoded messages, which `charge` counts.
     pub(super) async fn message(self, mut message: Bytes, mut charge: Charge) -> Result<()> {
-        if let Format::Json(method) = self.answers.format() {
+        if let Format::Json(method) = self.responder.format() {
             let is_huge = message.len() > HUGE_BYTES;
-            let convert = move || json::object(&method.response.0, &message[PREFIX_BYTES..]);
-            message = if is_huge { aside(convert).await? } else { convert() }.into();
+            let convert = move || to_json::object(&method.response.name, &message[PREFIX_BYTES..]);
+            message = if is_huge { run_blocking(convert).await? } else { convert() }.into();
             charge.set(message.len());
         }
-        let (mut sent_bytes, mut contended) = (0, Duration::ZERO);
+
+        let mut sent_bytes = 0;
+        let mut contended = Duration::ZERO;
         while sent_bytes < message.len() {
-            // The times add up, or a client that reads a trickle could block the others for ever.
+            // Waits add up across slices, or a very slow client could block other reads for ever.
             let waits_since = Instant::now();
             let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
             if self.memory.is_contended() {
@@ -121,10 +68,12 @@ impl Sender<'_> {
             if contended > CONTENDED_TIMEOUT {
                 return Err(STALLED);
             }
+
             if is_taken {
                 sent_bytes += self.slice(&message[sent_bytes..]).await?;
             }
         }
+
         if message.len() > HUGE_BYTES {
             tokio::task::spawn_blocking(move || drop((message, charge)));
         }
@@ -151,13 +100,13 @@ impl Sender<'_> {
 
     /// Waits until the connection has taken all slices, whatever other reads do.
     pub(super) async fn drained(self) -> Result<()> {
-        timeout(STALL_TIMEOUT, self.answers.drained()).await.unwrap_or(Err(STALLED))
+        timeout(STALL_TIMEOUT, self.responder.drained()).await.unwrap_or(Err(STALLED))
     }
 
     /// Sends the first slice of `bytes`, and returns its length.
     pub(super) async fn slice(self, bytes: &[u8]) -> Result<usize> {
         let slice = &bytes[..bytes.len().min(SLICE_BYTES)];
-        self.answers.send_encoded(Bytes::copy_from_slice(slice)).await?;
+        self.responder.send_encoded(Bytes::copy_from_slice(slice)).await?;
         Ok(slice.len())
     }
 
@@ -166,7 +115,7 @@ impl Sender<'_> {
         if piece.len() > MAX_UNCOPIED_BYTES {
             return self.slice(&piece[offset..]).await;
         }
-        self.answers.send_encoded(piece.slice(offset..)).await?;
+        self.responder.send_encoded(piece.slice(offset..)).await?;
         Ok(piece.len() - offset)
     }
 }

@@ -17,13 +17,14 @@ use kv_node::memory::SMALL_RESPONSE_BYTES;
 use kv_proto::{Command, Filters, RangeReply, RpcReply, Write};
 use prost::Message;
 
-use super::delivery::Unary;
-use super::grpc::{self, Call};
+use super::grpc::{self, Call, CallLimits};
 use super::kv::{put, query, range_response};
-use super::long_answers::returns_ranges;
 use super::messages::{PutRequest, RangeRequest, RangeResponse, TxnRequest};
 use super::meters::Metered;
-use super::{CallLimits, Etcd, GET, PUT, TXN};
+use super::paths::{GET, PUT, TXN};
+use super::server::Etcd;
+use super::unary::Unary;
+use super::writes::returns_ranges;
 use crate::calls::{Continuation, FirstAttempt};
 use crate::http2::StreamHandle;
 use crate::node::Node;
@@ -42,24 +43,27 @@ struct Pending<N: Node> {
 }
 
 impl<N: Node> Etcd<N> {
-    /// Begins a call, which then answers by itself. Returns `None` if it needs a task instead:
+    /// Begins a call, which then responds by itself. Returns `None` if it needs a task instead:
     /// nothing has happened then.
     pub(crate) fn begin_directly(self: &Arc<Self>, call: &Call) -> Option<()> {
         let path = [GET, PUT, TXN].into_iter().find(|path| *path == call.path.path())?;
         let CallLimits { timeout, needs_leader } = *call.limits.as_ref().ok()?;
         if timeout.is_some_and(|timeout| timeout < MIN_TIMEOUT)
-            || needs_leader && !self.calls.had_leader()
+            || (needs_leader && !self.calls.had_leader())
             || self.needs_founding(path)
         {
             return None;
         }
+
         call.messages.peek_only(|message| {
             let request_bytes = message.len();
             let callback = || {
-                let (etcd, stream) = (Arc::clone(self), call.messages.stream().clone());
+                let etcd = Arc::clone(self);
+                let stream = call.messages.stream().clone();
                 let metered = self.meters().start(path);
                 Pending { etcd, stream, path, timeout, request_bytes, metered }
             };
+
             match path {
                 GET => {
                     let request = RangeRequest::decode(message).ok()?;
@@ -67,7 +71,10 @@ impl<N: Node> Etcd<N> {
                     let is_plain = request.range_end.is_empty()
                         && query.filters == Filters::default()
                         && (!request.serializable || self.calls.is_caught_up());
-                    is_plain.then(|| self.calls.begin_read(query.range, timeout, callback))?
+                    if !is_plain {
+                        return None;
+                    }
+                    self.calls.begin_read(query.range, timeout, callback)
                 }
                 PUT => {
                     let request = PutRequest::decode(message).ok()?;
@@ -76,8 +83,11 @@ impl<N: Node> Etcd<N> {
                 }
                 _ => {
                     let request = TxnRequest::decode(message).ok()?;
-                    // Its revision would have to be pinned.
-                    let write = self.txn_write(&request).ok().filter(|it| !returns_ranges(it))?;
+                    let write = self.txn_write(&request).ok()?;
+                    // A transaction that returns ranges needs a task, which pins its revision.
+                    if returns_ranges(&write) {
+                        return None;
+                    }
                     self.calls.begin_write((&write, request_bytes), timeout, callback)
                 }
             }
@@ -109,23 +119,26 @@ impl<N: Node> Continuation for Pending<N> {
                 return self.start_over(first);
             }
         };
+
         etcd.calls.conclude(first.write_id, first.leader.as_ref(), &header);
         etcd.meters().received_bytes.inc_by(self.request_bytes as u64);
-        let answer = Ok(Unary::new(message, &etcd.shared.memory));
-        self.stream.answer(etcd.respond(self.path, answer, self.metered));
+        let response = Ok(Unary::new(message, &etcd.shared.memory));
+        self.stream.answer(etcd.respond(self.path, response, self.metered));
     }
 }
 
 impl<N: Node> Pending<N> {
+    /// Passes the call to the ordinary handler, together with the result of its first attempt.
     #[cold]
     fn start_over(self, first: FirstAttempt) {
         let Self { etcd, stream, path, timeout, metered, .. } = self;
         let timeout = timeout.map(|timeout| timeout.saturating_sub(first.began.elapsed()));
         // Nothing may reject the call now, because the first attempt may have been applied.
         let call = Call::again(path, CallLimits { timeout, needs_leader: false }, stream.clone());
+
         let calls = etcd.calls.after(first);
         let etcd = Arc::new(Etcd { calls, ..etcd.for_caller(etcd.calls.caller) });
-        stream.answer_later(async move { etcd.answer_metered(call, metered).await });
+        stream.answer_later(async move { etcd.serve_metered(call, metered).await });
     }
 }
 

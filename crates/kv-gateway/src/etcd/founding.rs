@@ -1,8 +1,9 @@
 //! The cluster id in the headers of responses.
 //!
-//! Two foundings with the same flags have the same native cluster id, but clients of etcd have only
-//! this number to tell clusters apart. So it includes the timeline of a cluster that was founded
-//! with one. Clients never see it change: no call begins before the node knows the founding.
+//! A *founding* is the bootstrap of a cluster. Two foundings with the same flags have the same
+//! native cluster id, but clients of etcd have only this number to tell clusters apart. So the id
+//! includes the timeline of a cluster that was founded with one. Clients never see the id change:
+//! no call begins before the node knows the founding.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,11 +11,11 @@ use std::time::Duration;
 use kv_node::known_timeline::Founding;
 use tokio::time::sleep;
 
-use super::Etcd;
+use super::server::Etcd;
 use super::status::Result;
 use crate::node::Node;
 
-/// The time between two looks at the founding.
+/// The interval at which a waiting call checks whether the founding is known.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a cluster that serves reads may take to commit its timeline.
@@ -45,12 +46,14 @@ impl<N: Node> Etcd<N> {
                 sleep(POLL_INTERVAL).await;
             }
         };
+
         // With a member of the first release, nothing enters the log before the first write.
         let is_absent = async {
             self.calls.confirm().await?;
             sleep(TIMELINE_TIMEOUT).await;
             self.calls.confirm().await
         };
+
         tokio::select! {
             biased;
             () = known => {}

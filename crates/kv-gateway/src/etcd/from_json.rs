@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use hyper::body::Bytes;
 use kv_proto::transaction::MAX_DEPTH;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
@@ -20,9 +21,6 @@ use super::schema::{Field, Kind, Method, SCHEMA};
 use super::status::{Code, Result, Status, TOO_MANY_OPERATIONS};
 use crate::message_limit::MessageLimit;
 
-/// The wire type of a field that begins with its length. All others here are varints.
-pub(super) const LENGTH: u64 = 2;
-
 /// How deep messages may nest: each transaction with its operation, and the innermost request.
 const MAX_NESTING: usize = 2 * MAX_DEPTH + 1;
 
@@ -31,12 +29,13 @@ const SHOWN_CHARS: usize = 80;
 
 /// Converts the body of a request into messages: one, unless the method takes many.
 pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result<Vec<Bytes>> {
-    // Without a body, nothing is asked for in particular.
+    // An empty body is a request with all fields at their defaults.
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    let (name, has_many) = &method.request;
-    if !has_many {
+    let name = &method.request.name;
+    if !method.request.is_stream {
         return Ok(vec![first_message(name, body, limit)?]);
     }
+
     let objects = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
     objects
         .map(|json| first_message(name, json.map_err(invalid)?.get().as_bytes(), limit))
@@ -45,9 +44,10 @@ pub(super) fn parse(method: &Method, body: &[u8], limit: MessageLimit) -> Result
 
 fn first_message(name: &str, json: &[u8], limit: MessageLimit) -> Result<Bytes> {
     let mut parser = serde_json::Deserializer::from_slice(json);
-    // Its limit allows only 42 transactions. `Object` has its own, and unknown fields are skipped
-    // without recursion.
+    // The parser's limit allows only 42 nested transactions. `Object` has its own limit, and
+    // unknown fields are skipped without recursion.
     parser.disable_recursion_limit();
+
     let message = parser.deserialize_map(Object { name, nesting: 1 }).map_err(invalid)?;
     if message.len() > limit.protobuf_bytes() {
         return Err(too_large(message.len(), limit.protobuf_bytes()));
@@ -81,6 +81,7 @@ impl<'de> Visitor<'de> for Object<'_> {
             // Only transactions nest this deep.
             return Err(de::Error::custom(TOO_MANY_OPERATIONS.message));
         }
+
         let fields = SCHEMA.fields(self.name);
         // The fields so far, each with its oneof unless it was null.
         let mut seen: Vec<(&str, Option<&str>)> = Vec::new();
@@ -95,10 +96,16 @@ impl<'de> Visitor<'de> for Object<'_> {
             if seen.iter().any(|(name, _)| *name == field.name) {
                 return Err(de::Error::custom(format_args!("duplicate field {key}")));
             }
-            let (before, nesting) = (out.len(), self.nesting);
+
+            let before = out.len();
+            let nesting = self.nesting;
             map.next_value_seed(Value { field, nesting, is_element: false, out: &mut out })?;
+
+            // A null writes nothing, and so does not occupy its oneof.
             let union = field.union.filter(|_| out.len() > before);
-            if let Some((other, _)) = seen.iter().find(|(_, it)| union.is_some() && *it == union) {
+            if union.is_some()
+                && let Some((other, _)) = seen.iter().find(|(_, taken)| *taken == union)
+            {
                 let why = format_args!("only one of the fields {other} and {key} may be set");
                 return Err(de::Error::custom(why));
             }
@@ -111,8 +118,9 @@ impl<'de> Visitor<'de> for Object<'_> {
 /// Parses the value of a field, and appends it to `out`.
 struct Value<'a> {
     field: &'a Field,
-    /// That of the message with this field.
+    /// The depth of the message that has this field.
     nesting: usize,
+    /// The value is an element of an array, and so can be neither null nor an array.
     is_element: bool,
     out: &'a mut Vec<u8>,
 }
@@ -124,18 +132,20 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
         if matches!(self.field.kind, Kind::Message(_)) {
             return parser.deserialize_any(self);
         }
+
         let text = <&RawValue>::deserialize(parser)?.get();
-        let write = |text| write_scalar(self.field, text, self.out);
-        match text {
-            "null" => Some(()),
-            _ if self.field.is_repeated && text.starts_with('[') => {
-                let elements: Vec<&RawValue> =
-                    serde_json::from_str(text).map_err(de::Error::custom)?;
-                elements.into_iter().map(RawValue::get).try_for_each(write)
-            }
-            _ => [text].into_iter().try_for_each(write),
-        }
-        .ok_or_else(|| {
+        let written = if text == "null" {
+            Some(())
+        } else if self.field.is_repeated && text.starts_with('[') {
+            let elements: Vec<&RawValue> = serde_json::from_str(text).map_err(de::Error::custom)?;
+            elements
+                .iter()
+                .try_for_each(|element| write_scalar(self.field, element.get(), self.out))
+        } else {
+            write_scalar(self.field, text, self.out)
+        };
+
+        written.ok_or_else(|| {
             let name = self.field.name;
             de::Error::custom(format_args!("invalid value {text:.SHOWN_CHARS$} for field {name}"))
         })
@@ -158,6 +168,7 @@ impl<'de> Visitor<'de> for Value<'_> {
         if self.is_element || !self.field.is_repeated {
             return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
         }
+
         let Self { field, nesting, out, .. } = self;
         while list.next_element_seed(Value { field, nesting, is_element: true, out })?.is_some() {}
         Ok(())
@@ -173,12 +184,17 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 }
 
-/// `range_end` may also be called `rangeEnd`.
+/// Returns whether `name` is the name of a field. `range_end` may also be called `rangeEnd`.
 fn is_called(field: &Field, name: &str) -> bool {
-    let mut follows_gap = false;
+    let mut follows_underscore = false;
     let camel = field.name.bytes().filter_map(|letter| {
-        let is_first = std::mem::replace(&mut follows_gap, letter == b'_');
-        (!follows_gap).then(|| if is_first { letter.to_ascii_uppercase() } else { letter })
+        let begins_word = follows_underscore;
+        follows_underscore = letter == b'_';
+        match letter {
+            b'_' => None,
+            _ if begins_word => Some(letter.to_ascii_uppercase()),
+            _ => Some(letter),
+        }
     });
     field.name == name || camel.eq(name.bytes())
 }
@@ -196,6 +212,7 @@ fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
     let string = || string(json);
     let number = || if json.starts_with('"') { integer(&string()?) } else { integer(json) };
     let signed = |number: i32| i64::from(number).cast_unsigned();
+
     let varint = match &field.kind {
         Kind::Bool => json.parse::<bool>().ok()?.into(),
         Kind::Int32 => signed(number()?.try_into().ok()?),
@@ -218,8 +235,9 @@ fn write_scalar(field: &Field, json: &str, out: &mut Vec<u8>) -> Option<()> {
         }
         Kind::Message(_) => return None,
     };
-    write_varint(u64::from(field.number) << 3, out);
-    write_varint(varint, out);
+
+    encode_key(field.number, WireType::Varint, out);
+    encode_varint(varint, out);
     Some(())
 }
 
@@ -230,6 +248,8 @@ fn integer(text: &str) -> Option<i128> {
     if !whole.ends_with(|last: char| last.is_ascii_digit()) {
         return None;
     }
+
+    // The number is `digits * 10^shift`.
     let fraction = fraction.trim_end_matches('0');
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
     let shift = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
@@ -254,19 +274,11 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 fn write_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    // With room for the two numbers, and for a short field after it.
+    // Reserves space for the key and the length too, and for a short field after this one.
     out.reserve(bytes.len() + 32);
-    write_varint(u64::from(number) << 3 | LENGTH, out);
-    write_varint(bytes.len() as u64, out);
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
-}
-
-fn write_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value > 0x7f {
-        out.push((value & 0x7f) as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push((value & 0x7f) as u8);
 }
 
 #[cfg(test)]
@@ -277,8 +289,9 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::etcd::json::{method, object};
+    use crate::etcd::json::method;
     use crate::etcd::messages::{PutRequest, RangeRequest, SortOrder, TxnRequest, WatchRequest};
+    use crate::etcd::to_json::object;
     use crate::seeded;
 
     fn parse(method: &Method, body: &[u8]) -> Result<Vec<Bytes>> {
@@ -312,8 +325,10 @@ mod tests {
             assert_eq!(parsed("/v3/kv/range", body), Ok(range.clone()));
         }
         assert_eq!(parsed("/v3/kv/range", ""), Ok(RangeRequest::default()));
+
         let put: PutRequest = parsed("/v3/kv/put", r#"{"key":"-_8=\n","lease":30.0}"#).unwrap();
         assert_eq!((&*put.key, put.lease), (&[0xfb, 0xff][..], 30));
+
         let txn: TxnRequest = parsed(
             "/v3/kv/txn",
             r#"{"compare":[{"key":"Zm9v","target":"CREATE","createRevision":"0"}],
@@ -321,9 +336,11 @@ mod tests {
         )
         .unwrap();
         assert_eq!((txn.compare.len(), txn.success.len()), (1, 1));
+
         let watch: WatchRequest =
             parsed("/v3/watch", r#"{"create_request":{"filters":["NOPUT",1]}}"#).unwrap();
         assert_eq!(watch.encoded_len(), 6);
+
         for wrong in ["[]", "{", r#"{"key":5}"#, r#"{"key":"?"}"#, r#"{"lease":"x"}"#] {
             assert_eq!(
                 parsed::<PutRequest>("/v3/kv/put", wrong).map_err(|status| status.code),
@@ -354,6 +371,7 @@ mod tests {
             let range = parsed::<RangeRequest>("/v3/kv/range", &format!(r#"{{"limit":{number}}}"#));
             range.ok().map(|range| range.limit)
         };
+
         assert_eq!(limit("7587869866290987779.0"), Some(7_587_869_866_290_987_779));
         for ten in [r#""1e1""#, "1.0E+1", "100e-1", "0.010e3"] {
             assert_eq!(limit(ten), Some(10), "{ten}");
@@ -376,7 +394,8 @@ mod tests {
 
     /// Writes a valid object for a message in etcd's own form, as `choices` direct.
     fn write_example(message: &str, choices: &mut impl Iterator<Item = u64>) -> String {
-        let (mut members, mut unions) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut unions = Vec::new();
         for field in SCHEMA.fields(message) {
             let Some(choice) = choices.next().filter(|choice| choice % 3 != 0) else { continue };
             if field.union.is_some() && unions.contains(&field.union) {
@@ -412,7 +431,7 @@ mod tests {
         ) {
             let txn = method("/v3/kv/txn").unwrap();
             let method = any_method.map_or(txn, |index| index.get(&SCHEMA.methods));
-            let name = &method.request.0;
+            let name = &method.request.name;
             let json = write_example(name, &mut choices.into_iter());
             let messages = parse(method, json.as_bytes()).unwrap();
             prop_assert_eq!(&object(name, &messages[0]), &json);

@@ -16,7 +16,6 @@ use kv_proto::LimitKind;
 use prost::Message;
 use prost::bytes::{Buf, BytesMut};
 
-use super::CallLimits;
 use super::status::{Code, Result, Status};
 use crate::body::Body;
 use crate::http2::{Exceeded, Fields, Head, StreamHandle};
@@ -32,7 +31,15 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 
 const CANCELLED: Status = Status::new(Code::Cancelled, "context canceled");
 
-/// The parts of a request that are kept while it is carried out.
+/// The conditions under which a client wants its call to fail rather than wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallLimits {
+    pub(super) timeout: Option<Duration>,
+    /// The client wants an error immediately if there is no leader. Others wait for one.
+    pub(super) needs_leader: bool,
+}
+
+/// The parts of a request that are kept while it is executed.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(super) path: PathAndQuery,
@@ -69,7 +76,7 @@ pub(crate) fn is_grpc(head: &Head) -> bool {
     head.method == Method::POST && has_grpc_type(&head.fields)
 }
 
-/// `application/grpc-web` is another protocol.
+/// Checks the content type. `application/grpc-web` is another protocol, and does not match.
 fn has_grpc_type(fields: &Fields) -> bool {
     let suffix = fields.get("content-type").and_then(|kind| kind.strip_prefix(GRPC.as_bytes()));
     matches!(suffix, Some([] | [b'+' | b';', ..]))
@@ -104,12 +111,13 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     unit.checked_mul(number)
 }
 
+/// Encodes a message, with its prefix.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut out = Vec::with_capacity(PREFIX_BYTES + length);
-    // Answers are limited to much less than 4 GiB.
+    // Responses are limited to much less than 4 GiB.
     out.extend_from_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
-    // The buffer grows, so that it is never too small.
+    // Encoding into a vector cannot fail.
     let _ = message.encode(&mut out);
     out.into()
 }
@@ -127,8 +135,8 @@ pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M> {
     })
 }
 
-/// Builds the answer to a request with one answer.
-pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
+/// Builds the HTTP response to a unary call.
+pub(crate) fn unary_response(result: Result<Bytes>) -> Response<Body> {
     match result {
         Ok(message) => Response::new(Body::Message(message)),
         Err(status) => {
@@ -147,14 +155,15 @@ pub(crate) fn answer(result: Result<Bytes>) -> Response<Body> {
 
 /// Returns the response to a call that no node can execute, for this reason.
 pub(crate) fn grpc_unavailable(reason: String) -> Response<Body> {
-    answer(Err(Status::with_text(Code::Unavailable, reason)))
+    unary_response(Err(Status::with_text(Code::Unavailable, reason)))
 }
 
-/// Returns the whole answer to a request that HTTP/2 has no room for, if it is one of gRPC.
-pub(crate) fn explain_refusal(exceeded: Exceeded, request: &Fields) -> Option<HeaderMap> {
+/// Returns the headers that reject a request which exceeds a limit of HTTP/2, if it is a gRPC call.
+pub(crate) fn explain_rejection(exceeded: Exceeded, request: &Fields) -> Option<HeaderMap> {
     if !has_grpc_type(request) {
         return None;
     }
+
     let status = match exceeded {
         Exceeded::Streams(limit) => LimitKind::Streams.reached(limit as u64).into(),
         Exceeded::MemoryBytes(limit) => LimitKind::ResponseMemory.reached(limit as u64).into(),
@@ -163,8 +172,10 @@ pub(crate) fn explain_refusal(exceeded: Exceeded, request: &Fields) -> Option<He
             Status::with_text(Code::ResourceExhausted, text)
         }
     };
+
     let status = Status { code: Code::ResourceExhausted, ..status };
-    Some(answer(Err(status)).into_parts().0.headers)
+    let (head, _) = unary_response(Err(status)).into_parts();
+    Some(head.headers)
 }
 
 pub(crate) fn respond(body: Body) -> Response<Body> {
@@ -231,6 +242,7 @@ impl Messages {
             Some(_) => Encoding::Unknown,
         };
         let has_content_length = fields.get("content-length").is_some();
+
         Self {
             body,
             buffered: Buffered::default(),
@@ -245,12 +257,16 @@ impl Messages {
         &self.body
     }
 
-    /// Shows `look` the message, if the request is complete and consists of a plain one. That can
-    /// still be read afterwards.
+    /// Passes the message to `look`, if the request is complete and has exactly one uncompressed
+    /// message. The message can still be read afterwards.
     pub(super) fn peek_only<T>(&self, look: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
         self.body.peek_whole(|mut content| {
             let length = u32::try_from(content.len().checked_sub(PREFIX_BYTES)?).ok()?;
-            content.starts_with(&prefix(length)).then(|| content.advance(PREFIX_BYTES))?;
+            if !content.starts_with(&prefix(length)) {
+                return None;
+            }
+
+            content.advance(PREFIX_BYTES);
             look(content)
         })
     }
@@ -264,14 +280,17 @@ impl Messages {
                 tokio::task::yield_now().await;
             }
         }
+
         loop {
             if let Some((flag, message)) = self.buffered.take(self.limit.protobuf_bytes())? {
                 self.held_bytes = PREFIX_BYTES + message.len();
-                return if flag == 0 { Ok(message) } else { self.expand(flag, &message) }.map(Some);
+                let message = if flag == 0 { message } else { self.expand(flag, &message)? };
+                return Ok(Some(message));
             }
+
             match self.body.data().await {
                 Some(Ok(data)) => self.buffered.push(data),
-                // The client has closed the connection, so this answer is never read.
+                // The client has closed the connection, so this response is never read.
                 Some(Err(_)) => return Err(CANCELLED),
                 None if self.buffered.is_empty() => return Ok(None),
                 None => return Err(Status::new(Code::Internal, "unexpected EOF")),
@@ -282,7 +301,8 @@ impl Messages {
     #[cold]
     fn expand(&mut self, flag: u8, compressed: &[u8]) -> Result<Bytes> {
         let message = decompress(flag, self.encoding, compressed, self.limit.protobuf_bytes())?;
-        // Otherwise, a few bytes on the wire would hold a thousand times as much memory unnoticed.
+        // The expanded size counts against the memory limit. Otherwise, a few bytes on the wire
+        // would hold a thousand times as much memory unnoticed.
         if !self.body.hold(message.len()) {
             return Err(CANCELLED);
         }
@@ -293,7 +313,7 @@ impl Messages {
     /// Returns the only message. Like etcd, it does not wait for the client to end its stream.
     pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
-        // But only the end shows whether a content length is right.
+        // The exception: only the end of the stream shows whether a content length is right.
         while self.has_content_length
             && let Some(data) = self.body.data().await
         {
@@ -321,6 +341,7 @@ fn decompress(
         }
         _ => return Err(failed(&format_args!("its compression flag is {flag}, not 0 or 1"))),
     }
+
     let mut message = Vec::new();
     let mut decoder = GzDecoder::new(&mut compressed).take(max_bytes as u64 + 1);
     decoder.read_to_end(&mut message).map_err(|why| failed(&why))?;
@@ -332,6 +353,7 @@ fn decompress(
     if !compressed.is_empty() {
         return Err(failed(&"there are bytes after its end"));
     }
+
     message.shrink_to_fit();
     Ok(message.into())
 }
@@ -378,6 +400,7 @@ impl Buffered {
         if rest.len() < length {
             return Ok(None);
         }
+
         let mut message = if self.joined.is_empty() {
             self.first.split_to(PREFIX_BYTES + length)
         } else {
@@ -409,7 +432,8 @@ mod tests {
 
     /// Returns the messages in `sent` up to the first error, and whether all of it was valid.
     fn receive(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, bool) {
-        let (mut buffered, mut found) = (Buffered::default(), Vec::new());
+        let mut buffered = Buffered::default();
+        let mut found = Vec::new();
         let mut take_all = |piece| {
             buffered.push(Bytes::copy_from_slice(piece));
             while let Some((flag, it)) = buffered.take(MAX_MESSAGE_BYTES)? {
@@ -441,8 +465,10 @@ mod tests {
                 sent.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
                 sent.extend(message);
             }
+
             let expected = messages.into_iter().map(|(_, plain)| plain.into()).collect();
             prop_assert_eq!(receive(&sent, piece_bytes), (expected, true));
+
             for (at, byte) in changes {
                 *at.get_mut(&mut sent) = byte;
             }
@@ -463,9 +489,11 @@ mod tests {
                 .map_err(|status| status.code)
         };
         let zeros = |length| gzip(&vec![0; length]);
+
         assert_eq!(code(1, Encoding::Gzip, &zeros(MAX_MESSAGE_BYTES)), Ok(MAX_MESSAGE_BYTES));
         let bomb = zeros(MAX_MESSAGE_BYTES + 1);
         assert_eq!(code(1, Encoding::Gzip, &bomb), Err(Code::ResourceExhausted));
+
         let sent = zeros(9);
         assert_eq!(code(1, Encoding::Gzip, &sent[..sent.len() - 1]), Err(Code::Internal));
         assert_eq!(code(1, Encoding::Gzip, &sent.repeat(2)), Err(Code::Internal));
@@ -481,8 +509,10 @@ mod tests {
             sent.extend([0, 0, 0, 0, u8::try_from(message.len()).unwrap()]);
             sent.extend_from_slice(message);
         }
+
         for piece_bytes in 1..=sent.len() {
-            let (mut buffered, mut found) = (Buffered::default(), Vec::new());
+            let mut buffered = Buffered::default();
+            let mut found = Vec::new();
             for piece in sent.chunks(piece_bytes) {
                 buffered.push(Bytes::copy_from_slice(piece));
                 while let Some((_, message)) = buffered.take(MAX_MESSAGE_BYTES).unwrap() {

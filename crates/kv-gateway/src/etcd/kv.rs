@@ -9,9 +9,9 @@ use kv_proto::{
 };
 use prost::Message;
 
-use super::Etcd;
+use super::blocking::run_blocking;
 use super::convert::{asked_revision, key_value, key_values, lease, signed};
-use super::delivery::{Large, Sender, Unary};
+use super::delivery::PacedSender;
 use super::grpc;
 use super::lists::{self, List};
 use super::messages::{
@@ -19,8 +19,10 @@ use super::messages::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
 };
 use super::ranges::{self, Encoded, Pages};
+use super::server::Etcd;
 use super::status::{Code, EMPTY_KEY, INVALID_SORT, LEASE_GIVEN, Result, Status, VALUE_GIVEN};
-use super::stream::Answers;
+use super::stream::Responder;
+use super::unary::{Large, Unary};
 use crate::calls::unexpected;
 use crate::node::Node;
 
@@ -29,7 +31,7 @@ const NO_SORTED_STREAM: Status =
 const NO_FILTERED_STREAM: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
 
-/// The most bytes of keys and values in one message of a stream. Many clients accept only 4 MiB.
+/// The maximum size of the pairs in one message of a stream. Many clients accept only 4 MiB.
 const CHUNK_BYTES: u32 = 1 << 20;
 
 /// Compacts nothing more, and removes a part of what earlier compactions have left.
@@ -49,21 +51,25 @@ impl<N: Node> Etcd<N> {
             drop((pages, reply));
             return Box::pin(self.serve_sorted(query(&request)?)).await;
         }
-        let (header, memory) = (self.header(&header), &self.shared.memory);
+
+        let header = self.header(&header);
+        let memory = &self.shared.memory;
         if pages.has_more(&reply) || lists::size_bytes(&reply.kvs) > SMALL_RESPONSE_BYTES {
             pages.pin(&self.calls);
             let list = List::new(header, pages, reply, memory);
             return Ok(Unary::Large(Large::List(Box::new(list))));
         }
+
         let response = RangeResponse { header: Some(header), ..range_response(reply) };
         Ok(Unary::new(grpc::encode(&response), memory))
     }
 
-    /// Returns the first page of a range, and what has read it.
+    /// Returns the first page of a range, and the reader for the following ones.
     async fn begin_range(&self, request: &RangeRequest) -> Result<(Header, RangeReply, Pages)> {
         if request.serializable {
             self.calls.catch_up().await;
         }
+
         let mut pages = Pages::new(query(request)?);
         let (header, reply) = pages.read(&self.calls).await?;
         Ok((header, reply, pages))
@@ -71,27 +77,28 @@ impl<N: Node> Etcd<N> {
 
     /// Reads a range that needs several pages, and is not in the order of its keys.
     async fn serve_sorted(&self, query: Query) -> Result<Unary> {
-        let _turn = self.shared.assembly.acquire().await;
+        let _permit = self.shared.assembly.acquire().await;
         let options = query.range.options;
         let message = if options.limit.is_none() && options.sort_by != SortBy::Value {
             let all = Encoded::read(&self.calls, query).await?;
-            let (header, count) = (Some(self.header(&all.header)), signed(all.count));
+            let header = Some(self.header(&all.header));
+            let count = signed(all.count);
             let rest = RangeResponse { header, count, ..RangeResponse::default() };
-            ranges::aside(move || all.into_message(&rest)).await??.into()
+            run_blocking(move || all.into_message(&rest)).await??.into()
         } else {
             let (header, reply) = ranges::read_sorted(&self.calls, query).await?;
             let header = Some(self.header(&header));
-            ranges::aside(|| grpc::encode(&RangeResponse { header, ..range_response(reply) }))
+            run_blocking(|| grpc::encode(&RangeResponse { header, ..range_response(reply) }))
                 .await?
         };
         Ok(Unary::new(message, &self.shared.memory))
     }
 
-    /// Reads a range, and answers with each page as it comes.
+    /// Reads a range, and sends each page as it comes.
     pub(super) async fn range_stream(
         &self,
         request: RangeRequest,
-        answers: &Answers,
+        responder: &Responder,
     ) -> Result<()> {
         let mut query = query(&request)?;
         let is_sorted = !query.range.options.is_by_key_ascending();
@@ -101,34 +108,40 @@ impl<N: Node> Etcd<N> {
         if query.filters != Filters::default() {
             return Err(NO_FILTERED_STREAM);
         }
+
         if is_sorted {
-            return self.sorted_stream(request, answers).await;
+            return self.sorted_stream(request, responder).await;
         }
         if request.serializable {
             self.calls.catch_up().await;
         }
+
         query.range.options.max_bytes = Some(CHUNK_BYTES);
         let mut pages = Pages::new(query);
-        let ((header, first), memory) = (pages.read(&self.calls).await?, &self.shared.memory);
+        let (header, first) = pages.read(&self.calls).await?;
+        let memory = &self.shared.memory;
         let list = List::new(self.header(&header), pages, first, memory);
-        list.send_stream(&self.calls, Sender { answers, memory }).await
+        list.send_stream(&self.calls, PacedSender { responder, memory }).await
     }
 
     /// Streams a range with a sort target. Its first pair is known only when all were read.
-    async fn sorted_stream(&self, request: RangeRequest, answers: &Answers) -> Result<()> {
+    async fn sorted_stream(&self, request: RangeRequest, responder: &Responder) -> Result<()> {
         let (mut header, mut reply, pages) = self.begin_range(&request).await?;
         if pages.needs_sorting(&reply) {
-            let _turn = self.shared.assembly.acquire().await;
+            let _permit = self.shared.assembly.acquire().await;
             (header, reply) = Box::pin(ranges::read_sorted(&self.calls, query(&request)?)).await?;
         }
         drop(pages);
+
+        // Full chunks are split off `last`, so only the final message has the header and the count.
         let header = Some(self.header(&header));
         let mut last = RangeResponse { header, ..range_response(reply) };
-        let (mut messages, mut chunk_bytes) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut chunk_bytes = 0;
         let mut add = |response| {
             let response = RangeStreamResponse { range_response: Some(response) };
             messages.extend_from_slice(&grpc::encode(&response));
-            answers.count_message();
+            responder.count_message();
         };
         for pair in std::mem::take(&mut last.kvs) {
             chunk_bytes += pair.encoded_len();
@@ -140,9 +153,10 @@ impl<N: Node> Etcd<N> {
             last.kvs.push(pair);
         }
         add(last);
+
         let memory = &self.shared.memory;
         let charge = memory.charge(messages.len());
-        Sender { answers, memory }.message(messages.into(), charge).await
+        PacedSender { responder, memory }.message(messages.into(), charge).await
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse> {
@@ -173,7 +187,8 @@ impl<N: Node> Etcd<N> {
     }
 
     pub(super) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
-        // A new store counts as compacted at its first revision. A new etcd does not.
+        // A new store counts as compacted at its first revision, while a new etcd does not. So the
+        // first compaction at revision 0 or 1 succeeds here, without reaching the store.
         if matches!(request.revision, 0 | 1)
             && self.node.report().await?.store.compacted_revision <= 1
             && self.shared.first_compaction.fetch_max(request.revision, Ordering::Relaxed)
@@ -181,12 +196,14 @@ impl<N: Node> Etcd<N> {
         {
             return Ok(CompactionResponse { header: Some(self.current_header().await?) });
         }
-        // Every store has reached revision 0, so that the answer is the same as for one below it.
+
+        // Every store has reached revision 0, so a negative revision gets the same response.
         let revision = asked_revision(request.revision).unwrap_or(Revision::ZERO);
         let (header, mut reply) = self.compact_once(Compact::Revision(revision)).await?;
         while request.physical && reply.overdue > 0 {
             (_, reply) = self.compact_once(KEEP_ALL).await?;
         }
+
         // A watch or a serializable read at this node must find the compaction in effect.
         self.calls.confirm_while_led().await;
         Ok(CompactionResponse { header: Some(self.header(&header)) })
@@ -195,13 +212,15 @@ impl<N: Node> Etcd<N> {
     async fn compact_once(&self, compact: Compact) -> Result<(Header, CompactReply)> {
         let write = Write::Command(Command::Compact(compact));
         let mut done = self.calls.write(&write).await;
-        // A compaction has no identity. If the second copy finds its work done, the first did it.
+        // Compactions are not deduplicated. If the retry finds the revision compacted, the first
+        // attempt was applied, and the client must not see an error.
         if done.as_ref().is_err_and(|error| *error == RpcError::LeadershipLost) {
             done = self.calls.write(&write).await;
             if let Err(RpcError::Compacted { .. }) = done {
                 done = self.calls.write(&Write::Command(Command::Compact(KEEP_ALL))).await;
             }
         }
+
         match done? {
             (header, RpcReply::Compact(reply)) => Ok((header, reply)),
             _ => Err(unexpected().into()),
@@ -209,14 +228,17 @@ impl<N: Node> Etcd<N> {
     }
 }
 
+/// Converts a read into the native protocol.
 pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);
     }
     let order = SortOrder::try_from(request.sort_order).map_err(|_| INVALID_SORT)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| INVALID_SORT)?;
+
     let mut range = Range::new(request.key.to_vec(), request.range_end.to_vec());
     if !range.range_end.is_empty() {
+        // An end beyond all keys leaves the range open, and a start beyond them makes it empty.
         if !shorten_bound(&mut range.range_end) {
             range.range_end = vec![0];
         }
@@ -224,6 +246,7 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
             range.range_end.clone_from(&range.key);
         }
     }
+
     let options = &mut range.options;
     options.revision = asked_revision(request.revision);
     options.limit = u32::try_from(request.limit).ok().filter(|limit| *limit > 0);
@@ -242,16 +265,22 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
     if request.serializable {
         options.consistency = Consistency::Stale;
     }
-    // 0 stands for none. A negative number is below every revision.
-    let bound = |number: i64| {
-        (number != 0).then(|| Revision::new(u64::try_from(number).unwrap_or_default()))
-    };
+
+    Ok(Query::from(range).filtered(filters(request)))
+}
+
+fn filters(request: &RangeRequest) -> Filters {
     let mut filters = Filters::default();
-    filters.min_mod_revision = bound(request.min_mod_revision);
-    filters.max_mod_revision = bound(request.max_mod_revision);
-    filters.min_create_revision = bound(request.min_create_revision);
-    filters.max_create_revision = bound(request.max_create_revision);
-    Ok(Query::from(range).filtered(filters))
+    filters.min_mod_revision = revision_bound(request.min_mod_revision);
+    filters.max_mod_revision = revision_bound(request.max_mod_revision);
+    filters.min_create_revision = revision_bound(request.min_create_revision);
+    filters.max_create_revision = revision_bound(request.max_create_revision);
+    filters
+}
+
+/// Converts the bound of a filter. 0 stands for none, and a negative one is below every revision.
+fn revision_bound(number: i64) -> Option<Revision> {
+    (number != 0).then(|| Revision::new(u64::try_from(number).unwrap_or_default()))
 }
 
 /// Replaces a bound that is longer than any key by the next key that can exist, which selects the
@@ -263,6 +292,7 @@ fn shorten_bound(bound: &mut Vec<u8>) -> bool {
     if bound.len() <= max_bytes {
         return true;
     }
+
     bound.truncate(max_bytes);
     let Some(last) = bound.iter().rposition(|byte| *byte < u8::MAX) else { return false };
     bound.truncate(last + 1);
@@ -289,6 +319,7 @@ pub(super) fn put(request: &PutRequest) -> Result<Put<'_>> {
     if request.ignore_lease && request.lease != 0 {
         return Err(LEASE_GIVEN);
     }
+
     Ok(Put {
         key: &request.key,
         value: (!request.ignore_value).then_some(&request.value),

@@ -12,21 +12,21 @@ use kv_node::watches::{Excerpt, SharedEvent};
 use kv_proto::{Event, Revision};
 use tokio::time::{Instant, timeout_at};
 
-use super::delivery::Sender;
+use super::blocking::run_blocking;
+use super::delivery::PacedSender;
+use super::format::Format;
 use super::messages::WatchResponse;
-use super::ranges::aside;
 use super::status::{Code, Result, Status};
-use super::stream::Format;
 use super::watch_events::{self, Pieces};
 
-/// The most that is kept of a revision. It is below the size at which etcd begins to fragment.
+/// The maximum size of a revision that is kept. etcd begins to fragment only above it.
 const MAX_KEPT_BYTES: usize = 1 << 20;
 
 /// The size of the events that are read at a time.
 const PIECE_BYTES: usize = 128 << 10;
 
 /// How long a piece may wait for its client while memory is short. It is read again later.
-const TURN: Duration = Duration::from_secs(1);
+const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// With this code, a client resumes its watches, and learns there which of them are compacted.
 const LOST: Status =
@@ -46,7 +46,7 @@ pub(super) struct LargeRevision {
     encoded_bytes: usize,
 }
 
-/// What shows that the second reading has found the same events as the first.
+/// The number and size of events. Equal sizes show that both readings have found the same events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Size {
     events: usize,
@@ -62,7 +62,8 @@ impl Size {
 
 impl LargeRevision {
     pub(super) fn new(excerpt: Excerpt, format: Option<Format>, memory: &ResponseMemory) -> Self {
-        let (kept, charge) = (Some(Vec::new()), memory.charge(0));
+        let kept = Some(Vec::new());
+        let charge = memory.charge(0);
         Self { excerpt, format, kept, charge, size: Size::default(), encoded_bytes: 0 }
     }
 
@@ -70,15 +71,20 @@ impl LargeRevision {
         self.excerpt.revision()
     }
 
+    /// Measures the next part of the revision, and keeps it if memory allows.
     pub(super) fn add(&mut self, events: Vec<SharedEvent>, memory: &ResponseMemory) {
         self.excerpt.renew();
         self.size.add(&events);
         if let Some(format) = self.format {
             self.encoded_bytes += watch_events::encoded_bytes(format, &events);
         }
+
         let bytes = self.size.bytes + self.size.events * size_of::<Event>();
-        let keeps = self.size.events == 0 || bytes <= MAX_KEPT_BYTES && memory.is_plentiful();
-        self.kept.take_if(|_| !keeps);
+        let keeps = self.size.events == 0 || (bytes <= MAX_KEPT_BYTES && memory.is_plentiful());
+        if !keeps {
+            self.kept = None;
+        }
+
         self.charge.set(self.kept.as_ref().map_or(0, |_| bytes));
         if let Some(kept) = &mut self.kept {
             kept.extend(events);
@@ -90,7 +96,9 @@ impl LargeRevision {
         &mut self,
         memory: &ResponseMemory,
     ) -> Option<(Vec<SharedEvent>, Charge)> {
-        Some((self.kept.take()?, std::mem::replace(&mut self.charge, memory.charge(0))))
+        let events = self.kept.take()?;
+        let charge = std::mem::replace(&mut self.charge, memory.charge(0));
+        Some((events, charge))
     }
 
     /// Returns false if the events exceed the size of a message of gRPC.
@@ -99,44 +107,49 @@ impl LargeRevision {
     }
 
     /// Reads the events again, and sends them with the other fields of `response`.
-    pub(super) async fn send(self, response: WatchResponse, to: Sender<'_>) -> Result<()> {
+    pub(super) async fn send(self, response: WatchResponse, sender: PacedSender<'_>) -> Result<()> {
         let Self { excerpt, format, mut charge, size, encoded_bytes, .. } = self;
         let pieces = format.and_then(|it| Pieces::new(it, &response, encoded_bytes));
-        let mut rest = Rest { excerpt, pieces, read: Size::default() };
-        // Some clients take each chunk of HTTP for a line of JSON, so that is divided only in need.
-        let is_json = matches!(to.answers.format(), Format::Json(_));
-        if is_json && format.is_some() && to.memory.is_plentiful_with(encoded_bytes) {
+        let mut rest = Unsent { excerpt, pieces, read: Size::default() };
+
+        // Some clients take each HTTP chunk for a line of JSON, so a line is divided only if memory
+        // is short.
+        let is_json = matches!(sender.responder.format(), Format::Json(_));
+        if is_json && format.is_some() && sender.memory.is_plentiful_with(encoded_bytes) {
             charge.set(encoded_bytes);
             let mut line = Vec::with_capacity(encoded_bytes + PIECE_BYTES);
             while rest.read != size {
-                line.extend(rest.next_piece(size, &response, to.answers.format()).await?);
+                line.extend(rest.next_piece(size, &response, sender.responder.format()).await?);
             }
-            to.answers.count_message();
-            return to.answers.send_counted(line.into(), Some(Box::new(charge))).await;
+            sender.responder.count_message();
+            return sender.responder.send_counted(line.into(), Some(Box::new(charge))).await;
         }
+
         // The length of the next piece and how much of it is sent, if it had to be dropped.
         let mut begun = None;
         while rest.read != size {
-            to.answers.drained().await?;
+            sender.responder.drained().await?;
             let mut after = rest.clone();
-            let piece = after.next_piece(size, &response, to.answers.format()).await?;
+            let piece = after.next_piece(size, &response, sender.responder.format()).await?;
             let (length, mut sent_bytes) = begun.take().unwrap_or((piece.len(), 0));
             if piece.len() != length {
                 return Err(LOST);
             }
+
             let is_line = is_json && format.is_none() && sent_bytes == 0;
-            let stays_whole = is_line && to.memory.is_plentiful_with(length);
-            let charge = to.memory.charge(length);
+            let stays_whole = is_line && sender.memory.is_plentiful_with(length);
+            let charge = sender.memory.charge(length);
             if stays_whole {
-                to.answers.send_counted(piece.into(), Some(Box::new(charge))).await?;
-            } else if !send_slices(&piece, &mut sent_bytes, &after.excerpt, to).await? {
+                sender.responder.send_counted(piece.into(), Some(Box::new(charge))).await?;
+            } else if !send_slices(&piece, &mut sent_bytes, &after.excerpt, sender).await? {
                 begun = Some((length, sent_bytes));
                 continue;
             }
+
             rest = after;
             // A fragment is a message. Other pieces are parts of a single one.
             if format.is_none() || rest.read == size {
-                to.answers.count_message();
+                sender.responder.count_message();
             }
         }
         Ok(())
@@ -145,14 +158,15 @@ impl LargeRevision {
 
 /// The events that are not sent. A clone reads the same piece again.
 #[derive(Clone)]
-struct Rest {
+struct Unsent {
     excerpt: Excerpt,
     /// `None` for fragments.
     pieces: Option<Pieces>,
     read: Size,
 }
 
-impl Rest {
+impl Unsent {
+    /// Reads and encodes the next events. `all` is the size of the revision at its first reading.
     async fn next_piece(
         &mut self,
         all: Size,
@@ -160,15 +174,17 @@ impl Rest {
         format: Format,
     ) -> Result<Vec<u8>> {
         let mut excerpt = self.excerpt.clone();
-        let events;
-        (events, self.excerpt) = aside(move || (excerpt.read(PIECE_BYTES), excerpt)).await?;
+        let (events, advanced) = run_blocking(move || (excerpt.read(PIECE_BYTES), excerpt)).await?;
+        self.excerpt = advanced;
         let events = events.ok().filter(|it| !it.is_empty()).ok_or(LOST)?;
+
         self.read.add(&events);
         let is_last = self.read.events >= all.events;
         // A previous pair may have vanished too. The response must not look complete then.
         if is_last && self.read != all {
             return Err(LOST);
         }
+
         Ok(if let Some(pieces) = &mut self.pieces {
             pieces.next(&events, is_last)
         } else {
@@ -183,17 +199,17 @@ async fn send_slices(
     piece: &[u8],
     sent_bytes: &mut usize,
     excerpt: &Excerpt,
-    to: Sender<'_>,
+    sender: PacedSender<'_>,
 ) -> Result<bool> {
-    let mut turn_ends_at = Instant::now() + TURN;
+    let mut turn_ends_at = Instant::now() + MAX_HOLD_TIME;
     while *sent_bytes < piece.len() {
         // The first slice of a turn never waits, so every turn makes progress.
-        if let Ok(drained) = timeout_at(turn_ends_at, to.answers.drained()).await {
+        if let Ok(drained) = timeout_at(turn_ends_at, sender.responder.drained()).await {
             drained?;
-            *sent_bytes += to.slice(&piece[*sent_bytes..]).await?;
+            *sent_bytes += sender.slice(&piece[*sent_bytes..]).await?;
             excerpt.renew();
-        } else if to.memory.is_plentiful() {
-            turn_ends_at = Instant::now() + TURN;
+        } else if sender.memory.is_plentiful() {
+            turn_ends_at = Instant::now() + MAX_HOLD_TIME;
         } else {
             return Ok(false);
         }

@@ -2,20 +2,18 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 
 use kv_proto::lease::{MAX_RENEWALS, MAX_TTL_MILLIS};
 use kv_proto::levels::EXPIRIES_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, Caller, Header, LeaseCommand, LeaseId, LeaseQuery, LeaseReply,
-    Principal, Rpc, RpcError, RpcReply, Write,
+    Principal, Rpc, RpcError, RpcReply, RpcResult, Write,
 };
 use prost::Message;
 use prost::bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::Etcd;
 use super::convert::{lease, lease_number, signed};
 use super::grpc::{self, PREFIX_BYTES};
 use super::messages::{
@@ -23,13 +21,14 @@ use super::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use super::renewals::{Renewal, Renewed};
+use super::server::Etcd;
 use super::status::{Code, LEASE_EXISTS, Result, STOPPED, Status, TTL_TOO_LARGE};
-use super::stream::{Answers, Requests};
+use super::stream::{Requests, Responder};
 use crate::calls::{Calls, unexpected};
 use crate::node::Node;
-use kv_proto::RpcResult;
 
-/// The shortest time to live, as in etcd. Its clients look after their leases only twice a second.
+/// The minimum TTL, as in etcd. Its clients check their leases only twice a second.
 const MIN_TTL_SECONDS: i64 = 2;
 
 const TOO_MANY_KEYS: Status = Status::new(
@@ -40,42 +39,17 @@ const TOO_MANY_KEYS: Status = Status::new(
 /// The maximum number of renewal commands that a thread has in flight.
 const MAX_COMMANDS: usize = 256;
 
-/// Renewals that wait for a command. Those that arrive together share one, because a client renews
-/// each of its leases separately.
-#[derive(Debug, Default)]
-pub(super) struct Renewals {
-    queued: Mutex<Vec<Renewal>>,
-    has_queued: Notify,
-}
-
-#[derive(Debug)]
-struct Renewal {
-    caller: Caller,
-    id: LeaseId,
-    answer: oneshot::Sender<Renewed>,
-}
-
-/// The time to live of a lease in milliseconds; 0 for a lease that does not exist.
-type Renewed = std::result::Result<(Header, u64), RpcError>;
-
-impl Renewals {
-    fn take(&self) -> Vec<Renewal> {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken = queued.len().min(MAX_RENEWALS);
-        queued.drain(..taken).collect()
-    }
-}
-
 impl<N: Node> Etcd<N> {
     pub(super) async fn lease_grant(
         &self,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        // A node with slow elections raises it further.
+        // A node with slow elections raises the TTL further.
         let ttl_millis = request.ttl.max(MIN_TTL_SECONDS).unsigned_abs().saturating_mul(1000);
         if ttl_millis > MAX_TTL_MILLIS {
             return Err(TTL_TOO_LARGE);
         }
+
         let id = (request.id != 0).then(|| lease(request.id));
         match self.change_lease(LeaseCommand::Grant { id, ttl_millis }).await? {
             (header, LeaseReply::Granted { id, ttl_millis }) => Ok(LeaseGrantResponse {
@@ -105,16 +79,19 @@ impl<N: Node> Etcd<N> {
         lease_reply(self.calls.write(&Write::Lease(command)).await)
     }
 
-    /// Renews leases, and answers in the order of the requests. A client renews many leases on one
+    /// Renews leases, and responds in the order of the requests. A client renews many leases on one
     /// stream, so that they must not wait for each other.
     pub(super) async fn lease_keep_alive(
         &self,
         mut requests: Requests,
-        answers: &Answers,
+        responder: &Responder,
     ) -> Result<()> {
-        let (mut waiting, mut is_open, mut is_draining) = (VecDeque::new(), true, false);
+        let mut waiting = VecDeque::new();
+        let mut is_open = true;
+        let mut is_draining = false;
         let mut has_renewed = false;
         let mut drain = pin!(self.drain.begun());
+
         loop {
             let may_receive = is_open && !is_draining && waiting.len() < MAX_RENEWALS;
             tokio::select! {
@@ -135,9 +112,10 @@ impl<N: Node> Etcd<N> {
                         renewed => renewed?,
                     };
                     has_renewed = true;
+
                     let header = Some(self.header(&header));
-                    let answer = LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) };
-                    answers.send(&answer).await?;
+                    let response = LeaseKeepAliveResponse { header, id, ttl: seconds(ttl_millis) };
+                    responder.send(&response).await?;
                 }
                 () = &mut drain, if is_open && !is_draining => is_draining = true,
                 else => return if is_open { Err(STOPPED) } else { Ok(()) },
@@ -148,10 +126,10 @@ impl<N: Node> Etcd<N> {
     fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
         // Some clients log in once, and then only renew a lease for hours.
         self.use_token();
-        let (answer, renewed) = oneshot::channel();
-        let renewal = Renewal { caller: self.calls.caller, id: lease(id), answer };
-        self.renewals.queued.lock().unwrap_or_else(PoisonError::into_inner).push(renewal);
-        self.renewals.has_queued.notify_one();
+
+        let (response, renewed) = oneshot::channel();
+        let renewal = Renewal { caller: self.calls.caller, id: lease(id), response };
+        self.renewals.push(renewal);
         renewed
     }
 
@@ -169,6 +147,7 @@ impl<N: Node> Etcd<N> {
                 self.renewals.has_queued.notified().await;
                 continue;
             }
+
             // A command runs with the rights of one principal.
             let mut batches: HashMap<Principal, Vec<Renewal>> = HashMap::new();
             for renewal in renewals {
@@ -187,13 +166,15 @@ impl<N: Node> Etcd<N> {
     ) -> Result<Bytes> {
         let query = LeaseQuery::TimeToLive { id: lease(request.id), keys: request.keys };
         let (mut header, mut reply) = self.ask_lease(query).await?;
+
         let mut message = vec![0; PREFIX_BYTES];
         if let LeaseReply::Remaining { more: true, .. } = reply {
             self.encode_keys_of(lease(request.id), &mut message).await?;
             // The lease may have ended meanwhile, or have got keys that the caller may not read.
             (header, reply) = self.ask_lease(query).await?;
         }
-        let mut answer = LeaseTimeToLiveResponse {
+
+        let mut response = LeaseTimeToLiveResponse {
             header: Some(self.header(&header)),
             id: request.id,
             ..LeaseTimeToLiveResponse::default()
@@ -201,20 +182,22 @@ impl<N: Node> Etcd<N> {
         match reply {
             LeaseReply::Remaining { granted_millis, remaining_millis, keys, more } => {
                 // Some time has passed since the grant, even if the store has not counted any.
-                answer.ttl = seconds(remaining_millis.saturating_sub(1));
-                answer.granted_ttl = seconds(granted_millis);
+                response.ttl = seconds(remaining_millis.saturating_sub(1));
+                response.granted_ttl = seconds(granted_millis);
                 if !more {
-                    answer.keys = keys.into_iter().map(Bytes::from_owner).collect();
-                    return Ok(grpc::encode(&answer));
+                    response.keys = keys.into_iter().map(Bytes::from_owner).collect();
+                    return Ok(grpc::encode(&response));
                 }
             }
-            // This is no error.
+            // An unknown lease is not an error: its TTL is -1.
             LeaseReply::Unknown => {
-                return Ok(grpc::encode(&LeaseTimeToLiveResponse { ttl: -1, ..answer }));
+                return Ok(grpc::encode(&LeaseTimeToLiveResponse { ttl: -1, ..response }));
             }
             _ => return Err(unexpected().into()),
         }
-        message.extend(answer.encode_to_vec());
+
+        // The keys are encoded already. The other fields follow, and then the length is known.
+        message.extend(response.encode_to_vec());
         let length = i32::try_from(message.len() - PREFIX_BYTES).map_err(|_| TOO_MANY_KEYS)?;
         message[..PREFIX_BYTES].copy_from_slice(&grpc::prefix(length.cast_unsigned()));
         Ok(message.into())
@@ -223,11 +206,12 @@ impl<N: Node> Etcd<N> {
     /// Appends the keys of a lease to a response, page by page: concatenated messages are one
     /// message with the fields of all.
     async fn encode_keys_of(&self, id: LeaseId, message: &mut Vec<u8>) -> Result<()> {
-        let _turn = self.shared.assembly.acquire().await;
+        let _permit = self.shared.assembly.acquire().await;
         let mut after = None;
         loop {
             let (keys, more) = self.node.lease_keys(id, after).await?;
             after = keys.last().cloned().filter(|_| more);
+
             let keys = keys.into_iter().map(Bytes::from_owner).collect();
             let page = LeaseTimeToLiveResponse { keys, ..LeaseTimeToLiveResponse::default() };
             message.extend(page.encode_to_vec());
@@ -245,6 +229,7 @@ impl<N: Node> Etcd<N> {
         } else {
             self.all_leases().await?
         };
+
         let leases = ids.into_iter().map(|id| LeaseStatus { id: lease_number(id) }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header(&header)), leases })
     }
@@ -266,6 +251,7 @@ impl<N: Node> Etcd<N> {
             let after = all.last().map(|(id, _)| *id);
             let (header, reply) = self.ask_lease(LeaseQuery::Expiries { after }).await?;
             let LeaseReply::Expiries { leases, more } = reply else { return Err(unexpected()) };
+
             let is_last = !more || leases.is_empty();
             all.extend(leases);
             if is_last {
@@ -280,15 +266,13 @@ impl<N: Node> Etcd<N> {
         let mut all = Vec::new();
         loop {
             let after = all.last().copied();
-            match self.ask_lease(LeaseQuery::List { after }).await? {
-                (header, LeaseReply::Leases { ids, more }) => {
-                    let is_last = !more || ids.is_empty();
-                    all.extend(ids);
-                    if is_last {
-                        return Ok((header, all));
-                    }
-                }
-                _ => return Err(unexpected()),
+            let (header, reply) = self.ask_lease(LeaseQuery::List { after }).await?;
+            let LeaseReply::Leases { ids, more } = reply else { return Err(unexpected()) };
+
+            let is_last = !more || ids.is_empty();
+            all.extend(ids);
+            if is_last {
+                return Ok((header, all));
             }
         }
     }
@@ -307,8 +291,8 @@ async fn renew_batch<N: Node>(calls: Calls<N>, mut renewals: Vec<Renewal>) {
     let renewed = match lease_reply(calls.write(&Write::Lease(LeaseCommand::Renew { ids })).await) {
         Ok((header, LeaseReply::Renewed { ttl_millis })) => Ok((header, ttl_millis)),
         Ok(_) => Err(unexpected()),
-        // One forbidden lease must not cost the same user its others. The halves find it, apart
-        // from the next batch, which would otherwise wait for the client that causes this.
+        // One forbidden lease must not cost the same user its others, so the batch is bisected. The
+        // halves get their own tasks, or the next batch would wait for the client that causes this.
         Err(RpcError::NotPermitted) if renewals.len() > 1 => {
             for half in [renewals.split_off(renewals.len() / 2), renewals] {
                 spawn_batch(calls.for_caller(calls.caller), half);
@@ -317,18 +301,20 @@ async fn renew_batch<N: Node>(calls: Calls<N>, mut renewals: Vec<Renewal>) {
         }
         Err(error) => Err(error),
     };
-    for (at, Renewal { answer, .. }) in renewals.into_iter().enumerate() {
-        let one = |(header, all): &(Header, Vec<u64>)| {
-            (*header, all.get(at).copied().unwrap_or_default())
+
+    for (at, Renewal { response, .. }) in renewals.into_iter().enumerate() {
+        let result = match &renewed {
+            Ok((header, ttls)) => Ok((*header, ttls.get(at).copied().unwrap_or_default())),
+            Err(error) => Err(error.clone()),
         };
         // The client may have left.
-        let _ = answer.send(renewed.as_ref().map(one).map_err(RpcError::clone));
+        let _ = response.send(result);
     }
 }
 
 fn spawn_batch<N: Node>(calls: Calls<N>, renewals: Vec<Renewal>) {
     // A denial ends its stream, and with it the need for the other renewals of that stream.
-    if renewals.iter().any(|renewal| !renewal.answer.is_closed()) {
+    if renewals.iter().any(|renewal| !renewal.response.is_closed()) {
         tokio::spawn(renew_batch(calls, renewals));
     }
 }
@@ -362,6 +348,7 @@ mod tests {
 
     use kv_node::admission::Action;
     use kv_proto::RpcRequest;
+    use tokio::sync::Notify;
 
     use super::*;
     use crate::node::stub_other_methods;

@@ -8,8 +8,8 @@
 //! * While other reads wait for memory, a list with a slow client gives up its pages. It continues
 //!   at the same byte when the client does.
 //!
-//! A list that waits for a page holds memory only within the plentiful half, so lists cannot
-//! deadlock.
+//! A list that waits for a page keeps other pages only while memory is
+//! [plentiful](ResponseMemory::is_plentiful), so lists cannot deadlock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,12 +21,12 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::convert::{key_value, signed};
-use super::delivery::Sender;
+use super::delivery::PacedSender;
+use super::format::Format;
 use super::messages::{self, RangeResponse, RangeStreamResponse, ResponseHeader};
 use super::ranges::Pages;
-use super::status::{Code, Result, Status};
-use super::stream::Format;
-use super::{grpc, json};
+use super::status::{RESPONSE_TOO_LONG, Result};
+use super::{grpc, to_json};
 use crate::calls::Calls;
 use crate::node::Node;
 
@@ -44,12 +44,7 @@ const FIRST_MESSAGE_PAIRS: usize = 10;
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long a client that reads, but slowly, may keep a page from waiting reads.
-const TURN: Duration = Duration::from_secs(2);
-
-pub(super) const TOO_LONG: Status = Status::new(
-    Code::ResourceExhausted,
-    "etcdserver: the response exceeds the 2 GiB of a gRPC message: set a limit, or use RangeStream",
-);
+const MAX_HOLD_TIME: Duration = Duration::from_secs(2);
 
 const RANGE_RESPONSE: &str = "etcdserverpb.RangeResponse";
 
@@ -67,14 +62,17 @@ struct Page {
     pairs: Vec<messages::KeyValue>,
     /// The client's limit, or the end of the page, has left out pairs.
     more: bool,
+    /// Reads the pages after this one.
     rest: Pages,
     charge: Charge,
 }
 
+/// How a list is encoded.
 #[derive(Clone, Copy)]
 enum Form {
     /// One message of gRPC, with this length.
     Message(u32),
+    /// One JSON object.
     Object,
     /// The messages of `RangeStream`.
     Stream,
@@ -91,6 +89,7 @@ struct Progress {
     bytes: usize,
 }
 
+/// Estimates the memory of these pairs.
 pub(super) fn size_bytes(pairs: &[KeyValue]) -> usize {
     pairs.iter().map(|pair| PAIR_BYTES + pair.key.len() + pair.value.len()).sum()
 }
@@ -112,12 +111,13 @@ impl List {
         }
     }
 
+    /// Sends the list as a single response.
     pub(super) async fn send_whole<N: Node>(
         mut self,
         calls: &Calls<N>,
-        sender: Sender<'_>,
+        sender: PacedSender<'_>,
     ) -> Result<()> {
-        let form = match sender.answers.format() {
+        let form = match sender.responder.format() {
             Format::Grpc => Form::Message(self.measure(calls, sender.memory).await?),
             Format::Json(_) => Form::Object,
         };
@@ -127,31 +127,40 @@ impl List {
     pub(super) async fn send_stream<N: Node>(
         self,
         calls: &Calls<N>,
-        sender: Sender<'_>,
+        sender: PacedSender<'_>,
     ) -> Result<()> {
         self.send(Form::Stream, calls, sender).await
     }
 
     /// Returns the length of the response as one message.
     async fn measure<N: Node>(&mut self, calls: &Calls<N>, memory: &ResponseMemory) -> Result<u32> {
-        let (mut length, mut keeps) = (0, true);
+        let mut length = 0;
+        let mut keeps = true;
         let mut page = self.next_page(calls, memory).await?;
+
         loop {
             let pairs = RangeResponse { kvs: page.pairs, ..RangeResponse::default() };
             length += pairs.encoded_len();
             page.pairs = pairs.kvs;
-            let (rest, more) = (page.rest.clone(), page.more);
-            // Only the first pages are of use. The last one makes this list wait for no other.
+            let rest = page.rest.clone();
+            let more = page.more;
+
+            // The kept pages must be the first ones, without a gap. The last page is kept even if
+            // memory is short, because the list then waits for no further page.
             keeps &= memory.is_plentiful() || !rest.continues;
             if keeps {
                 self.kept.push_back(page);
             } else {
                 drop(page);
             }
+
             if !rest.continues {
                 length += self.head().encoded_len() + self.tail(more).encoded_len();
-                return i32::try_from(length).map(i32::cast_unsigned).map_err(|_| TOO_LONG);
+                return i32::try_from(length)
+                    .map(i32::cast_unsigned)
+                    .map_err(|_| RESPONSE_TOO_LONG);
             }
+
             if memory.is_contended() && !self.kept.is_empty() {
                 // A long list must not keep half of the memory for all of its turns.
                 self.kept.clear();
@@ -161,20 +170,26 @@ impl List {
         }
     }
 
-    async fn send<N: Node>(mut self, form: Form, calls: &Calls<N>, to: Sender<'_>) -> Result<()> {
+    async fn send<N: Node>(
+        mut self,
+        form: Form,
+        calls: &Calls<N>,
+        sender: PacedSender<'_>,
+    ) -> Result<()> {
         let mut progress = Progress::default();
         while self.unsent.continues {
-            let mut page = self.next_page(calls, to.memory).await?;
-            if self.send_page(&mut page, form, &mut progress, to).await? {
+            let mut page = self.next_page(calls, sender.memory).await?;
+            if self.send_page(&mut page, form, &mut progress, sender).await? {
                 self.unsent = page.rest;
                 progress = Progress { is_later_page: true, ..Progress::default() };
-                if to.memory.is_contended() {
+                if sender.memory.is_contended() {
                     self.kept.clear();
                 }
             } else {
+                // Other reads get the memory. The page is read again once the client has caught up.
                 drop(page);
                 self.kept.clear();
-                to.drained().await?;
+                sender.drained().await?;
             }
         }
         Ok(())
@@ -197,26 +212,30 @@ impl List {
         page: &mut Page,
         form: Form,
         progress: &mut Progress,
-        to: Sender<'_>,
+        sender: PacedSender<'_>,
     ) -> Result<bool> {
-        let (turn_ends_at, pairs_bytes) = (Instant::now() + TURN, page.charge.bytes());
+        let turn_ends_at = Instant::now() + MAX_HOLD_TIME;
+        let pairs_bytes = page.charge.bytes();
         loop {
             let (piece, end) = self.piece(page, form, *progress);
             page.charge.set(pairs_bytes + piece.len());
+
             while progress.bytes < piece.len() {
-                if !to.wait_for_client(STALL_TIMEOUT).await? {
+                if !sender.wait_for_client(STALL_TIMEOUT).await? {
                     return Ok(false);
                 }
-                progress.bytes += to.piece(&piece, progress.bytes).await?;
+                progress.bytes += sender.piece(&piece, progress.bytes).await?;
                 let is_done = progress.bytes == piece.len() && end == page.pairs.len();
-                if !is_done && to.memory.is_contended() && Instant::now() >= turn_ends_at {
+                if !is_done && sender.memory.is_contended() && Instant::now() >= turn_ends_at {
                     return Ok(false);
                 }
             }
+
             if matches!(form, Form::Stream) {
-                to.answers.count_message();
+                sender.responder.count_message();
             }
-            (progress.pairs, progress.bytes) = (end, 0);
+            progress.pairs = end;
+            progress.bytes = 0;
             if end == page.pairs.len() {
                 return Ok(true);
             }
@@ -230,18 +249,13 @@ impl List {
         let count = match form {
             Form::Stream if is_first => unsent.len().min(FIRST_MESSAGE_PAIRS),
             Form::Stream => unsent.len(),
-            Form::Message(_) | Form::Object => {
-                let mut bytes = 0;
-                let fills = |pair: &messages::KeyValue| {
-                    bytes += PAIR_BYTES + pair.key.len() + pair.value.len();
-                    bytes >= PIECE_BYTES
-                };
-                unsent.iter().position(fills).map_or(unsent.len(), |last| last + 1)
-            }
+            Form::Message(_) | Form::Object => pairs_in_piece(unsent),
         };
+
         let is_last = !page.rest.continues && count == unsent.len();
         let tail = if is_last { self.tail(page.more) } else { RangeResponse::default() };
         let mut part = RangeResponse { kvs: unsent[..count].to_vec(), ..tail };
+
         let piece = match form {
             // Concatenated messages are one message with the fields of all.
             Form::Message(length) if is_first => {
@@ -251,7 +265,16 @@ impl List {
             Form::Message(_) => part.encode_to_vec().into(),
             Form::Object => {
                 part.header = is_first.then(|| self.header.clone());
-                object_part(&part, is_first, is_last)
+                let mut text = to_json::object(RANGE_RESPONSE, &part.encode_to_vec());
+
+                // A piece has at least one pair. The array stays open towards the other pieces.
+                if !is_last {
+                    text.truncate(text.len() - "]}".len());
+                }
+                if !is_first {
+                    text.replace_range(..r#"{"kvs":["#.len(), ",");
+                }
+                text.into()
             }
             Form::Stream => {
                 // Only the last message has a header.
@@ -262,10 +285,12 @@ impl List {
         (piece, progress.pairs + count)
     }
 
+    /// Returns the fields of the response that precede the pairs.
     fn head(&self) -> RangeResponse {
         RangeResponse { header: Some(self.header.clone()), ..RangeResponse::default() }
     }
 
+    /// Returns the fields of the response that follow the pairs.
     fn tail(&self, more: bool) -> RangeResponse {
         RangeResponse { more, count: self.count, ..RangeResponse::default() }
     }
@@ -289,15 +314,14 @@ impl Page {
     }
 }
 
-/// Encodes a part of a JSON object, which has at least one pair. The array of pairs stays open
-/// towards the other parts.
-fn object_part(part: &RangeResponse, is_first: bool, is_last: bool) -> Bytes {
-    let mut text = json::object(RANGE_RESPONSE, &part.encode_to_vec());
-    if !is_last {
-        text.truncate(text.len() - "]}".len());
+/// Returns how many of the first pairs it takes to fill [`PIECE_BYTES`].
+fn pairs_in_piece(pairs: &[messages::KeyValue]) -> usize {
+    let mut bytes = 0;
+    for (index, pair) in pairs.iter().enumerate() {
+        bytes += PAIR_BYTES + pair.key.len() + pair.value.len();
+        if bytes >= PIECE_BYTES {
+            return index + 1;
+        }
     }
-    if !is_first {
-        text.replace_range(..r#"{"kvs":["#.len(), ",");
-    }
-    text.into()
+    pairs.len()
 }

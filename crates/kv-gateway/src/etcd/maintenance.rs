@@ -1,11 +1,10 @@
-//! The service `Maintenance`, but for snapshots and alarms.
+//! The service `Maintenance`, except for snapshots and alarms.
 
 use std::time::Duration;
 
 use kv_proto::{AdminCall, Consistency, KeyValue, LeaseId, Range, Rpc, RpcError};
 use tokio::time::{Instant, sleep};
 
-use super::Etcd;
 use super::convert::{asked_revision, revision, signed};
 use super::messages::{
     DefragmentRequest, DefragmentResponse, DowngradeAction, DowngradeInfo, DowngradeRequest,
@@ -13,9 +12,10 @@ use super::messages::{
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use super::ranges::Pages;
+use super::server::Etcd;
+use super::server::{CLUSTER_VERSION, VERSION};
 use super::status::{BAD_TRANSFEREE, Code, NO_LEADER, NOT_LEADER, Result, Status, TIMED_OUT};
-use super::{CLUSTER_VERSION, VERSION};
-use crate::node::{NoAnswer, Node};
+use crate::node::{Node, QueryError};
 
 /// The hash of an empty store. Clients take 0 for a missing hash.
 const EMPTY_HASH: u32 = 1;
@@ -29,7 +29,7 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(100);
 
 const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
-/// Clients would retry after `Unavailable`.
+/// The code is not `Unavailable`, because clients would retry after that.
 const NOT_TRANSFERRED: Status = Status::new(
     Code::FailedPrecondition,
     "etcdserver: the transferee did not take over: it is down or behind, or its disk is full or \
@@ -38,11 +38,11 @@ const NOT_TRANSFERRED: Status = Status::new(
 
 const BAD_VERSION: Status = Status::invalid("etcdserver: wrong downgrade target version format");
 
-impl From<NoAnswer> for Status {
-    fn from(why: NoAnswer) -> Self {
+impl From<QueryError> for Status {
+    fn from(why: QueryError) -> Self {
         match why {
-            NoAnswer::TimedOut => TIMED_OUT,
-            NoAnswer::Refused => RpcError::ShuttingDown.into(),
+            QueryError::TimedOut => TIMED_OUT,
+            QueryError::Rejected => RpcError::ShuttingDown.into(),
         }
     }
 }
@@ -54,6 +54,7 @@ impl<N: Node> Etcd<N> {
         let alarms = report.all_alarms().into_iter();
         let alarms = alarms.map(|(kind, id)| format!("memberID:{id} alarm:{} ", kind.name()));
         let no_leader = report.raft.leader.is_none().then(|| NO_LEADER.message.into_owned());
+
         Ok(StatusResponse {
             header: Some(header),
             version: VERSION.to_owned(),
@@ -63,7 +64,7 @@ impl<N: Node> Etcd<N> {
             raft_term: report.raft.term,
             raft_applied_index: report.raft.applied_index,
             errors: no_leader.into_iter().chain(alarms).collect(),
-            // Tools divide by it, and JSON would leave a zero out.
+            // Tools divide by this size, and JSON would leave a zero out.
             db_size_in_use: signed(report.store.in_use_bytes.max(1)),
             // etcd reports the negative number that disables its quota.
             db_size_quota: report.store.quota_bytes.map_or(-1, signed),
@@ -75,12 +76,14 @@ impl<N: Node> Etcd<N> {
 
     /// Responds when this node's state files have no compacted value left. It serves meanwhile.
     pub(super) async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
+        // The node cannot begin while it is still working off a compaction.
         let is_done = loop {
             match self.node.defragment().await? {
                 Some(is_done) => break is_done,
                 None => sleep(DEFRAGMENT_POLL).await,
             }
         };
+
         while !is_done().map_err(|reason| RpcError::Internal { reason })? {
             sleep(DEFRAGMENT_POLL).await;
         }
@@ -94,17 +97,21 @@ impl<N: Node> Etcd<N> {
 
     /// Hashes every key as it was at a revision. All members have the same result.
     pub(super) async fn hash_kv(&self, request: HashKVRequest) -> Result<HashKVResponse> {
-        let (mut all, asked) = (Range::prefix(b""), asked_revision(request.revision));
+        let mut all = Range::prefix(b"");
+        let asked = asked_revision(request.revision);
         all.options.revision = asked;
         if !self.node.has_leader().await? {
             all.options.consistency = Consistency::Stale;
         }
+
         let mut pages = Pages::new(all.into());
         let (header, first) = pages.next(&self.calls).await?;
         let mut hash = first.kvs.iter().fold(EMPTY_HASH, hash_pair);
         while pages.continues {
-            hash = pages.next(&self.calls).await?.1.kvs.iter().fold(hash, hash_pair);
+            let (_, page) = pages.next(&self.calls).await?;
+            hash = page.kvs.iter().fold(hash, hash_pair);
         }
+
         Ok(HashKVResponse {
             header: Some(self.header(&header)),
             hash,
@@ -121,7 +128,8 @@ impl<N: Node> Etcd<N> {
         &self,
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse> {
-        let (report, target) = (self.node.report().await?, request.target_id);
+        let report = self.node.report().await?;
+        let target = request.target_id;
         if !report.raft.is_leader {
             return Err(NOT_LEADER);
         }
@@ -131,12 +139,14 @@ impl<N: Node> Etcd<N> {
         if !report.peers.iter().any(|peer| peer.id == target && !peer.is_learner) {
             return Err(BAD_TRANSFEREE);
         }
+
         let give_up_at = Instant::now() + TRANSFER_TIMEOUT;
         let transfer = AdminCall::TransferLeadership { to: Some(target) };
         while let Err(error) = self.calls.call_here(Rpc::Admin(transfer)).await {
             if error.is_denial() {
                 return Err(error.into());
             }
+
             sleep(TRANSFER_PAUSE).await;
             if self.node.report().await?.raft.leader == Some(target) {
                 break;
@@ -157,18 +167,20 @@ impl<N: Node> Etcd<N> {
         if !is_version && request.action != DowngradeAction::Cancel as i32 {
             return Err(BAD_VERSION);
         }
+
         let header = Some(self.current_header().await?);
         Ok(DowngradeResponse { header, version: CLUSTER_VERSION.to_owned() })
     }
 }
 
-fn hash_pair(hash: u32, pair: &KeyValue) -> u32 {
+fn hash_pair(mut hash: u32, pair: &KeyValue) -> u32 {
     let lease = pair.lease.map_or(0, LeaseId::get);
-    let numbers = [pair.create_revision.get(), pair.mod_revision.get(), pair.version, lease];
-    let hash = numbers
-        .iter()
-        .fold(hash, |hash, number| crc32c::crc32c_append(hash, &number.to_le_bytes()));
-    // The lengths keep the key and the value apart.
-    let hash = crc32c::crc32c_append(hash, &pair.key.len().to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(hash, &pair.key), &pair.value)
+    for number in [pair.create_revision.get(), pair.mod_revision.get(), pair.version, lease] {
+        hash = crc32c::crc32c_append(hash, &number.to_le_bytes());
+    }
+
+    // The length keeps the key and the value apart.
+    hash = crc32c::crc32c_append(hash, &pair.key.len().to_le_bytes());
+    hash = crc32c::crc32c_append(hash, &pair.key);
+    crc32c::crc32c_append(hash, &pair.value)
 }

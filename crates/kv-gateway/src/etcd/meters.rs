@@ -85,13 +85,14 @@ impl Meters {
 
 impl MethodMeters {
     fn new(method: &Method) -> Self {
-        let kind = match (method.request.1, method.response.1) {
+        let kind = match (method.request.is_stream, method.response.is_stream) {
             (false, false) => "unary",
             (false, true) => "server_stream",
             (true, false) => "client_stream",
             (true, true) => "bidi_stream",
         };
         let is_timed = kind == "unary" && !WAITING_METHODS.contains(&method.name);
+
         Self {
             path: method.path.clone(),
             labels: [
@@ -122,6 +123,7 @@ impl MethodMeters {
 pub(super) struct Metered {
     method: Option<Arc<MethodMeters>>,
     started_at: Instant,
+    /// The index in [`CODE_NAMES`] under which the call is counted when this is dropped.
     code: usize,
 }
 

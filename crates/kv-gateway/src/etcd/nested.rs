@@ -36,19 +36,26 @@ pub(super) fn decode(request: Bytes) -> Result<TxnRequest> {
 
 fn decode_level(request: Bytes, depth: usize) -> Result<TxnRequest> {
     if depth > MAX_DEPTH {
-        // In etcd, the levels above have used up all operations.
+        // etcd fails with this error too: there, the outer levels have used up all operations.
         return Err(TOO_MANY_OPERATIONS);
     }
+
     let Level { compare, success, failure } = grpc::decode(request)?;
-    let operation = |operation: Bytes| match grpc::decode(operation.clone())? {
-        Inner { request_txn: Some(inner) } => {
-            let inner = RequestOpRequest::RequestTxn(decode_level(inner, depth + 1)?);
-            Ok(RequestOp { request: Some(inner) })
-        }
-        Inner { request_txn: None } => grpc::decode(operation),
-    };
-    let branch = |all: Vec<Bytes>| all.into_iter().map(operation).collect::<Result<_>>();
-    Ok(TxnRequest { compare, success: branch(success)?, failure: branch(failure)? })
+    let success = decode_branch(success, depth)?;
+    let failure = decode_branch(failure, depth)?;
+    Ok(TxnRequest { compare, success, failure })
+}
+
+fn decode_branch(operations: Vec<Bytes>, depth: usize) -> Result<Vec<RequestOp>> {
+    operations.into_iter().map(|operation| decode_operation(operation, depth)).collect()
+}
+
+fn decode_operation(operation: Bytes, depth: usize) -> Result<RequestOp> {
+    let Inner { request_txn } = grpc::decode(operation.clone())?;
+    let Some(inner) = request_txn else { return grpc::decode(operation) };
+
+    let inner = RequestOpRequest::RequestTxn(decode_level(inner, depth + 1)?);
+    Ok(RequestOp { request: Some(inner) })
 }
 
 #[cfg(test)]
@@ -77,8 +84,10 @@ mod tests {
     fn the_deepest_transaction_is_decoded_and_no_deeper_one() {
         let deepest = nest(&[true; MAX_DEPTH - 1]);
         assert!(decode(deepest.encode_to_vec().into()) == Ok(deepest));
+
         let deeper = nest(&[false; MAX_DEPTH]).encode_to_vec();
         assert_eq!(decode(deeper.into()).err(), Some(TOO_MANY_OPERATIONS));
+
         // Each byte opens a group in an unknown field.
         assert!(decode(vec![9 << 3 | 3; 1 << 20].into()).is_err());
     }
@@ -94,6 +103,7 @@ mod tests {
             let request = nest(&branches);
             let mut bytes = request.encode_to_vec();
             prop_assert!(decode(bytes.clone().into()) == Ok(request));
+
             for (at, byte) in changes {
                 *at.get_mut(&mut bytes) = byte;
             }

@@ -1,4 +1,4 @@
-//! Reads ranges of any length. The node answers in pages, and etcd's clients expect everything.
+//! Reads ranges of any length. The node responds in pages, and etcd's clients expect everything.
 
 use std::cmp::Ordering;
 
@@ -8,11 +8,11 @@ use kv_proto::{
 };
 use prost::Message;
 
+use super::blocking::run_blocking;
 use super::convert::key_value;
 use super::grpc;
-use super::lists::TOO_LONG;
 use super::messages::RangeResponse;
-use super::status::Status;
+use super::status::{RESPONSE_TOO_LONG, Status};
 use crate::calls::Calls;
 use crate::node::{Node, Pin};
 
@@ -26,6 +26,7 @@ pub(super) async fn read<N: Node>(
     if pages.needs_sorting(&all) {
         return read_sorted(calls, query).await;
     }
+
     pages.advance(&all);
     while pages.continues {
         let (_, page) = pages.next(calls).await?;
@@ -35,7 +36,7 @@ pub(super) async fn read<N: Node>(
     Ok((header, all))
 }
 
-/// Reads a range in the order of its keys, and sorts it here: an answer of the node with another
+/// Reads a range in the order of its keys, and sorts it here: a response of the node with another
 /// order cannot be continued.
 pub(super) async fn read_sorted<N: Node>(
     calls: &Calls<N>,
@@ -43,33 +44,47 @@ pub(super) async fn read_sorted<N: Node>(
 ) -> Result<(Header, RangeReply), RpcError> {
     let asked = query.range.options;
     let options = &mut query.range.options;
-    (options.sort_by, options.direction, options.limit) = (SortBy::Key, Direction::Ascending, None);
+    options.sort_by = SortBy::Key;
+    options.direction = Direction::Ascending;
+    options.limit = None;
     options.keys_only &= asked.sort_by != SortBy::Value;
+
     let mut pages = Pages::new(query);
     let (header, mut all) = pages.next(calls).await?;
-    // One pair beyond the limit shows that there are more.
+
+    // With a limit, only the best pairs so far are kept. One beyond it shows that there are more.
     let limit = asked.limit.map(|limit| limit.saturating_add(1));
     let best = RangeOptions { limit, keys_only: false, ..asked };
     while pages.continues {
         if limit.is_some_and(|limit| all.kvs.len() / 2 > limit as usize) {
-            all = aside(move || sort_and_cut(all, &best)).await?;
+            all = run_blocking(move || sort_and_cut(all, &best)).await?;
         }
-        all.kvs.extend(pages.next(calls).await?.1.kvs);
+        let (_, page) = pages.next(calls).await?;
+        all.kvs.extend(page.kvs);
     }
-    Ok((header, aside(move || sort_and_cut(all, &asked)).await?))
+
+    Ok((header, run_blocking(move || sort_and_cut(all, &asked)).await?))
 }
 
 /// All pairs of a range that is sorted by a number, encoded.
 ///
 /// To free a million pairs at the end would leave the allocator with work that stalls the node's
-/// next request. So each page is encoded as it comes, and only its places are sorted.
+/// next request. So each page is encoded as it comes, and only its locations are sorted.
 pub(super) struct Encoded {
     pub(super) header: Header,
     pub(super) count: u64,
     /// For each page, its pairs as fields of a response.
     pages: Vec<Vec<u8>>,
-    /// For each pair its rank, its page, and its place there. That is the order of the response.
-    places: Vec<(u64, usize, usize, usize)>,
+    locations: Vec<PairLocation>,
+}
+
+/// Where an encoded pair is. The derived order is that of the response: by rank, then by key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PairLocation {
+    rank: u64,
+    page: usize,
+    start: usize,
+    end: usize,
 }
 
 impl Encoded {
@@ -79,25 +94,35 @@ impl Encoded {
         mut query: Query,
     ) -> Result<Self, RpcError> {
         let options = &mut query.range.options;
-        let (sort_by, is_descending) =
-            (options.sort_by, options.direction == Direction::Descending);
-        (options.sort_by, options.direction) = (SortBy::Key, Direction::Ascending);
+        let sort_by = options.sort_by;
+        let is_descending = options.direction == Direction::Descending;
+        options.sort_by = SortBy::Key;
+        options.direction = Direction::Ascending;
+
         let mut pages = Pages::new(query);
         let (header, mut page) = pages.next(calls).await?;
-        let places = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
-        let mut all = Self { header, count: page.count, pages: Vec::new(), places };
+        let locations = Vec::with_capacity(usize::try_from(page.count).unwrap_or_default());
+        let mut all = Self { header, count: page.count, pages: Vec::new(), locations };
+
         loop {
-            let (mut bytes, mut field) = (Vec::new(), RangeResponse::default());
+            let mut bytes = Vec::new();
+            let mut field = RangeResponse::default();
             for pair in page.kvs {
                 let rank = if is_descending { !rank(sort_by, &pair) } else { rank(sort_by, &pair) };
                 let start = bytes.len();
                 field.kvs.push(key_value(pair));
-                // A vector grows, so it is never too small.
+                // Encoding into a vector cannot fail.
                 let _ = field.encode(&mut bytes);
                 field.kvs.clear();
-                all.places.push((rank, all.pages.len(), start, bytes.len()));
+                all.locations.push(PairLocation {
+                    rank,
+                    page: all.pages.len(),
+                    start,
+                    end: bytes.len(),
+                });
             }
             all.pages.push(bytes);
+
             if !pages.continues {
                 return Ok(all);
             }
@@ -108,27 +133,23 @@ impl Encoded {
     /// Sorts the pairs, and returns them as one message with the fields of `rest`.
     pub(super) fn into_message(mut self, rest: &RangeResponse) -> Result<Vec<u8>, Status> {
         let length = rest.encoded_len() + self.pages.iter().map(Vec::len).sum::<usize>();
-        let prefix = grpc::prefix(i32::try_from(length).map_err(|_| TOO_LONG)?.cast_unsigned());
+        let prefix =
+            grpc::prefix(i32::try_from(length).map_err(|_| RESPONSE_TOO_LONG)?.cast_unsigned());
+
         let mut message = Vec::with_capacity(prefix.len() + length);
         message.extend(prefix);
         message.extend(
             RangeResponse { header: rest.header.clone(), ..RangeResponse::default() }
                 .encode_to_vec(),
         );
-        self.places.sort_unstable();
-        for (_, page, start, end) in self.places {
+
+        self.locations.sort_unstable();
+        for PairLocation { page, start, end, .. } in self.locations {
             message.extend_from_slice(&self.pages[page][start..end]);
         }
         message.extend(RangeResponse { header: None, ..rest.clone() }.encode_to_vec());
         Ok(message)
     }
-}
-
-/// Does work that grows with a whole response on another thread. This one serves other clients.
-pub(super) async fn aside<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, RpcError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| RpcError::ShuttingDown)
 }
 
 /// Sorts all pairs of a range, and leaves out what `options` do not ask for.
@@ -139,6 +160,7 @@ pub(super) fn sort_and_cut(mut reply: RangeReply, options: &RangeOptions) -> Ran
             if options.direction == Direction::Descending { order.reverse() } else { order };
         order.then_with(|| one.key.cmp(&other.key))
     });
+
     let limit = options.limit.map_or(usize::MAX, |limit| limit as usize);
     reply.more = reply.kvs.len() > limit;
     reply.kvs.truncate(limit);
@@ -152,6 +174,7 @@ pub(super) fn sort_and_cut(mut reply: RangeReply, options: &RangeOptions) -> Ran
 #[derive(Clone)]
 pub(super) struct Pages {
     query: Query,
+    /// There is another page to read.
     pub(super) continues: bool,
     pin: Option<Pin>,
     /// A page was read, which has fixed the revision.
@@ -181,14 +204,17 @@ impl Pages {
         if self.has_begun {
             return Box::pin(self.read_pinned(calls)).await;
         }
-        // Before the read: a compaction could come between its response and the pin. Most reads
-        // are of one key, and need none.
+
+        // The pin precedes the read, because a compaction could come between them otherwise. Most
+        // reads are of one key, and need no pin.
         if !self.query.range.range_end.is_empty() {
             self.pin(calls);
         }
+
         let (header, page) = calls.read(self.query.clone()).await?;
         self.query.range.options.revision.get_or_insert(header.revision);
-        (self.has_begun, self.query.is_pinned) = (true, true);
+        self.has_begun = true;
+        self.query.is_pinned = true;
         Ok((header, page))
     }
 
@@ -201,12 +227,14 @@ impl Pages {
             query.range.options.consistency = consistency;
             calls.read(query)
         };
+
         // A revision never changes, so the leader need not confirm it.
         let mut page = read(Consistency::Stale).await;
         if let Err(RpcError::FutureRevision { .. }) = page {
             // The first page came from the leader, because this node lags.
             page = read(Consistency::Linearizable).await;
         }
+
         page.map_err(|error| match error {
             // The pin is lost. The request was valid, and clients retry after this error.
             RpcError::Compacted { .. } => {
@@ -231,9 +259,10 @@ impl Pages {
         self.has_more(page) && self.query.range.options.sort_by != SortBy::Key
     }
 
-    /// Moves on behind the page just read.
+    /// Moves past the page just read.
     pub(super) fn advance(&mut self, page: &RangeReply) {
         self.continues = self.has_more(page) && !self.needs_sorting(page);
+
         let range = &mut self.query.range;
         let taken = u32::try_from(page.kvs.len()).unwrap_or(u32::MAX);
         range.options.limit = range.options.limit.map(|limit| limit.saturating_sub(taken));

@@ -22,27 +22,44 @@ impl Change {
     ) -> Result<()> {
         let is_leaving = |member: &Member| matches!(self, Self::Remove(id) if id == member.id);
         let staying = || members.iter().filter(|it| !it.is_learner && !is_leaving(it));
-        let (voters, started) =
-            (staying().count(), staying().filter(|it| !it.name.is_empty()).count());
+        let voters = staying().count();
+        // A member without a name has never started.
+        let started = staying().filter(|member| !member.name.is_empty()).count();
         let connected = staying().filter(|member| is_connected(member.id)).count();
-        let (are_started, are_connected) = match self {
+
+        match self {
             // Otherwise one member could never become two.
-            Self::Add { .. } if voters == 1 => (true, true),
+            Self::Add { .. } if voters == 1 => {}
             Self::Add { is_learner } => {
-                (is_learner || 2 * started > voters + 1, 2 * connected > voters + 1)
+                if !is_learner && !is_majority(started, voters + 1) {
+                    return Err(TOO_FEW_STARTED);
+                }
+                if !is_majority(connected, voters + 1) {
+                    return Err(UNHEALTHY);
+                }
             }
-            Self::Promote => (2 * (started + 1) > voters + 1, true),
-            Self::Remove(_) if members.iter().any(|it| is_leaving(it) && it.is_learner) => {
-                (true, true)
+            Self::Promote => {
+                if !is_majority(started + 1, voters + 1) {
+                    return Err(TOO_FEW_STARTED);
+                }
             }
-            Self::Remove(id) => (2 * started > voters, !is_connected(id) || 2 * connected > voters),
-        };
-        match (are_started, are_connected) {
-            (false, _) => Err(TOO_FEW_STARTED),
-            (_, false) => Err(UNHEALTHY),
-            _ => Ok(()),
+            Self::Remove(_) if members.iter().any(|it| is_leaving(it) && it.is_learner) => {}
+            Self::Remove(id) => {
+                if !is_majority(started, voters) {
+                    return Err(TOO_FEW_STARTED);
+                }
+                // Removing a disconnected voter cannot cost the quorum.
+                if is_connected(id) && !is_majority(connected, voters) {
+                    return Err(UNHEALTHY);
+                }
+            }
         }
+        Ok(())
     }
+}
+
+fn is_majority(count: usize, voters: usize) -> bool {
+    2 * count > voters
 }
 
 #[cfg(test)]

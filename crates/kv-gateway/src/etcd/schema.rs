@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// The API: a table with a head.
+/// The API, as tab-separated rows after a header line.
 const TABLE: &str = include_str!("api.tsv");
 
 pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(TABLE));
@@ -25,9 +25,26 @@ pub(crate) struct Method {
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
     pub(crate) path: String,
-    /// The full names of the messages, and whether many of them are sent.
-    pub(crate) request: (String, bool),
-    pub(crate) response: (String, bool),
+    pub(crate) request: MessageType,
+    pub(crate) response: MessageType,
+}
+
+/// What a method takes or returns.
+#[derive(Debug)]
+pub(crate) struct MessageType {
+    /// The full name of the message.
+    pub(crate) name: String,
+    /// Whether a call has any number of these messages, instead of one.
+    pub(crate) is_stream: bool,
+}
+
+impl MessageType {
+    /// Parses `Name` or `stream Name`.
+    fn parse(package: &str, text: &str) -> Self {
+        let streamed = text.strip_prefix("stream ");
+        let name = streamed.unwrap_or(text);
+        Self { name: format!("{package}.{name}"), is_stream: streamed.is_some() }
+    }
 }
 
 #[derive(Debug)]
@@ -36,6 +53,7 @@ pub(crate) struct Field {
     pub(crate) number: u32,
     pub(crate) kind: Kind,
     pub(crate) is_repeated: bool,
+    /// The name of the field's `oneof`, if it is in one.
     pub(crate) union: Option<&'static str>,
 }
 
@@ -58,22 +76,23 @@ impl Schema {
     fn parse(table: &'static str) -> Self {
         let rows = || table.lines().skip(1).filter_map(columns);
         let mut schema = Self::default();
+
+        // Enumerations come first: a field's type is a message unless it is a known enumeration.
         for [kind, package, owner, name, number, _] in rows() {
             if kind == "value" {
                 let values = schema.enums.entry(format!("{package}.{owner}")).or_default();
                 values.push((name, number.parse().unwrap_or_default()));
             }
         }
+
         for [kind, package, owner, name, first, second] in rows() {
             match kind {
                 "rpc" => {
-                    let message = |text: &str| match text.strip_prefix("stream ") {
-                        Some(name) => (format!("{package}.{name}"), true),
-                        None => (format!("{package}.{text}"), false),
-                    };
-                    let (request, response) = (message(first), message(second));
-                    for (message, _) in [&request, &response] {
-                        schema.messages.entry(message.clone()).or_default();
+                    let request = MessageType::parse(package, first);
+                    let response = MessageType::parse(package, second);
+                    // A message without fields has no rows of its own.
+                    for message in [&request, &response] {
+                        schema.messages.entry(message.name.clone()).or_default();
                     }
                     schema.methods.push(Method {
                         package,
@@ -103,6 +122,7 @@ impl Schema {
             Some((kind, union)) => (kind, Some(union.trim_end_matches(')'))),
             None => (kind, None),
         };
+
         let repeated = kind.strip_prefix("repeated ");
         let kind = match repeated.unwrap_or(kind) {
             "bool" => Kind::Bool,
@@ -123,6 +143,7 @@ impl Schema {
                 }
             }
         };
+
         let number = number.parse().unwrap_or_default();
         Field { name, number, kind, is_repeated: repeated.is_some(), union }
     }
@@ -163,8 +184,11 @@ mod tests {
         let methods = |package| SCHEMA.methods.iter().filter(|it| it.package == package).count();
         assert_eq!(methods("etcdserverpb"), 42);
         assert_eq!(methods("v3lockpb") + methods("v3electionpb"), 7);
+
         let put = SCHEMA.method("/etcdserverpb.KV/Put").expect("a put");
-        assert_eq!(put.request, ("etcdserverpb.PutRequest".to_owned(), false));
+        assert_eq!(put.request.name, "etcdserverpb.PutRequest");
+        assert!(!put.request.is_stream);
+
         for fields in SCHEMA.messages.values().flatten() {
             if let Kind::Message(name) = &fields.kind {
                 assert!(SCHEMA.messages.contains_key(name), "{name}");
@@ -192,6 +216,7 @@ mod tests {
              #![allow(clippy::all, clippy::pedantic)]\n\n\
              use prost::bytes::Bytes;\n",
         );
+
         for (name, values) in &SCHEMA.enums {
             let name = type_name(name);
             let derives = "Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration";
@@ -201,11 +226,13 @@ mod tests {
             }
             out.push_str("}\n");
         }
+
         for (message, fields) in &SCHEMA.messages {
             let name = type_name(message);
             write!(out, "\n#[derive(Clone, PartialEq, prost::Message)]\npub struct {name}")
                 .unwrap();
             out.push_str(if fields.is_empty() { " {}\n" } else { " {\n" });
+
             let mut unions: Vec<(&str, Vec<&Field>)> = Vec::new();
             for field in fields {
                 let Some(union) = field.union else {
@@ -217,6 +244,7 @@ mod tests {
                     None => unions.push((union, vec![field])),
                 }
             }
+
             for (union, fields) in &unions {
                 let tags: Vec<_> = fields.iter().map(|field| field.number.to_string()).collect();
                 let kind = format!("{name}{}", camel(union));
@@ -227,6 +255,7 @@ mod tests {
             if !fields.is_empty() {
                 out.push_str("}\n");
             }
+
             for (union, fields) in unions {
                 let kind = format!("{name}{}", camel(union));
                 write!(out, "\n#[derive(Clone, PartialEq, prost::Oneof)]\npub enum {kind} {{\n")

@@ -14,14 +14,11 @@ use log::warn;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Etcd;
 use super::messages::SnapshotResponse;
+use super::server::Etcd;
 use super::status::{Code, NO_LEADER, Result, STOPPED, Status};
-use super::stream::Answers;
-use crate::node::{NoAnswer, Node, OpenSnapshot};
-
-/// The maximum number of concurrent snapshots. Further ones wait.
-pub(super) const MAX_SNAPSHOTS: usize = 4;
+use super::stream::Responder;
+use crate::node::{Node, OpenSnapshot, QueryError};
 
 const PIECE_BYTES: usize = 32 << 10;
 
@@ -46,9 +43,10 @@ struct Piece {
 }
 
 impl<N: Node> Etcd<N> {
-    pub(super) async fn snapshot(&self, answers: &Answers) -> Result<()> {
-        let _turn = self.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
+    pub(super) async fn snapshot(&self, responder: &Responder) -> Result<()> {
+        let _permit = self.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
         let open = self.open_snapshot().await?;
+
         // The thread ends when the receiver is dropped.
         let (sender, mut pieces) = channel(PIECES_WAITING);
         let written = tokio::task::spawn_blocking(move || write(open, sender));
@@ -61,8 +59,9 @@ impl<N: Node> Etcd<N> {
                 blob: blob.into(),
                 version: STORAGE_VERSION.to_owned(),
             };
-            timeout(STALL_TIMEOUT, answers.send(&response)).await.unwrap_or(Err(STALLED))?;
+            timeout(STALL_TIMEOUT, responder.send(&response)).await.unwrap_or(Err(STALLED))?;
         }
+
         written.await.unwrap_or_else(|why| Err(io::Error::other(why))).map_err(|why| {
             warn!("a snapshot for an etcd client failed: {why}");
             let text = format!("etcdserver: the snapshot cannot be written: {why}");
@@ -77,7 +76,7 @@ impl<N: Node> Etcd<N> {
         let linearizable = async {
             loop {
                 match self.node.snapshot(Consistency::Linearizable).await {
-                    Err(NoAnswer::Refused) if Instant::now() < give_up_at => {
+                    Err(QueryError::Rejected) if Instant::now() < give_up_at => {
                         sleep(RETRY_PAUSE).await;
                     }
                     open => return open,
@@ -87,8 +86,9 @@ impl<N: Node> Etcd<N> {
         let mut open = tokio::select! {
             biased;
             open = linearizable => open,
-            () = self.quorum_lost() => Err(NoAnswer::Refused),
+            () = self.quorum_lost() => Err(QueryError::Rejected),
         };
+
         if open.is_err() && !self.node.has_leader().await? {
             open = self.node.snapshot(Consistency::Stale).await;
             if open.is_ok() {
@@ -97,14 +97,18 @@ impl<N: Node> Etcd<N> {
                 );
             }
         }
-        open.map_err(|why| if matches!(why, NoAnswer::Refused) { NO_LEADER } else { why.into() })
+
+        open.map_err(|why| if matches!(why, QueryError::Rejected) { NO_LEADER } else { why.into() })
     }
 }
 
+/// Encodes the file on a blocking thread, and sends it in pieces.
 fn write(open: OpenSnapshot, sender: Sender<Piece>) -> io::Result<()> {
-    let receiver = sender.clone();
-    let content = open(Box::new(move || !receiver.is_closed()))?;
-    let (layout, totals) = (Layout::of(&*content)?, content.totals());
+    let probe = sender.clone();
+    let content = open(Box::new(move || !probe.is_closed()))?;
+
+    let layout = Layout::of(&*content)?;
+    let totals = content.totals();
     let revision = Revision::new(totals.compacted);
     let mut pieces = Pieces {
         sender,
@@ -113,6 +117,7 @@ fn write(open: OpenSnapshot, sender: Sender<Piece>) -> io::Result<()> {
         remaining_bytes: layout.length_bytes() + CHECKSUM_BYTES as u64,
         blob: Vec::new(),
     };
+
     let checksum = layout.write(&*content, &mut pieces)?;
     // The checksum is a message of its own.
     pieces.flush()?;
@@ -120,6 +125,7 @@ fn write(open: OpenSnapshot, sender: Sender<Piece>) -> io::Result<()> {
     pieces.flush()
 }
 
+/// A writer that cuts the file into pieces, and blocks while the client is behind.
 struct Pieces {
     sender: Sender<Piece>,
     header: Header,
@@ -141,6 +147,7 @@ impl Write for Pieces {
         if self.blob.is_empty() {
             return Ok(());
         }
+
         let blob = std::mem::replace(&mut self.blob, Vec::with_capacity(PIECE_BYTES));
         self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
         let piece = Piece { header: self.header, remaining_bytes: self.remaining_bytes, blob };

@@ -1,5 +1,5 @@
-//! [`Status`]: why a request has failed, in the words of etcd. Clients compare the text, so that a
-//! different letter makes another error of it.
+//! [`Status`]: why a request has failed, in the words of etcd. Clients recognize an error by its
+//! exact text.
 
 use std::borrow::Cow;
 
@@ -102,7 +102,13 @@ pub(crate) const STOPPED: Status = Status::new(Code::Unavailable, "etcdserver: s
 pub(crate) const CORRUPT: Status = Status::new(Code::Unavailable, "etcdserver: corrupt cluster");
 pub(crate) const TIMED_OUT: Status =
     Status::new(Code::Unavailable, "etcdserver: request timed out");
-/// The write may have been applied. Clients know this text, and read before they repeat it.
+pub(crate) const DEADLINE_EXCEEDED: Status =
+    Status::new(Code::DeadlineExceeded, "context deadline exceeded");
+pub(crate) const RESPONSE_TOO_LONG: Status = Status::new(
+    Code::ResourceExhausted,
+    "etcdserver: the response exceeds the 2 GiB of a gRPC message: set a limit, or use RangeStream",
+);
+/// The write may have been applied. Clients know this text, and read before they retry.
 pub(crate) const LEADER_LOST: Status = Status::new(
     Code::Unavailable,
     "etcdserver: request timed out, possibly due to previous leader failure",
@@ -129,22 +135,27 @@ impl Status {
 impl From<AuthError> for Status {
     fn from(error: AuthError) -> Self {
         use AuthError as E;
-        use Code::{FailedPrecondition as State, InvalidArgument as Invalid};
+        use Code::{FailedPrecondition, InvalidArgument};
+
         let (code, text) = match error {
-            E::NoCredentials | E::EmptyUserName => (Invalid, "user name is empty"),
+            E::NoCredentials | E::EmptyUserName => (InvalidArgument, "user name is empty"),
             E::InvalidToken => (Code::Unauthenticated, "invalid auth token"),
-            E::LoginFailed => (Invalid, "authentication failed, invalid user ID or password"),
-            E::NotEnabled => (State, "authentication is not enabled"),
-            E::NoRootUser => (State, "root user does not exist"),
-            E::RootWithoutRole => (State, "root user does not have root role"),
-            E::RootRequired | E::EmptyRange => (Invalid, "invalid auth management"),
-            E::UserExists => (State, "user name already exists"),
-            E::UserNotFound => (State, "user name not found"),
-            E::RoleExists => (State, "role name already exists"),
-            E::RoleNotFound => (State, "role name not found"),
-            E::RoleNotGranted => (State, "role is not granted to the user"),
-            E::PermissionNotGranted => (State, "permission is not granted to the role"),
-            E::EmptyRoleName => (Invalid, "role name is empty"),
+            E::LoginFailed => {
+                (InvalidArgument, "authentication failed, invalid user ID or password")
+            }
+            E::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
+            E::NoRootUser => (FailedPrecondition, "root user does not exist"),
+            E::RootWithoutRole => (FailedPrecondition, "root user does not have root role"),
+            E::RootRequired | E::EmptyRange => (InvalidArgument, "invalid auth management"),
+            E::UserExists => (FailedPrecondition, "user name already exists"),
+            E::UserNotFound => (FailedPrecondition, "user name not found"),
+            E::RoleExists => (FailedPrecondition, "role name already exists"),
+            E::RoleNotFound => (FailedPrecondition, "role name not found"),
+            E::RoleNotGranted => (FailedPrecondition, "role is not granted to the user"),
+            E::PermissionNotGranted => {
+                (FailedPrecondition, "permission is not granted to the role")
+            }
+            E::EmptyRoleName => (InvalidArgument, "role name is empty"),
             E::NameTooLong
             | E::PasswordTooLong
             | E::InvalidHash
@@ -153,7 +164,7 @@ impl From<AuthError> for Status {
             | E::InvalidJoinToken
             | E::Unconfirmed
             | E::TooManyRevoked => {
-                return Self::with_text(Invalid, format!("etcdserver: {error}"));
+                return Self::with_text(InvalidArgument, format!("etcdserver: {error}"));
             }
         };
         Self::with_text(code, format!("etcdserver: {text}"))
@@ -182,7 +193,7 @@ impl From<RpcError> for Status {
             RpcError::Overwritten => LEADER_CHANGED,
             RpcError::LeadershipLost => LEADER_LOST,
             RpcError::Timeout { outcome: Outcome::NotApplied | Outcome::Unknown, .. } => TIMED_OUT,
-            // Another node serves the client.
+            // The code is `Unavailable`, so that the client turns to another node.
             RpcError::Diverged { .. } | RpcError::Alarm(_) => CORRUPT,
             RpcError::DuplicateKey { .. } => DUPLICATE_KEY,
             RpcError::LimitExceeded { limit: LimitKind::LeaseTtl, .. } => TTL_TOO_LARGE,

@@ -5,18 +5,19 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use super::format::Format;
 use super::grpc::{self, Messages};
-use super::json;
 use super::meters::{Metered, Meters};
-use super::schema::Method;
 use super::status::{Code, Result, Status};
+use super::to_json;
 use super::watch_events::Batch;
 use crate::body::{Body, Streamed};
 use crate::watches::Unfetched;
 
-/// The most messages that wait for a client to take them.
+/// The maximum number of messages that wait for a client to take them.
 const MAX_WAITING: usize = 4;
 
+/// The messages that a client sends.
 #[derive(Debug)]
 pub(super) struct Requests {
     source: Source,
@@ -59,6 +60,7 @@ impl Requests {
             Source::Grpc(messages) => messages.next().await?,
             Source::Json(messages) => messages.next(),
         };
+
         self.received_bytes.inc_by(message.as_ref().map_or(0, Bytes::len) as u64);
         self.received_messages.inc_by(message.is_some().into());
         message.map(grpc::decode).transpose()
@@ -72,18 +74,11 @@ impl Requests {
 
 /// Sends messages to a client, which may have left.
 #[derive(Clone, Debug)]
-pub(super) struct Answers {
+pub(super) struct Responder {
     frames: Sender<Box<Streamed>>,
     format: Format,
     sent_bytes: Counter,
     sent_messages: Counter,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Format {
-    Grpc,
-    /// One object a line.
-    Json(&'static Method),
 }
 
 /// A message that the node counts as long as its bytes exist.
@@ -98,8 +93,8 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-impl Answers {
-    /// Creates the way to a client, and the body of the answer.
+impl Responder {
+    /// Creates a responder, and the HTTP body in which its messages arrive.
     pub(super) fn new(format: Format, meters: &Meters, call: &Metered) -> (Self, Body) {
         let (frames, body): (_, Receiver<_>) = channel(MAX_WAITING);
         let sent_bytes = meters.sent_bytes.clone();
@@ -132,6 +127,8 @@ impl Answers {
         self.sent_messages.inc_by(batch.responses());
         let mut parts = batch.into_parts();
         self.sent_bytes.inc_by(parts.iter().map(Bytes::len).sum::<usize>() as u64);
+
+        // The parts are sent in order, so the last one holds the count for all.
         let last = parts.pop().map(|encoded| Counted { encoded, _unfetched: unfetched });
         parts.extend(last.map(Bytes::from_owner));
         self.queue(Streamed::Parts(parts)).await
@@ -167,18 +164,20 @@ impl Answers {
     fn encode(&self, message: &impl Message) -> Bytes {
         match self.format {
             Format::Grpc => grpc::encode(message),
-            Format::Json(method) => json::line(method, &message.encode_to_vec()),
+            Format::Json(method) => to_json::line(method, &message.encode_to_vec()),
         }
     }
 
+    /// Waits until the client has left.
     pub(super) async fn closed(&self) {
         self.frames.closed().await;
     }
 
+    /// Closes the stream with its final status.
     pub(super) async fn end(self, result: Result<()>) {
         let last = match (self.format, result) {
             (Format::Grpc, result) => Frame::trailers(grpc::trailers(result)),
-            (Format::Json(_), Err(status)) => Frame::data(json::error_line(&status)),
+            (Format::Json(_), Err(status)) => Frame::data(to_json::error_line(&status)),
             (Format::Json(_), Ok(())) => return,
         };
         // The client may have left.

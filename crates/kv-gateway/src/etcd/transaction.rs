@@ -1,20 +1,20 @@
-//! `Txn`: transactions.
+//! `Txn`: converts transactions into the native protocol, and their results back.
 
 use kv_proto::{
     Compare, Header, Operation, OperationReply, Operator, Revision, RpcReply, Setting, Target,
     Transaction, TransactionReply, Write,
 };
 
-use super::Etcd;
 use super::convert::{key_value, key_values, lease, revision, signed};
 use super::kv::{delete, put, query, range_response};
-use super::long_answers::{has_changed, revision_before};
 use super::messages::{
     self, CompareResult, CompareTarget, CompareTargetUnion as Union, DeleteRangeResponse,
     PutResponse, RangeResponse, RequestOp, RequestOpRequest, ResponseHeader, ResponseOp,
     ResponseOpResponse, TxnRequest, TxnResponse,
 };
+use super::server::Etcd;
 use super::status::{EMPTY_KEY, KEY_NOT_FOUND, Result, Status, TOO_MANY_OPERATIONS};
+use super::writes::{has_changed, revision_before};
 use crate::calls::unexpected;
 use crate::node::Node;
 
@@ -30,8 +30,11 @@ impl<N: Node> Etcd<N> {
     pub(super) fn txn_write<'a>(&self, request: &'a TxnRequest) -> Result<Write<'a>> {
         // A transaction that may have been applied must not fail at a limit that is lower by now.
         let is_new = self.calls.first_attempt().is_none();
-        let most = usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).ok();
-        transaction(request, most.filter(|_| is_new).unwrap_or(usize::MAX)).map(Write::Transaction)
+        let limit =
+            usize::try_from(self.calls.node().limit(Setting::MaxTxnOps)).unwrap_or(usize::MAX);
+        let max_operations = if is_new { limit } else { usize::MAX };
+
+        transaction(request, max_operations).map(Write::Transaction)
     }
 
     pub(super) fn txn_response(&self, header: &Header, reply: TransactionReply) -> TxnResponse {
@@ -43,12 +46,15 @@ impl<N: Node> Etcd<N> {
 }
 
 /// Converts a transaction that may have this number of operations. A nested one has what is left.
-fn transaction(request: &TxnRequest, most: usize) -> Result<Transaction<'_>> {
+fn transaction(request: &TxnRequest, max_operations: usize) -> Result<Transaction<'_>> {
     let TxnRequest { compare, success, failure } = request;
     let operations = compare.len().max(success.len()).max(failure.len());
-    let left = most.checked_sub(operations).ok_or(TOO_MANY_OPERATIONS)?;
+    let left = max_operations.checked_sub(operations).ok_or(TOO_MANY_OPERATIONS)?;
+
     let compare = compare.iter().map(comparison).collect::<Result<Vec<_>>>()?;
-    Ok(Transaction::new(compare, branch(success, left)?).or_else(branch(failure, left)?))
+    let then = branch(success, left)?;
+    let otherwise = branch(failure, left)?;
+    Ok(Transaction::new(compare, then).or_else(otherwise))
 }
 
 fn branch(operations: &[RequestOp], left: usize) -> Result<Vec<Operation<'_>>> {
@@ -69,6 +75,7 @@ fn comparison(compare: &messages::Compare) -> Result<Compare<'_>> {
     if compare.key.is_empty() {
         return Err(EMPTY_KEY);
     }
+
     let unknown = |_| Status::invalid("etcdserver: unknown comparison");
     let operator = match CompareResult::try_from(compare.result).map_err(unknown)? {
         CompareResult::Equal => Operator::Equal,
@@ -76,54 +83,52 @@ fn comparison(compare: &messages::Compare) -> Result<Compare<'_>> {
         CompareResult::Less => Operator::Less,
         CompareResult::NotEqual => Operator::NotEqual,
     };
-    let with = |operator, target| {
-        Ok(Compare::new(&compare.key, operator, target).up_to(&compare.range_end))
-    };
-    // A target of another kind counts as 0 or as the empty value.
-    let union = compare.target_union.as_ref();
-    let (number, target): (_, fn(u64) -> Target<'static>) =
-        match CompareTarget::try_from(compare.target).map_err(unknown)? {
-            CompareTarget::Value => {
-                let value = match union {
-                    Some(Union::Value(value)) => value.as_ref(),
-                    _ => &[],
-                };
-                return with(operator, Target::Value(value));
-            }
-            CompareTarget::Lease => {
-                let id = if let Some(Union::Lease(id)) = union { *id } else { 0 };
-                return with(operator, Target::Lease(lease(id)));
-            }
-            CompareTarget::Version => match union {
-                Some(Union::Version(number)) => (*number, Target::Version),
-                _ => (0, Target::Version),
-            },
-            CompareTarget::Create => {
-                let target = |number| Target::CreateRevision(Revision::new(number));
-                match union {
-                    Some(Union::CreateRevision(number)) => (*number, target),
-                    _ => (0, target),
-                }
-            }
-            CompareTarget::Mod => {
-                let target = |number| Target::ModRevision(Revision::new(number));
-                match union {
-                    Some(Union::ModRevision(number)) => (*number, target),
-                    _ => (0, target),
-                }
-            }
-        };
-    match (u64::try_from(number), operator) {
-        (Ok(number), operator) => with(operator, target(number)),
-        // Every key has more than a negative number, and none has the highest one.
-        (Err(_), Operator::Greater | Operator::NotEqual) => {
-            with(Operator::NotEqual, target(u64::MAX))
+
+    // An operand that does not match the target counts as 0, or as the empty value.
+    let operand = compare.target_union.as_ref();
+    let (operator, target) = match CompareTarget::try_from(compare.target).map_err(unknown)? {
+        CompareTarget::Value => {
+            let value: &[u8] = if let Some(Union::Value(value)) = operand { value } else { &[] };
+            (operator, Target::Value(value))
         }
-        (Err(_), _) => with(Operator::Equal, target(u64::MAX)),
+        CompareTarget::Lease => {
+            let id = if let Some(Union::Lease(id)) = operand { *id } else { 0 };
+            (operator, Target::Lease(lease(id)))
+        }
+        CompareTarget::Version => {
+            let number = if let Some(Union::Version(number)) = operand { *number } else { 0 };
+            let (operator, number) = unsigned_comparison(operator, number);
+            (operator, Target::Version(number))
+        }
+        CompareTarget::Create => {
+            let number =
+                if let Some(Union::CreateRevision(number)) = operand { *number } else { 0 };
+            let (operator, number) = unsigned_comparison(operator, number);
+            (operator, Target::CreateRevision(Revision::new(number)))
+        }
+        CompareTarget::Mod => {
+            let number = if let Some(Union::ModRevision(number)) = operand { *number } else { 0 };
+            let (operator, number) = unsigned_comparison(operator, number);
+            (operator, Target::ModRevision(Revision::new(number)))
+        }
+    };
+
+    Ok(Compare::new(&compare.key, operator, target).up_to(&compare.range_end))
+}
+
+/// Returns a comparison with an unsigned number that has the same result as this one.
+///
+/// A comparison with a negative number is true for every key, or for none. No key reaches
+/// `u64::MAX`, so comparisons with that number express both.
+fn unsigned_comparison(operator: Operator, number: i64) -> (Operator, u64) {
+    match (u64::try_from(number), operator) {
+        (Ok(number), _) => (operator, number),
+        (Err(_), Operator::Greater | Operator::NotEqual) => (Operator::NotEqual, u64::MAX),
+        (Err(_), _) => (Operator::Equal, u64::MAX),
     }
 }
 
-/// The revisions in the answers to the operations of a transaction.
+/// The revisions in the responses to the operations of a transaction.
 struct Revisions {
     /// What the next operation sees.
     current: i64,
@@ -131,7 +136,7 @@ struct Revisions {
     changed: i64,
 }
 
-/// Converts an answer. Its header is empty, as those of nested transactions are.
+/// Converts a response. Its header is empty, as those of nested transactions are.
 fn response(reply: TransactionReply, revisions: &mut Revisions) -> TxnResponse {
     let responses = reply.replies.into_iter().map(|reply| {
         let response = match reply {
@@ -164,6 +169,7 @@ fn response(reply: TransactionReply, revisions: &mut Revisions) -> TxnResponse {
         };
         ResponseOp { response: Some(response) }
     });
+
     TxnResponse {
         succeeded: reply.succeeded,
         responses: responses.collect(),

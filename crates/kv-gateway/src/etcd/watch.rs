@@ -1,7 +1,7 @@
 //! The service `Watch`: many watches on one stream.
 //!
-//! Clients take the revision in the header of an answer as "I have everything up to here". So all
-//! changes of one revision come in one answer, and an answer about the progress of all watches
+//! Clients take the revision in the header of a response as "I have everything up to here". So all
+//! changes of one revision come in one response, and a response about the progress of all watches
 //! (with the id -1) is sent only when each of them has reported everything up to its revision.
 //! That revision is never below one that the stream has reported: after a broken connection, the
 //! client would go on from there, and get events twice.
@@ -18,48 +18,51 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use kv_node::watches::{Excerpt, SharedEvent, SharedReply};
 use kv_proto::{Event, EventKind, Header, Revision, RpcError, Watch, WatchEnd};
 
-use super::Etcd;
 use super::convert::{asked_revision, signed};
-use super::delivery::Sender;
+use super::delivery::PacedSender;
+use super::format::Format;
 use super::large_revision::LargeRevision;
 use super::messages::{
     FilterType, ResponseHeader, WatchCreateRequest, WatchRequest,
-    WatchRequestRequestUnion as Asked, WatchResponse,
+    WatchRequestRequestUnion as RequestKind, WatchResponse,
 };
+use super::server::Etcd;
 use super::status::{COMPACTED, Code, Result, Status};
-use super::stream::{Answers, Format, Requests};
+use super::stream::{Requests, Responder};
 use super::watch_events::Batch;
 use super::watch_stream::WatchStream;
 use crate::node::Node;
 use crate::watches::{Unfetched, WatchAnswer};
 
-/// The id in answers that are about no watch, or about all of them.
+/// The id in responses that are about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
 
-/// The size above which an answer is cut into fragments, if the client has asked for that.
-const MAX_ANSWER_BYTES: usize = 3 << 19;
+/// The size above which a response is cut into fragments, if the client has asked for that.
+const MAX_RESPONSE_BYTES: usize = 3 << 19;
 
 const TOO_LONG: &str = "etcdserver: the events of one revision exceed the 2 GiB of a gRPC message: \
                         set the watch option 'fragment'";
 
-struct Session<'a, N: Node> {
+/// The watches of one stream. The client knows each by an *id*, which it may choose and reuse. The
+/// node knows it by a *number*, which is unique.
+struct WatchSession<'a, N: Node> {
     etcd: &'a Etcd<N>,
-    answers: &'a Answers,
+    responder: &'a Responder,
     stream: WatchStream<N>,
     /// The numbers of the watches, by the ids that their client knows.
     numbers: BTreeMap<i64, u64>,
     /// All watches that have not ended, by their numbers. No number is used twice.
-    watches: HashMap<u64, Watching>,
+    watches: HashMap<u64, ActiveWatch>,
     next_number: u64,
     next_id: i64,
-    /// The number of watches whose creation the node has not answered.
+    /// The number of watches whose creation the node has not confirmed.
     uncreated: usize,
     /// The highest revision that any watch has reported.
     reported: Revision,
-    progress: Option<Progress>,
+    progress: Option<ProgressRequest>,
 }
 
-struct Watching {
+struct ActiveWatch {
     id: i64,
     options: WatchCreateRequest,
     is_created: bool,
@@ -67,10 +70,11 @@ struct Watching {
     created_at: Revision,
     /// The client gets no more events.
     is_cancelled: bool,
+    /// The revision that the node has reported only in part so far.
     partial: Option<Box<LargeRevision>>,
 }
 
-impl Watching {
+impl ActiveWatch {
     /// Returns false for a watch of later revisions. Its client would resume too early.
     fn has_begun(&self, revision: Revision) -> bool {
         asked_revision(self.options.start_revision) <= Some(revision)
@@ -107,20 +111,20 @@ impl Watching {
     }
 }
 
-/// A question for the progress of all watches.
-struct Progress {
-    /// The watches that have not answered.
+/// A client's request for the progress of all watches.
+struct ProgressRequest {
+    /// The watches that have not responded.
     waiting: HashSet<u64>,
-    /// The lowest answer.
+    /// The header with the lowest revision among the responses so far.
     header: Option<Header>,
     is_asked_again: bool,
 }
 
 impl<N: Node> Etcd<N> {
-    pub(super) async fn watch(&self, mut requests: Requests, answers: &Answers) -> Result<()> {
-        let mut session = Session {
+    pub(super) async fn watch(&self, mut requests: Requests, responder: &Responder) -> Result<()> {
+        let mut session = WatchSession {
             etcd: self,
-            answers,
+            responder,
             stream: WatchStream::new(&self.calls),
             numbers: BTreeMap::new(),
             watches: HashMap::new(),
@@ -130,33 +134,36 @@ impl<N: Node> Etcd<N> {
             reported: Revision::ZERO,
             progress: None,
         };
+
         let mut is_open = true;
-        // The watches of a client that sends nothing more go on.
+        // The watches continue after their client has closed its side of the stream.
         while is_open || !session.watches.is_empty() {
             tokio::select! {
                 request = requests.next::<WatchRequest>(), if is_open => match request? {
                     Some(request) => session.on_request(request).await?,
                     None => is_open = false,
                 },
-                answer = session.stream.next() => session.on_answer(answer).await?,
+                update = session.stream.next() => session.on_update(update).await?,
             }
         }
         Ok(())
     }
 }
 
-impl<N: Node> Session<'_, N> {
+impl<N: Node> WatchSession<'_, N> {
     async fn on_request(&mut self, request: WatchRequest) -> Result<()> {
         match request.request_union {
-            Some(Asked::CreateRequest(options)) => self.create(options).await,
-            Some(Asked::CancelRequest(cancel)) => {
+            Some(RequestKind::CreateRequest(options)) => self.create(options).await,
+            Some(RequestKind::CancelRequest(cancel)) => {
                 if let Some(number) = self.numbers.remove(&cancel.watch_id) {
                     self.stream.cancel(number);
-                    self.watches.entry(number).and_modify(|watch| watch.is_cancelled = true);
+                    if let Some(watch) = self.watches.get_mut(&number) {
+                        watch.is_cancelled = true;
+                    }
                 }
                 Ok(())
             }
-            Some(Asked::ProgressRequest(_)) => {
+            Some(RequestKind::ProgressRequest(_)) => {
                 self.etcd.calls.catch_up().await;
                 match &mut self.progress {
                     Some(progress) => progress.is_asked_again = true,
@@ -169,10 +176,10 @@ impl<N: Node> Session<'_, N> {
     }
 
     async fn create(&mut self, options: WatchCreateRequest) -> Result<()> {
-        // The smallest key stands for none.
+        // An empty key stands for the smallest one.
         let key = if options.key.is_empty() { vec![0] } else { options.key.to_vec() };
         let is_empty = !matches!(&*options.range_end, b"" | b"\0") && *options.range_end <= *key;
-        let refusal = if options.start_revision < 0 {
+        let rejection = if options.start_revision < 0 {
             Some(COMPACTED.message)
         } else if is_empty {
             Some("mvcc: watcher range is empty".into())
@@ -181,21 +188,15 @@ impl<N: Node> Session<'_, N> {
         } else {
             None
         };
-        if let Some(reason) = refusal {
+        if let Some(reason) = rejection {
             return self.reject_in_order(&reason).await;
         }
+
         let id = if options.watch_id == 0 { self.free_id() } else { options.watch_id };
-        let mut watch = Watch::new(key, options.range_end.to_vec());
-        watch.options.from = asked_revision(options.start_revision);
-        watch.options.prev = options.prev_kv;
-        watch.options.progress = options.progress_notify;
-        // The node takes one filter. `on_answer` applies all of them.
-        watch.options.only = options.filters().next().map(|filter| match filter {
-            FilterType::Noput => EventKind::Delete,
-            FilterType::Nodelete => EventKind::Put,
-        });
-        // The client knows the writes that this node has answered. A watch from now on begins after
-        // them.
+        let watch = native_watch(key, &options);
+
+        // The client knows the writes that this node has acknowledged. A watch without a start
+        // revision must begin after them.
         self.etcd.calls.catch_up().await;
         let number = self.next_number;
         self.next_number += 1;
@@ -205,8 +206,9 @@ impl<N: Node> Session<'_, N> {
             Err(error) if error.is_temporary() => return Err(error.into()),
             Err(error) => return self.reject_in_order(&Status::from(error).cancel_reason()).await,
         }
+
         self.numbers.insert(id, number);
-        let watching = Watching {
+        let active = ActiveWatch {
             id,
             options,
             is_created: false,
@@ -214,9 +216,10 @@ impl<N: Node> Session<'_, N> {
             is_cancelled: false,
             partial: None,
         };
-        self.watches.insert(number, watching);
+        self.watches.insert(number, active);
         self.uncreated += 1;
-        // The client will take the answer to an earlier question for this watch too.
+
+        // The client applies the response to a pending progress request to this watch too.
         if let Some(progress) = &mut self.progress {
             progress.waiting.insert(number);
             self.stream.request_progress(number);
@@ -227,23 +230,25 @@ impl<N: Node> Session<'_, N> {
     /// Clients match the responses to their create requests by order, so earlier ones go first.
     async fn reject_in_order(&mut self, reason: &str) -> Result<()> {
         while self.uncreated > 0 {
-            let answer = self.stream.next().await;
-            self.on_answer(answer).await?;
+            let update = self.stream.next().await;
+            self.on_update(update).await?;
         }
-        self.refuse(reason).await
+        self.reject(reason).await
     }
 
     fn free_id(&mut self) -> i64 {
         while self.numbers.contains_key(&self.next_id) {
             self.next_id += 1;
         }
+
+        let id = self.next_id;
         self.next_id += 1;
-        self.next_id - 1
+        id
     }
 
-    /// Answers that there is no watch. The stream lives on.
-    async fn refuse(&mut self, reason: &str) -> Result<()> {
-        let answer = WatchResponse {
+    /// Rejects a create request. The stream stays open.
+    async fn reject(&mut self, reason: &str) -> Result<()> {
+        let response = WatchResponse {
             header: Some(self.etcd.current_header().await?),
             watch_id: NO_WATCH,
             created: true,
@@ -251,52 +256,61 @@ impl<N: Node> Session<'_, N> {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        self.answers.send(&answer).await
+        self.responder.send(&response).await
     }
 
-    /// Passes on an answer of the node. As long as this runs, its events count as not fetched.
-    async fn on_answer(&mut self, answer: WatchAnswer) -> Result<()> {
-        let (number, header) = (answer.id, answer.header);
+    /// Passes on a response of the node. As long as this runs, its events count as not fetched.
+    async fn on_update(&mut self, update: WatchAnswer) -> Result<()> {
+        let number = update.id;
+        let header = update.header;
         let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };
         let response = WatchResponse {
             header: Some(self.etcd.header(&header)),
             watch_id: watch.id,
             ..WatchResponse::default()
         };
+
         if !watch.is_created {
             self.uncreated -= 1;
         }
-        if !matches!(answer.reply, SharedReply::Progress) {
+        if !matches!(update.reply, SharedReply::Progress) {
             self.reported = self.reported.max(header.revision);
         }
-        match answer.reply {
+
+        match update.reply {
             SharedReply::Created => {
                 watch.is_created = true;
                 watch.created_at = header.revision;
-                self.answers.send(&WatchResponse { created: true, ..response }).await
+                self.responder.send(&WatchResponse { created: true, ..response }).await
             }
             SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
             SharedReply::Events { mut events, .. } => {
                 events.retain(|event| watch.wants(event));
-                let mut unfetched: Unfetched = Some(Box::new(answer.unfetched));
-                if watch.partial.is_some() || answer.excerpt.is_some() {
-                    let parts = (&mut events, &mut unfetched);
-                    Box::pin(self.join_parts(number, &response, parts, answer.excerpt)).await?;
+                let mut unfetched: Unfetched = Some(Box::new(update.unfetched));
+                if watch.partial.is_some() || update.excerpt.is_some() {
+                    Box::pin(self.join_parts(
+                        number,
+                        &response,
+                        &mut events,
+                        &mut unfetched,
+                        update.excerpt,
+                    ))
+                    .await?;
                 }
 
                 // A revision that is too large has ended the watch.
                 let Some(watch) = self.watches.get(&number) else { return Ok(()) };
-                let batch = watch.encode(self.answers.format(), response, &events);
+                let batch = watch.encode(self.responder.format(), response, &events);
                 // Only the encoded events wait for a slow client.
                 drop(events);
-                self.answers.send_batch(batch, unfetched).await
+                self.responder.send_batch(batch, unfetched).await
             }
             SharedReply::Progress => {
                 let is_notified = watch.options.progress_notify
                     && !watch.is_cancelled
                     && watch.has_begun(header.revision);
-                if !self.has_progressed(number, header).await? && is_notified {
-                    self.answers.send(&response).await?;
+                if !self.note_progress(number, header).await? && is_notified {
+                    self.responder.send(&response).await?;
                 }
                 Ok(())
             }
@@ -310,78 +324,96 @@ impl<N: Node> Session<'_, N> {
         &mut self,
         number: u64,
         response: &WatchResponse,
-        (events, unfetched): (&mut Vec<SharedEvent>, &mut Unfetched),
+        events: &mut Vec<SharedEvent>,
+        unfetched: &mut Unfetched,
         excerpt: Option<Box<Excerpt>>,
     ) -> Result<()> {
         let Some(watch) = self.watches.get_mut(&number) else { return Ok(()) };
         let memory = &self.etcd.shared.memory;
         let reported = response.header.as_ref().map_or(0, |header| header.revision);
+
+        // The first events may continue the partial revision, and complete it.
         if let Some(partial) = &mut watch.partial {
             let count = events.partition_point(|it| it.kv.mod_revision <= partial.revision());
             partial.add(events.drain(..count).collect(), memory);
         }
         let complete =
             watch.partial.take_if(|partial| signed(partial.revision().get()) <= reported);
+
+        // With an excerpt, the last events begin another partial revision.
         if let Some(excerpt) = excerpt {
             let count = events.partition_point(|it| it.kv.mod_revision < excerpt.revision());
-            let format = (!watch.options.fragment).then_some(self.answers.format());
+            let format = (!watch.options.fragment).then_some(self.responder.format());
             let partial = Box::new(LargeRevision::new(*excerpt, format, memory));
             watch.partial.insert(partial).add(events.split_off(count), memory);
         }
+
         let Some(mut complete) = complete else { return Ok(()) };
         if let Some((kept, charge)) = complete.take_kept(memory) {
             events.splice(..0, kept);
             *unfetched = Some(Box::new((unfetched.take(), charge)));
             return Ok(());
         }
+
         // The client resumes after the header's revision, and the later events are not sent yet.
         let mut response = response.clone();
         let revision = signed(complete.revision().get());
-        response.header.iter_mut().for_each(|header| header.revision = revision);
-        if complete.fits(&response) {
-            return complete.send(response, Sender { answers: self.answers, memory }).await;
+        if let Some(header) = &mut response.header {
+            header.revision = revision;
         }
+        if complete.fits(&response) {
+            return complete
+                .send(response, PacedSender { responder: self.responder, memory })
+                .await;
+        }
+
+        // No gRPC message can hold the revision, so the watch is cancelled just before it.
         events.clear();
         self.stream.cancel(number);
-        response.header.iter_mut().for_each(|header| header.revision = revision - 1);
+        if let Some(header) = &mut response.header {
+            header.revision = revision - 1;
+        }
         response.cancel_reason = TOO_LONG.into();
         self.end(number, WatchEnd::Cancelled, response).await
     }
 
+    /// Removes a watch, and tells its client why. An error closes the whole stream.
     async fn end(&mut self, number: u64, why: WatchEnd, response: WatchResponse) -> Result<()> {
         let Some(watch) = self.watches.remove(&number) else { return Ok(()) };
         if self.numbers.get(&watch.id) == Some(&number) {
             self.numbers.remove(&watch.id);
         }
+
         let ended = WatchResponse { canceled: true, ..response };
         match why {
-            WatchEnd::Cancelled => self.answers.send(&ended).await?,
+            WatchEnd::Cancelled => self.responder.send(&ended).await?,
             WatchEnd::Compacted { compacted } => {
                 if !watch.is_created {
                     let created = WatchResponse { created: true, canceled: false, ..ended.clone() };
-                    self.answers.send(&created).await?;
+                    self.responder.send(&created).await?;
                 }
                 // The client begins again at the compacted revision. The header has none.
                 let header = ended.header.map(|header| ResponseHeader { revision: 0, ..header });
                 let compact_revision = signed(compacted.get());
                 let ended = WatchResponse { header, compact_revision, ..ended };
-                self.answers.send(&ended).await?;
+                self.responder.send(&ended).await?;
             }
             WatchEnd::Failed(error)
                 if watch.is_created && RpcError::from(error.clone()) == RpcError::NotPermitted =>
             {
                 let cancel_reason = Status::from(error).cancel_reason();
-                self.answers.send(&WatchResponse { cancel_reason, ..ended }).await?;
+                self.responder.send(&WatchResponse { cancel_reason, ..ended }).await?;
             }
             // With a new stream, perhaps to another node or after a new login, the client gets the
             // rest.
             WatchEnd::Failed(error) if watch.is_created || error.is_temporary() => {
                 return Err(Status { code: Code::Unavailable, ..Status::from(error) });
             }
-            WatchEnd::Failed(error) => self.refuse(&Status::from(error).cancel_reason()).await?,
+            WatchEnd::Failed(error) => self.reject(&Status::from(error).cancel_reason()).await?,
             _ => return Err(Status::new(Code::Unavailable, "etcdserver: the watch has ended")),
         }
-        // It holds up the answer for all watches no more.
+
+        // A pending progress request must not wait for the removed watch.
         if let Some(progress) = &mut self.progress {
             progress.waiting.remove(&number);
         }
@@ -389,13 +421,14 @@ impl<N: Node> Session<'_, N> {
     }
 
     fn ask_for_progress(&mut self) {
-        // Without a watch, there is no answer either.
+        // On a stream without watches, a progress request gets no response.
         let asked = self.watches.iter().filter(|(_, watch)| !watch.is_cancelled);
         let waiting: HashSet<u64> = asked.map(|(number, _)| *number).collect();
         for number in &waiting {
             self.stream.request_progress(*number);
         }
-        self.progress = (!waiting.is_empty()).then_some(Progress {
+
+        self.progress = (!waiting.is_empty()).then_some(ProgressRequest {
             waiting,
             header: None,
             is_asked_again: false,
@@ -403,36 +436,55 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Notes the progress of a watch. Returns false if the client has not asked for it.
-    async fn has_progressed(&mut self, number: u64, header: Header) -> Result<bool> {
+    async fn note_progress(&mut self, number: u64, header: Header) -> Result<bool> {
         let Some(progress) = &mut self.progress else { return Ok(false) };
         if !progress.waiting.remove(&number) {
             return Ok(false);
         }
+
         if progress.header.is_none_or(|lowest| header.revision < lowest.revision) {
             progress.header = Some(header);
         }
-        self.settle_progress().await.map(|()| true)
+        self.settle_progress().await?;
+        Ok(true)
     }
 
-    /// Answers for all watches, if each of them has answered or ended.
+    /// Responds to the progress request, if every watch has reported its progress or has ended.
     async fn settle_progress(&mut self) -> Result<()> {
         let settled = self.progress.take_if(|progress| progress.waiting.is_empty());
-        let Some(Progress { header, is_asked_again, .. }) = settled else { return Ok(()) };
-        // One watch has had an event after another one had answered.
+        let Some(ProgressRequest { header, is_asked_again, .. }) = settled else { return Ok(()) };
+
+        // One watch has had an event after another one had responded.
         let is_overtaken = header.is_some_and(|header| header.revision < self.reported);
         if let Some(header) = header
             && !is_overtaken
             && self.watches.values().all(|watch| watch.has_begun(header.revision))
         {
             let header = Some(self.etcd.header(&header));
-            let answer = WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() };
-            self.answers.send(&answer).await?;
+            let response = WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() };
+            self.responder.send(&response).await?;
         }
+
         if is_asked_again || is_overtaken {
             self.ask_for_progress();
         }
         Ok(())
     }
+}
+
+/// Converts a create request into the native protocol.
+fn native_watch(key: Vec<u8>, request: &WatchCreateRequest) -> Watch {
+    let mut watch = Watch::new(key, request.range_end.to_vec());
+    watch.options.from = asked_revision(request.start_revision);
+    watch.options.prev = request.prev_kv;
+    watch.options.progress = request.progress_notify;
+
+    // The node takes one filter. `on_update` applies all of them.
+    watch.options.only = request.filters().next().map(|filter| match filter {
+        FilterType::Noput => EventKind::Delete,
+        FilterType::Nodelete => EventKind::Put,
+    });
+    watch
 }
 
 /// Appends events in responses of limited size. All but the last one are marked as fragments.
@@ -442,7 +494,7 @@ fn push_fragments(batch: &mut Batch, response: &WatchResponse, events: &[SharedE
     let mut first = 0;
     let mut fragment_bytes = 0;
     for (index, event) in events.iter().enumerate() {
-        if index > first && fragment_bytes + event.size_bytes() > MAX_ANSWER_BYTES {
+        if index > first && fragment_bytes + event.size_bytes() > MAX_RESPONSE_BYTES {
             batch.push(&fragment, &events[first..index]);
             first = index;
             fragment_bytes = 0;
@@ -481,7 +533,7 @@ mod tests {
             };
             SharedEvent::new(Event::new(EventKind::Put, pair, None), Arc::default())
         });
-        let watch = Watching {
+        let watch = ActiveWatch {
             id: 0,
             options,
             is_created: true,

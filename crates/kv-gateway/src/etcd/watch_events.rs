@@ -9,10 +9,10 @@ use kv_proto::{Event, EventKind};
 use prost::Message;
 
 use super::convert::key_value;
+use super::format::Format;
 use super::messages::{self, EventType, WatchResponse};
 use super::schema::Method;
-use super::stream::Format;
-use super::{grpc, json};
+use super::{grpc, to_json};
 
 /// From this size on, an event is a part of its own. Copying a smaller one costs less than a frame.
 const PART_BYTES: usize = 4 << 10;
@@ -51,7 +51,7 @@ impl Batch {
 
         // Responses are limited to much less than 4 GiB.
         self.copied.extend_from_slice(&grpc::prefix(u32::try_from(length).unwrap_or(u32::MAX)));
-        // The buffer grows, so that it is never too small.
+        // Encoding into a vector cannot fail.
         let _ = response.encode(&mut self.copied);
 
         for field in fields() {
@@ -125,12 +125,13 @@ impl Pieces {
         if let Format::Json(method) = format {
             return Some(Self::json(method, response));
         }
+
         let length = i32::try_from(response.encoded_len() + events_bytes).ok()?.cast_unsigned();
         Some(Self { format, head: [&grpc::prefix(length)[..], &response.encode_to_vec()].concat() })
     }
 
     fn json(method: &'static Method, response: &WatchResponse) -> Self {
-        let others = json::line(method, &response.encode_to_vec());
+        let others = to_json::line(method, &response.encode_to_vec());
         // A comma is right, because every response has a header.
         let head = [others.strip_suffix(Self::JSON_END).unwrap_or(&others), br#","events":["#];
         Self { format: Format::Json(method), head: head.concat() }
@@ -140,6 +141,7 @@ impl Pieces {
     pub(super) fn next(&mut self, events: &[SharedEvent], is_last: bool) -> Vec<u8> {
         let mut piece = std::mem::take(&mut self.head);
         piece.reserve_exact(encoded_bytes(self.format, events) + Self::JSON_END.len());
+
         for event in events {
             match self.format {
                 Format::Grpc => piece.extend_from_slice(event.grpc(grpc_field)),
@@ -149,7 +151,9 @@ impl Pieces {
                 }
             }
         }
+
         if is_last && matches!(self.format, Format::Json(_)) {
+            // The comma after the last event becomes the end of the array.
             piece.pop();
             piece.push(b']');
             piece.extend_from_slice(Self::JSON_END);
@@ -166,7 +170,7 @@ fn grpc_field(event: &Event) -> Bytes {
 }
 
 fn json_object(event: &Event) -> Bytes {
-    json::object("mvccpb.Event", &message(event).encode_to_vec()).into()
+    to_json::object("mvccpb.Event", &message(event).encode_to_vec()).into()
 }
 
 fn message(event: &Event) -> messages::Event {
@@ -188,6 +192,7 @@ mod tests {
     use kv_proto::{KeyValue, Revision};
 
     use super::*;
+    use crate::etcd::json;
     use crate::etcd::messages::ResponseHeader;
 
     #[test]
@@ -206,15 +211,19 @@ mod tests {
             SharedEvent::new(Event::new(kind, pair(bytes), previous.map(pair)), Arc::default())
         });
         let method = json::method("/v3/watch").expect("it exists");
+
         for (watch_id, count) in (0..).zip(1..=events.len()) {
-            let (header, events) = (Some(ResponseHeader::default()), &events[..count]);
+            let header = Some(ResponseHeader::default());
+            let events = &events[..count];
             let fragment = watch_id % 2 == 1;
             let others = WatchResponse { header, watch_id, fragment, ..WatchResponse::default() };
             let messages = events.iter().map(|event| message(event)).collect();
             let whole = WatchResponse { events: messages, ..others.clone() };
+
             assert_eq!(encode(Format::Grpc, &others, events).concat(), grpc::encode(&whole));
-            let line = json::line(method, &whole.encode_to_vec());
+            let line = to_json::line(method, &whole.encode_to_vec());
             assert_eq!(encode(Format::Json(method), &others, events), std::slice::from_ref(&line));
+
             for (format, expected) in
                 [(Format::Grpc, grpc::encode(&whole)), (Format::Json(method), line)]
             {

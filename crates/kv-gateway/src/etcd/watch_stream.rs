@@ -21,27 +21,30 @@ pub(super) struct WatchStream<N: Node> {
     caller: Caller,
     id: u64,
     sender: WatchSender,
-    /// In boxes, because a channel keeps room for 32 items, and there are thousands of streams.
-    answers: UnboundedReceiver<Box<WatchAnswer>>,
+    /// Boxed, because a channel reserves space for 32 items, and there are thousands of streams.
+    responses: UnboundedReceiver<Box<WatchAnswer>>,
 }
 
 impl<N: Node> WatchStream<N> {
     pub(super) fn new(calls: &Calls<N>) -> Self {
-        let (sender, answers) = unbounded_channel();
+        let (sender, responses) = unbounded_channel();
         let id = NEXT_STREAM.fetch_add(1, Ordering::Relaxed);
         Self {
             node: Arc::clone(calls.node()),
             caller: calls.caller,
             id,
             sender: WatchSender(sender),
-            answers,
+            responses,
         }
     }
 
     /// Begins a watch under a number that no other watch of this stream has.
     pub(super) fn create(&self, id: u64, watch: Watch) -> Result<(), RpcError> {
-        let answers = self.sender.clone();
-        self.node.watch(self.caller, self.id, WatchCall::Create { id, watch, answers })
+        self.node.watch(
+            self.caller,
+            self.id,
+            WatchCall::Create { id, watch, answers: self.sender.clone() },
+        )
     }
 
     pub(super) fn request_progress(&self, id: u64) {
@@ -53,11 +56,11 @@ impl<N: Node> WatchStream<N> {
         _ = self.node.watch(self.caller, self.id, WatchCall::Cancel(id));
     }
 
-    /// Waits for the next answer to any of the watches. Loses none if it is cancelled.
+    /// Waits for the next response to any of the watches. Loses none if it is cancelled.
     pub(super) async fn next(&mut self) -> WatchAnswer {
-        match self.answers.recv().await {
-            Some(answer) => *answer,
-            // Never: the stream has a sender itself.
+        match self.responses.recv().await {
+            Some(response) => *response,
+            // The channel never closes, because the stream holds a sender itself.
             None => std::future::pending().await,
         }
     }

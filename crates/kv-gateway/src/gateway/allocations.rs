@@ -92,11 +92,13 @@ fn count(version: HttpVersion, request: Client) -> [u64; 2] {
     let accepted = listener.accept().unwrap().0;
     socket.set_nodelay(true).and(accepted.set_nodelay(true)).unwrap();
     connections.accept(accepted, version, Vec::new());
+
     let mut client = Some((request, socket.try_clone().unwrap()));
     if version == HttpVersion::Http2 {
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         socket.write_all(&[frame(4, 0, 0, &[]), frame(8, 0, 0, &[1, 0, 0, 0])].concat()).unwrap();
     }
+
     let [_, counted] = [0..WARM_UP, WARM_UP..WARM_UP + MEASURED].map(|numbers| {
         let (request, mut socket) = client.take().unwrap();
         let done = runtime.spawn_blocking(move || {
@@ -126,11 +128,15 @@ fn grpc(method: &str, message: &impl Message) -> [u64; 2] {
     let message = message.encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let message = [&[0], &length[..], &message].concat();
+
     let request = move |socket: &mut TcpStream, number: u32| {
         let fields: &[u8] = if number == 0 { &added } else { &[0xc0, 0xbf, 0xbe] };
-        let (id, head) = (2 * number + 1, [&[0x83, 0x86], fields, &timeout].concat());
+        let id = 2 * number + 1;
+        let head = [&[0x83, 0x86], fields, &timeout].concat();
         socket.write_all(&[frame(1, 4, id, &head), frame(0, 1, id, &message)].concat()).unwrap();
-        let (mut header, mut has_message) = ([0; 9], false);
+
+        let mut header = [0; 9];
+        let mut has_message = false;
         // Up to the fields that end the stream.
         while header[3..5] != [1, 5] {
             socket.read_exact(&mut header).unwrap();
@@ -150,7 +156,9 @@ fn json(method: &str, body: &str) -> [u64; 2] {
     );
     let request = move |socket: &mut TcpStream, _| {
         socket.write_all(text.as_bytes()).unwrap();
-        let (mut response, mut part) = (Vec::new(), [0; 1000]);
+
+        let mut response = Vec::new();
+        let mut part = [0; 1000];
         while !response.ends_with(b"}") {
             let count = socket.read(&mut part).unwrap();
             assert!(count > 0, "the connection was closed");
@@ -176,6 +184,7 @@ fn the_allocations_of_a_request_stay_within_their_limits() {
         failure: only(RequestOpRequest::RequestRange(get.clone())),
     };
     let json_put = format!(r#"{{"key":"a2V5","value":"{}"}}"#, "dnZ2".repeat(85));
+
     let counts = [
         ("put", grpc("Put", &put(256)), [11, 2500]),
         ("get", grpc("Range", &get), [14, 2300]),
@@ -183,6 +192,7 @@ fn the_allocations_of_a_request_stay_within_their_limits() {
         ("put in JSON", json("put", &json_put), [23, 12_500]),
         ("get in JSON", json("range", r#"{"key":"a2V5"}"#), [26, 12_500]),
     ];
+
     println!("allocations and bytes, then their limits: {counts:?}");
     for (name, [count, bytes], [max_count, max_bytes]) in counts {
         assert!(count <= max_count && bytes <= max_bytes, "{name}: {count}, with {bytes} bytes");

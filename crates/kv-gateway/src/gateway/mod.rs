@@ -45,7 +45,7 @@ pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIF
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-/// How long a stopping gateway waits for requests under way.
+/// How long a stopping gateway waits for requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -55,23 +55,31 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Starts the threads, which serve `arrivals` with the answers of `node`.
+    /// Starts the threads, which serve the connections that arrive in `queues`.
     pub fn start(queues: Inboxes, node: impl Node, settings: Settings) -> io::Result<Self> {
         let Inboxes { by_thread, relayed, connections } = queues;
-        let (head_timeout, mut relayed) = (settings.head_timeout, Some(relayed));
-        let (routes, memory) = (Routes::new(Arc::new(node), settings), Memory::default());
+        let head_timeout = settings.head_timeout;
+        let mut relayed = Some(relayed);
+        let routes = Routes::new(Arc::new(node), settings);
+        let memory = Memory::default();
+
         let start = |(thread, Inbox { events, answers })| {
-            let (routes, memory) = (routes.for_thread(thread), memory.for_connection());
+            let routes = routes.for_thread(thread);
+            let memory = memory.for_connection();
             let runtime = runtime(&routes, answers)?;
+            // Only the first thread serves the relay.
             if let Some(relayed) = relayed.take() {
                 runtime.spawn(relay::serve(relayed, routes.etcd().calls().as_node()));
             }
+
             // Dropping the runtime closes the connections that are still open.
             let run = move || runtime.block_on(serve(events, head_timeout, &routes, &memory));
             std::thread::Builder::new().name(format!("gateway-{thread}")).spawn(run)
         };
+
         let threads: io::Result<_> = by_thread.into_iter().enumerate().map(start).collect();
-        Ok(Self { threads: threads.inspect_err(|_| connections.stop())?, connections })
+        let threads = threads.inspect_err(|_| connections.stop())?;
+        Ok(Self { threads, connections })
     }
 
     /// Begins to stop: connections that a drain has not closed get half a second more.
@@ -96,13 +104,18 @@ fn runtime<N: Node>(
     answers: UnboundedReceiver<Responses>,
 ) -> io::Result<Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let [submits, delivers, renews] = [(); 3].map(|()| Arc::clone(routes.etcd()));
-    runtime.spawn(async move { submits.calls().dispatcher().submit().await });
-    runtime.spawn(async move { delivers.calls().dispatcher().deliver(answers).await });
-    runtime.spawn(async move { renews.serve_renewals().await });
+
+    let etcd = Arc::clone(routes.etcd());
+    runtime.spawn(async move { etcd.calls().dispatcher().submit().await });
+    let etcd = Arc::clone(routes.etcd());
+    runtime.spawn(async move { etcd.calls().dispatcher().deliver(answers).await });
+    let etcd = Arc::clone(routes.etcd());
+    runtime.spawn(async move { etcd.serve_renewals().await });
+
     Ok(runtime)
 }
 
+/// The main loop of one thread.
 async fn serve<N: Node>(
     mut events: UnboundedReceiver<Event>,
     head_timeout: Duration,
@@ -112,14 +125,15 @@ async fn serve<N: Node>(
     let drain = routes.etcd().drain();
     loop {
         match events.recv().await {
-            Some(Event::Accepted(arrival)) => {
+            Some(Event::Accepted(accepted)) => {
                 // A client on a Unix socket has no address.
-                let peer = arrival.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
+                let peer = accepted.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
-                let routes = Arc::new(routes.for_arrival(caller, &arrival));
-                let (hold, memory) = (drain.hold(), memory.for_connection());
+                let routes = Arc::new(routes.for_connection(caller, &accepted));
+                let hold = drain.hold();
+                let memory = memory.for_connection();
                 tokio::spawn(async move {
-                    if let Err(why) = serve_connection(arrival, routes, memory, head_timeout).await
+                    if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
                     {
                         debug!("an HTTP connection was closed: {why}");
                     }
@@ -148,6 +162,7 @@ async fn serve<N: Node>(
             Some(Event::Stop) | None => break,
         }
     }
+
     // Connections that arrive from now on are closed.
     drop(events);
     drain.begin();
@@ -157,14 +172,16 @@ async fn serve<N: Node>(
 }
 
 async fn serve_connection<N: Node>(
-    arrival: Accepted,
+    accepted: Accepted,
     routes: Arc<Routes<N>>,
     memory: Memory,
     head_timeout: Duration,
 ) -> io::Result<()> {
-    let Accepted { stream, version, first_bytes, counted: _counted, .. } = arrival;
+    let Accepted { stream, version, first_bytes, counted: _counted, .. } = accepted;
     let drain = routes.etcd().drain().clone();
-    let (socket, stop) = (Socket::new(stream)?, drain.begun());
+    let socket = Socket::new(stream)?;
+    let stop = drain.begun();
+
     match version {
         HttpVersion::Http1 => {
             let served = Box::pin(serve_http1(socket, first_bytes, routes, head_timeout, stop));
@@ -187,22 +204,25 @@ async fn serve_http1<N: Node>(
     let (timer, receiver) = HeadTimer::watching(receiver);
     // The bytes that were read already come first.
     let stream = TokioIo::new(join(Cursor::new(first_bytes).chain(receiver), sender));
+
     let service = service_fn(move |request: Request<_>| {
         let routes = Arc::clone(&routes);
         async move {
-            let mut response = routes.answer_any(request.map(Incoming::Http1)).await;
+            let mut response = routes.serve_http(request.map(Incoming::Http1)).await;
             if routes.etcd().drain().has_begun() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)
         }
     });
+
     let connection = http1::Builder::new()
         .timer(timer)
         .header_read_timeout(head_timeout)
         .max_buf_size(MAX_HEAD_BYTES)
         .serve_connection(stream, service);
     let mut connection = pin!(connection);
+
     // Only a response can tell the client to leave. Closing a connection that is idle for a moment
     // would fail the request that is on its way.
     let stop = async {
@@ -214,6 +234,7 @@ async fn serve_http1<N: Node>(
         ended = connection.as_mut() => return ended,
         () = stop => {}
     }
+
     connection.as_mut().graceful_shutdown();
     connection.await
 }

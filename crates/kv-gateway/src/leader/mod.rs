@@ -87,12 +87,13 @@ async fn serve(
 ) {
     let backlog = &closer.0;
     tokio::select! {
-        // A task's request that is written immediately then starts no further timer.
-        biased;
-        () = exchange(node, leader, backlog) => {}
-        () = backlog.sweep() => {}
-        () = supervisor => {}
-    }
+    // The exchange is polled first: if it writes a task's request immediately, the sweep finds
+    // nothing queued, and starts no timer.
+            biased;
+            () = exchange(node, leader, backlog) => {}
+            () = backlog.sweep() => {}
+            () = supervisor => {}
+        }
     backlog.close();
 }
 
@@ -142,15 +143,17 @@ async fn read(
             let Some(id) = response.id() else {
                 return response.into_result().map(|_| ()).map_err(io::Error::other);
             };
-            backlog.respond(id, answered(response));
+            backlog.respond(id, leader_result(response));
         }
+
         fill(&mut frames, &mut reader).await?;
         has_received.store(true, Ordering::Relaxed);
     }
 }
 
-/// Returns the result in an answer of the leader. While it stops, another one will soon lead.
-fn answered(response: RpcResponse) -> RpcResult {
+/// Returns the result in a response. A leader that shuts down counts as no leader, because
+/// another one will soon take over.
+fn leader_result(response: RpcResponse) -> RpcResult {
     response.into_result().map_err(|error| match error {
         RpcError::ShuttingDown => RpcError::NoLeader,
         error => error,

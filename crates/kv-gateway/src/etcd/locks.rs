@@ -11,7 +11,6 @@ use kv_node::watches::{SharedEvent, SharedReply};
 use kv_proto::{Caller, Event, EventKind, Revision, Watch, WatchEnd, prefix_end};
 use prost::bytes::Bytes;
 
-use super::Etcd;
 use super::convert::{key_value, revision};
 use super::messages::{
     CampaignRequest, CampaignResponse, Compare, CompareResult, CompareTarget, CompareTargetUnion,
@@ -21,13 +20,14 @@ use super::messages::{
     ResponseOpResponse, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest,
     UnlockResponse,
 };
+use super::server::Etcd;
 use super::status::{Code, Result, STOPPED, Status};
-use super::stream::{Answers, Requests};
+use super::stream::{Requests, Responder};
 use super::watch_stream::WatchStream;
 use crate::drain::Hold;
 use crate::node::Node;
 
-/// The time to live of a lease for a client that has none, in seconds.
+/// The TTL of the lease that is granted to a client without one, in seconds.
 const LEASE_SECONDS: i64 = 60;
 
 /// The pause before another look at a key, if it cannot be watched.
@@ -38,13 +38,14 @@ const NOT_LEADER: Status = Status::new(Code::Unknown, "election: not leader");
 const NO_LEADER: Status = Status::new(Code::Unknown, "election: no leader");
 const EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is expired");
 
-/// A key in a queue. It leaves the queue when this is dropped: the client has not waited for its
-/// turn.
-struct Place<N: Node> {
+/// A client's key in a queue. If this is dropped before it is settled, the client has given up
+/// waiting, and the key is deleted.
+struct Contender<N: Node> {
     etcd: Arc<Etcd<N>>,
     prefix: Vec<u8>,
     key: Bytes,
     lease: i64,
+    /// The revision that created the key, which decides its position in the queue.
     created: i64,
     header: Option<ResponseHeader>,
     /// The key has had its turn, or has left already.
@@ -53,16 +54,17 @@ struct Place<N: Node> {
     hold: Hold,
 }
 
-impl<N: Node> Drop for Place<N> {
+impl<N: Node> Drop for Contender<N> {
     fn drop(&mut self) {
         if !self.is_settled {
             // The caller may have lost its rights while it waited, and its key would then come to
             // hold the lock.
             let etcd = self.etcd.for_caller(Caller::Local);
-            let (key, created) = (self.key.clone(), self.created);
+            let key = self.key.clone();
+            let created = self.created;
             let hold = self.hold.clone();
             tokio::spawn(async move {
-                // If it fails, the lease ends it.
+                // If the delete fails, the key expires with its lease.
                 let _ = etcd.leave(key, created).await;
                 drop(hold);
             });
@@ -72,12 +74,12 @@ impl<N: Node> Drop for Place<N> {
 
 impl<N: Node> Etcd<N> {
     pub(super) async fn lock(self: &Arc<Self>, request: LockRequest) -> Result<LockResponse> {
-        let mut place = self.join(&request.name, request.lease, Bytes::new()).await?;
-        if let Some(header) = self.wait_for_turn(&mut place).await? {
-            place.header = Some(header);
+        let mut contender = self.join(&request.name, request.lease, Bytes::new()).await?;
+        if let Some(header) = self.wait_for_turn(&mut contender).await? {
+            contender.header = Some(header);
         }
-        place.is_settled = true;
-        Ok(LockResponse { header: place.header.take(), key: place.key.clone() })
+        contender.is_settled = true;
+        Ok(LockResponse { header: contender.header.take(), key: contender.key.clone() })
     }
 
     pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<UnlockResponse> {
@@ -89,21 +91,22 @@ impl<N: Node> Etcd<N> {
         self: &Arc<Self>,
         request: CampaignRequest,
     ) -> Result<CampaignResponse> {
-        let mut place = self.join(&request.name, request.lease, request.value).await?;
-        self.wait_for_turn(&mut place).await?;
-        place.is_settled = true;
+        let mut contender = self.join(&request.name, request.lease, request.value).await?;
+        self.wait_for_turn(&mut contender).await?;
+        contender.is_settled = true;
+
         let leader = LeaderKey {
             name: request.name,
-            key: place.key.clone(),
-            rev: place.created,
-            lease: place.lease,
+            key: contender.key.clone(),
+            rev: contender.created,
+            lease: contender.lease,
         };
-        Ok(CampaignResponse { header: place.header.take(), leader: Some(leader) })
+        Ok(CampaignResponse { header: contender.header.take(), leader: Some(leader) })
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse> {
         let leader = request.leader.ok_or(NO_LEADER_FIELD)?;
-        let header = self.put_again(leader.key, leader.rev, request.value, leader.lease).await?;
+        let header = self.update_value(leader.key, leader.rev, request.value, leader.lease).await?;
         Ok(ProclaimResponse { header })
     }
 
@@ -121,17 +124,19 @@ impl<N: Node> Etcd<N> {
     pub(super) async fn observe(
         self: &Arc<Self>,
         mut requests: Requests,
-        answers: &Answers,
+        responder: &Responder,
     ) -> Result<()> {
         let LeaderRequest { name } = requests.only().await?;
         let prefix = prefix(&name);
+
         loop {
             let (header, leader) = self.first(&prefix).await?;
             let after = read_at(header.as_ref());
             let mut key = leader.as_ref().map(|leader| leader.key.to_vec());
             if leader.is_some() {
-                answers.send(&LeaderResponse { header: header.clone(), kv: leader }).await?;
+                responder.send(&LeaderResponse { header: header.clone(), kv: leader }).await?;
             }
+
             let mut changes = Changes::new(self, Watch::prefix(&prefix), after)?;
             while let Some(event) = changes.next().await? {
                 // In an empty queue, the first key leads.
@@ -141,24 +146,27 @@ impl<N: Node> Etcd<N> {
                 if event.kind == EventKind::Delete {
                     break;
                 }
+
                 let revision = revision(event.kv.mod_revision);
                 let header = header.clone().map(|header| ResponseHeader { revision, ..header });
                 let kv = Some(key_value(event.kv));
-                answers.send(&LeaderResponse { header, kv }).await?;
+                responder.send(&LeaderResponse { header, kv }).await?;
             }
         }
     }
 
     /// Puts the key of a client into a queue, unless it is there.
-    async fn join(self: &Arc<Self>, name: &[u8], lease: i64, value: Bytes) -> Result<Place<N>> {
+    async fn join(self: &Arc<Self>, name: &[u8], lease: i64, value: Bytes) -> Result<Contender<N>> {
         let lease = match lease {
             0 => self.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.id,
             lease => lease,
         };
+
         let prefix = prefix(name);
         let mut key = prefix.clone();
         key.extend_from_slice(hex(lease).as_bytes());
         let key = Bytes::from(key);
+
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let request = TxnRequest {
             compare: vec![created_at(&key, 0)],
@@ -167,6 +175,7 @@ impl<N: Node> Etcd<N> {
         };
         let hold = self.drain.hold();
         let TxnResponse { header, responses, .. } = self.txn(request).await.map_err(passed_on)?;
+
         let found = responses.into_iter().next().and_then(|it| it.response);
         let found = match found {
             Some(ResponseOpResponse::ResponseRange(found)) => found.kvs.into_iter().next(),
@@ -176,7 +185,8 @@ impl<N: Node> Etcd<N> {
             Some(found) => found.create_revision,
             None => header.as_ref().map_or(0, |header| header.revision),
         };
-        let place = Place {
+
+        let contender = Contender {
             etcd: Arc::clone(self),
             prefix,
             key,
@@ -186,62 +196,69 @@ impl<N: Node> Etcd<N> {
             is_settled: false,
             hold,
         };
+
+        // The client was in the queue already, with another value.
         if let Some(found) = found.filter(|found| found.value != value) {
-            self.put_again(found.key, created, value, lease).await?;
+            self.update_value(found.key, created, value, lease).await?;
         }
-        Ok(place)
+        Ok(contender)
     }
 
     /// Waits until no older key is in the queue. Returns the header of that moment, unless there
     /// was none from the start.
     async fn wait_for_turn(
         self: &Arc<Self>,
-        place: &mut Place<N>,
+        contender: &mut Contender<N>,
     ) -> Result<Option<ResponseHeader>> {
         let mut has_waited = false;
         loop {
-            let before = RangeRequest {
+            // Each client watches only its predecessor, so a release wakes a single waiter.
+            let predecessor = RangeRequest {
                 limit: 1,
-                max_create_revision: place.created - 1,
+                max_create_revision: contender.created - 1,
                 sort_order: SortOrder::Descend as i32,
                 sort_target: SortTarget::Create as i32,
-                ..all(&place.prefix)
+                ..prefix_range(&contender.prefix)
             };
-            let RangeResponse { header, kvs, .. } = self.range(before).await?;
-            let Some(before) = kvs.first() else { break };
+            let RangeResponse { header, kvs, .. } = self.range(predecessor).await?;
+            let Some(predecessor) = kvs.first() else { break };
             has_waited = true;
-            let before = Watch::key(before.key.to_vec());
-            let mut changes = Changes::new(self, before, read_at(header.as_ref()))?;
+
+            let predecessor = Watch::key(predecessor.key.to_vec());
+            let mut changes = Changes::new(self, predecessor, read_at(header.as_ref()))?;
             tokio::select! {
-                deleted = changes.next_delete() => deleted?,
-                () = self.drain.begun() => {
-                    // The key goes first: a retry at another node would take it for its own, and
-                    // then lose it.
-                    let _ = self.leave(place.key.clone(), place.created).await;
-                    place.is_settled = true;
-                    return Err(STOPPED);
-                }
-            }
+                            deleted = changes.next_delete() => deleted?,
+                            () = self.drain.begun() => {
+            // The key is deleted before the client gets the error: a retry at another node
+            // would take the key for its own, and then lose it.
+                                let _ = self.leave(contender.key.clone(), contender.created).await;
+                                contender.is_settled = true;
+                                return Err(STOPPED);
+                            }
+                        }
         }
         if !has_waited {
             return Ok(None);
         }
+
         // The lease may have ended meanwhile, and the key with it.
-        let own = RangeRequest { key: place.key.clone(), ..RangeRequest::default() };
+        let own = RangeRequest { key: contender.key.clone(), ..RangeRequest::default() };
         let own = self.range(own).await?;
-        let is_there = own.kvs.first().is_some_and(|pair| pair.create_revision == place.created);
+        let is_there =
+            own.kvs.first().is_some_and(|pair| pair.create_revision == contender.created);
         if is_there { Ok(own.header) } else { Err(EXPIRED) }
     }
 
     /// Returns the oldest key of a queue.
     async fn first(&self, prefix: &[u8]) -> Result<(Option<ResponseHeader>, Option<KeyValue>)> {
         let sort_target = SortTarget::Create as i32;
-        let oldest = RangeRequest { limit: 1, sort_target, ..all(prefix) };
+        let oldest = RangeRequest { limit: 1, sort_target, ..prefix_range(prefix) };
         let RangeResponse { header, kvs, .. } = self.range(oldest).await?;
         Ok((header, kvs.into_iter().next()))
     }
 
-    async fn put_again(
+    /// Changes the value of a key, if it is still the one from the revision `created`.
+    async fn update_value(
         &self,
         key: Bytes,
         created: i64,
@@ -257,6 +274,7 @@ impl<N: Node> Etcd<N> {
         if done.succeeded { Ok(done.header) } else { Err(NOT_LEADER) }
     }
 
+    /// Deletes a key, if it is still the one from the revision `created`.
     async fn leave(&self, key: Bytes, created: i64) -> Result<TxnResponse> {
         let compare = vec![created_at(&key, created)];
         let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
@@ -305,7 +323,7 @@ impl<N: Node> Changes<N> {
     }
 }
 
-/// etcd's locks are clients of its store, and pass a refusal on without its code. The codes that
+/// etcd's locks are clients of its store, and pass a rejection on without its code. The codes that
 /// let a client try again or log in stay.
 fn passed_on(status: Status) -> Status {
     if status.code == Code::Unavailable || status.is_denial() {
@@ -330,8 +348,9 @@ fn hex(lease: i64) -> String {
     format!("{sign}{:x}", lease.unsigned_abs())
 }
 
-fn all(prefix: &[u8]) -> RangeRequest {
-    let (key, range_end) = (prefix.to_vec().into(), prefix_end(prefix).into());
+fn prefix_range(prefix: &[u8]) -> RangeRequest {
+    let key = prefix.to_vec().into();
+    let range_end = prefix_end(prefix).into();
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
@@ -340,7 +359,8 @@ fn operation(request: RequestOpRequest) -> RequestOp {
 }
 
 fn put(key: &Bytes, value: &Bytes, lease: i64) -> RequestOp {
-    let (key, value) = (key.clone(), value.clone());
+    let key = key.clone();
+    let value = value.clone();
     operation(RequestOpRequest::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
 }
 

@@ -1,11 +1,11 @@
-//! Answers to writes whose pairs the node does not return. They are read from the history.
+//! Executes writes, and reads from the history the pairs that the node leaves out of a response.
 //!
-//! The node limits the answer to a write, because every replica builds it while nothing else is
-//! applied. It keeps even less for a write that is repeated after a change of leader. etcd's
-//! clients know neither limit. But a write makes at most one revision, so each pair of its answer
+//! The node limits the response to a write, because every replica builds it while nothing else is
+//! applied. It keeps even less for a write that is retried after a leader change. etcd's
+//! clients know neither limit. But a write makes at most one revision, so each pair of its response
 //! can be read at that revision or at the one before it.
 //!
-//! What this does not do: it cannot tell the branches of nested transactions whose first answer
+//! What this does not do: it cannot tell the branches of nested transactions whose first response
 //! was lost. The client then learns that the outcome is unknown.
 
 use std::collections::{HashMap, HashSet};
@@ -13,24 +13,24 @@ use std::collections::{HashMap, HashSet};
 use kv_proto::span::Span;
 use kv_proto::{
     Bytes, Command, Delete, DeleteReply, Filters, Header, KeyValue, Operation, OperationReply,
-    Part, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, SortBy, Transaction,
-    TransactionReply, Write, WriteOutcome,
+    Part, PutReply, Query, Range, RangeReply, Revision, RpcError, RpcReply, RpcResult, SortBy,
+    Transaction, TransactionReply, Write, WriteOutcome,
 };
 use tokio::sync::Semaphore;
 
-use super::Etcd;
 use super::ranges::{is_cut, read, sort_and_cut};
+use super::server::Etcd;
 use crate::calls::{Calls, unexpected};
 use crate::node::Node;
-use kv_proto::RpcResult;
 
 impl<N: Node> Etcd<N> {
-    /// Carries out a put, a delete or a transaction, and returns all pairs that it asks for.
+    /// Executes a put, a delete or a transaction, and returns all pairs that it asks for.
     pub(super) async fn write(&self, write: &Write<'_>) -> RpcResult {
-        // Before the write, because a compaction may follow it immediately.
+        // The revision is pinned before the write, because a compaction may follow it immediately.
         let pin = returns_ranges(write).then(|| self.calls.node().pin());
-        let done = self.calls.write(write).await;
-        let lacks_pairs = match (write, &done) {
+        let result = self.calls.write(write).await;
+
+        let lacks_pairs = match (write, &result) {
             (Write::Transaction(asked), Ok((_, RpcReply::Transaction(reply)))) => {
                 is_cut_short(asked, reply)
             }
@@ -42,10 +42,11 @@ impl<N: Node> Etcd<N> {
             ),
         };
         if !lacks_pairs {
-            return done;
+            return result;
         }
-        let turn = (pin.is_some() || done.is_err()).then_some(&self.shared.assembly);
-        Box::pin(complete(&self.calls, write, done, turn)).await
+
+        let assembly = (pin.is_some() || result.is_err()).then_some(&self.shared.assembly);
+        Box::pin(complete(&self.calls, write, result, assembly)).await
     }
 }
 
@@ -53,8 +54,8 @@ impl<N: Node> Etcd<N> {
 fn is_cut_short(asked: &Transaction<'_>, reply: &TransactionReply) -> bool {
     branch(asked, reply.succeeded).iter().zip(&reply.replies).any(|both| match both {
         (Operation::Range(query), OperationReply::Range(page)) => is_cut(query, page),
-        (Operation::Transaction(nested), OperationReply::Transaction(its)) => {
-            is_cut_short(nested, its)
+        (Operation::Transaction(nested), OperationReply::Transaction(nested_reply)) => {
+            is_cut_short(nested, nested_reply)
         }
         _ => false,
     })
@@ -65,6 +66,7 @@ pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
     fn of_delete(delete: &Delete<'_>) -> bool {
         delete.prev && !delete.range_end.is_empty()
     }
+
     fn of_transaction(transaction: &Transaction<'_>) -> bool {
         transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
             Operation::Delete(delete) => of_delete(delete),
@@ -73,6 +75,7 @@ pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
             _ => false,
         })
     }
+
     match write {
         Write::Command(Command::Delete(delete)) => of_delete(delete),
         Write::Transaction(transaction) => of_transaction(transaction),
@@ -80,28 +83,30 @@ pub(super) fn returns_ranges(write: &Write<'_>) -> bool {
     }
 }
 
-/// Completes an answer without pairs, or a refusal that the pairs may have caused. Reads the pairs
-/// only with a permit of `turn`, if that is given.
+/// Completes a response without pairs, or a rejection that the pairs may have caused. Reads the
+/// pairs only with a permit of `assembly`, if that is given.
 async fn complete<N: Node>(
     calls: &Calls<N>,
     write: &Write<'_>,
-    done: RpcResult,
-    turn: Option<&Semaphore>,
+    result: RpcResult,
+    assembly: Option<&Semaphore>,
 ) -> RpcResult {
-    // Many single keys can be too long together as well.
+    // A write without ranges has no pin yet, but its many single keys can exceed the limit too.
     let _pin = calls.node().pin();
     let asked = match write {
         Write::Transaction(transaction) => transaction.clone(),
         Write::Command(Command::Put(put)) => Transaction::new([], [(*put).into()]),
         Write::Command(Command::Delete(delete)) => Transaction::new([], [(*delete).into()]),
-        _ => return done,
+        _ => return result,
     };
+
+    // The outline is a reply without pairs, which shows the branches that were taken.
     let mut short = asked.clone();
     leave_out_pairs(&mut short);
-    let (header, outline) = match done {
-        // A refusal has changed nothing. If it has another reason, it comes again.
+    let (header, outline) = match result {
+        // A rejection has changed nothing. If it has another reason, it comes again.
         Err(_) if short != asked => calls.write(&Write::Transaction(short)).await?,
-        done => done?,
+        result => result?,
     };
     let (outline, is_change) = match outline {
         RpcReply::Transaction(outline) => {
@@ -114,15 +119,17 @@ async fn complete<N: Node>(
         }
         _ => return Err(unexpected()),
     };
-    let _permit = match turn {
-        Some(turn) => turn.acquire().await.ok(),
+
+    let _permit = match assembly {
+        Some(assembly) => assembly.acquire().await.ok(),
         None => None,
     };
     let before = revision_before(&header, is_change);
     let mut history = Replay { calls, before, after: header.revision, written: Written::default() };
-    // The write is applied, so no failure may read as a refusal.
+    // The write is applied, so no failure may read as a rejection.
     let mut reply =
         history.transaction(&asked, &outline).await.map_err(|_| RpcError::LeadershipLost)?;
+
     if let Write::Transaction(_) = write {
         return Ok((header, RpcReply::Transaction(reply)));
     }
@@ -165,7 +172,7 @@ pub(super) fn revision_before(header: &Header, is_change: bool) -> Revision {
     Revision::new(header.revision.get().saturating_sub(u64::from(is_change)))
 }
 
-/// The most keys whose values are read together, when only some of them are returned.
+/// The maximum number of keys whose values are read together, if only some of them are returned.
 const KEYS_PER_READ: usize = 128;
 
 /// Goes through the operations of an applied transaction, and reads what each of them saw.
@@ -211,11 +218,15 @@ impl<'a, N: Node> Replay<'a, N> {
     ) -> Result<TransactionReply, RpcError> {
         // No recursion: polling a hundred nested futures can overflow the stack.
         let mut outer = Vec::new();
-        let (mut asked, mut outline, mut replies) = (asked, outline, Vec::new());
+        let mut asked = asked;
+        let mut outline = outline;
+        let mut replies = Vec::new();
+
         loop {
             let at = replies.len();
             let reply = match (branch(asked, outline.succeeded).get(at), outline.replies.get(at)) {
                 (Some(Operation::Put(put)), _) => {
+                    // The previous pair of a put is the one that a delete of its key would return.
                     let replaced = Delete { key: put.key, range_end: &[], prev: put.prev };
                     OperationReply::Put(PutReply { prev: self.delete(replaced).await?.prev.pop() })
                 }
@@ -225,9 +236,14 @@ impl<'a, N: Node> Replay<'a, N> {
                 (Some(Operation::Range(query)), _) => {
                     OperationReply::Range(self.range(query).await?)
                 }
-                (Some(Operation::Transaction(nested)), Some(OperationReply::Transaction(its))) => {
+                (
+                    Some(Operation::Transaction(nested)),
+                    Some(OperationReply::Transaction(nested_reply)),
+                ) => {
                     outer.push((asked, outline, replies));
-                    (asked, outline, replies) = (nested, its, Vec::new());
+                    asked = nested;
+                    outline = nested_reply;
+                    replies = Vec::new();
                     continue;
                 }
                 (Some(_), _) => return Err(unexpected()),
@@ -258,6 +274,7 @@ impl<'a, N: Node> Replay<'a, N> {
                 .read_at(range.options.revision.unwrap_or(self.before), query.clone())
                 .await;
         }
+
         let options = &range.options;
         let has_values = !options.keys_only && !options.count_only;
         // The values of the whole range may take far more memory than the response.
@@ -265,12 +282,14 @@ impl<'a, N: Node> Replay<'a, N> {
         let is_whole = options.limit.is_none() && *filters == Filters::default();
         whole.options.keys_only = options.sort_by != SortBy::Value && !(has_values && is_whole);
         let needs_values = has_values && whole.options.keys_only;
+
         let mut kvs = self.current(whole).await?;
         let count = kvs.len() as u64;
         let all: Vec<_> = kvs.iter().filter(|_| needs_values).map(|it| it.key.clone()).collect();
         kvs.retain(|pair| {
             !options.count_only && filters.admit(pair.create_revision, pair.mod_revision)
         });
+
         let mut reply = sort_and_cut(RangeReply { kvs, count, ..RangeReply::default() }, options);
         if needs_values {
             self.fill_values(&mut reply.kvs, all).await?;
@@ -286,6 +305,7 @@ impl<'a, N: Node> Replay<'a, N> {
     ) -> Result<(), RpcError> {
         all.sort_unstable();
         let mut missing: HashMap<_, _> = pairs.iter_mut().map(|it| (it.key.clone(), it)).collect();
+
         for keys in all.chunks(KEYS_PER_READ) {
             let mut selected = keys.iter().filter(|key| missing.contains_key(*key));
             let Some(first) = selected.next() else { continue };

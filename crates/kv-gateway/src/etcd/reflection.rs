@@ -1,6 +1,6 @@
-//! What gRPC itself offers beside the API: the services `Health` and `ServerReflection`.
-
-use std::time::Duration;
+//! The service `ServerReflection`, with which tools such as `grpcurl` discover the API.
+//!
+//! The descriptors are built from the [schema](super::schema), with one file for each package.
 
 use prost::Message;
 use prost::bytes::Bytes;
@@ -10,75 +10,51 @@ use prost_types::{
     FileDescriptorProto, MethodDescriptorProto, OneofDescriptorProto, ServiceDescriptorProto,
 };
 
-use super::Etcd;
 use super::messages::{
-    ErrorResponse, FileDescriptorResponse, HealthCheckRequest, HealthCheckResponse,
-    ListServiceResponse, ServerReflectionRequest,
+    ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
     ServerReflectionRequestMessageRequest as Question, ServerReflectionResponse,
-    ServerReflectionResponseMessageResponse as Found, ServiceResponse, ServingStatus,
+    ServerReflectionResponseMessageResponse as Found, ServiceResponse,
 };
 use super::schema::{Field, Kind, Method, SCHEMA};
-use super::status::{Code, Result, Status};
-use super::stream::{Answers, Requests};
+use super::server::Etcd;
+use super::status::{Code, Result};
+use super::stream::{Requests, Responder};
 use crate::node::Node;
 
-/// The time between two looks at the health.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-
 impl<N: Node> Etcd<N> {
-    pub(super) async fn health(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse> {
-        if !is_known(&request.service) {
-            return Err(Status::new(Code::NotFound, "unknown service"));
-        }
-        // A node without a leader answers no requests, and one without its state no watches.
-        let serves = self.calls.has_leader().await
-            && self.node.report().await.is_ok_and(|report| !report.store.is_incomplete);
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-        Ok(HealthCheckResponse { status: status as i32 })
-    }
-
-    pub(super) async fn watch_health(
+    /// Describes the API, so that general clients can call it.
+    pub(super) async fn reflect(
         &self,
         mut requests: Requests,
-        answers: &Answers,
+        responder: &Responder,
     ) -> Result<()> {
-        let request: HealthCheckRequest = requests.only().await?;
-        let mut last = None;
-        loop {
-            // The service may be there later.
-            let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
-            let health = self.health(request.clone()).await.unwrap_or(unknown);
-            if last.as_ref() != Some(&health) {
-                answers.send(&health).await?;
-                last = Some(health);
-            }
-            tokio::time::sleep(HEALTH_INTERVAL).await;
-        }
-    }
-
-    /// Describes the API, so that general clients can call it.
-    pub(super) async fn reflect(&self, mut requests: Requests, answers: &Answers) -> Result<()> {
         while let Some(request) = requests.next::<ServerReflectionRequest>().await? {
             let found = request.message_request.as_ref().and_then(find);
             let response = ServerReflectionResponse {
                 valid_host: request.host.clone(),
                 original_request: Some(request),
-                message_response: Some(found.unwrap_or_else(|| {
-                    let error_code = Code::NotFound as i32;
-                    Found::ErrorResponse(ErrorResponse {
-                        error_code,
-                        error_message: "file or symbol not found".to_owned(),
-                    })
-                })),
+                message_response: Some(found.unwrap_or_else(not_found)),
             };
-            answers.send(&response).await?;
+            responder.send(&response).await?;
         }
         Ok(())
     }
 }
 
-fn is_known(service: &str) -> bool {
-    service.is_empty() || SCHEMA.methods.iter().any(|method| method.full_service() == service)
+fn not_found() -> Found {
+    Found::ErrorResponse(ErrorResponse {
+        error_code: Code::NotFound as i32,
+        error_message: "file or symbol not found".to_owned(),
+    })
+}
+
+/// Returns the part of a full name that follows `scope`, if the name is in that scope.
+fn name_within<'a>(scope: &str, full_name: &'a str) -> Option<&'a str> {
+    full_name.strip_prefix(scope)?.strip_prefix('.')
+}
+
+fn package_of(full_name: &str) -> Option<&'static str> {
+    packages().into_iter().find(|package| name_within(package, full_name).is_some())
 }
 
 fn find(question: &Question) -> Option<Found> {
@@ -90,17 +66,13 @@ fn find(question: &Question) -> Option<Found> {
             return Some(Found::ListServicesResponse(ListServiceResponse { service }));
         }
         Question::FileByFilename(name) => name.strip_suffix(".proto")?,
-        Question::FileContainingSymbol(symbol) => {
-            let is_inside = |package: &&&str| {
-                symbol.strip_prefix(**package).is_some_and(|rest| rest.starts_with('.'))
-            };
-            packages().iter().find(is_inside).copied()?
-        }
+        Question::FileContainingSymbol(symbol) => package_of(symbol)?,
         // The API extends no message.
         Question::FileContainingExtension(_) | Question::AllExtensionNumbersOfType(_) => {
             return None;
         }
     };
+
     let mut files = Vec::new();
     add_file(package, &mut files)?;
     let file_descriptor_proto =
@@ -123,25 +95,23 @@ fn add_file(package: &str, files: &mut Vec<FileDescriptorProto>) -> Option<()> {
     if files.iter().any(|file| file.name.as_ref() == Some(&name)) {
         return Some(());
     }
-    let inside = |full: &str| {
-        let name = full.strip_prefix(package)?.strip_prefix('.')?;
-        Some(name.to_owned())
-    };
-    let messages =
-        SCHEMA.messages.iter().filter_map(|(full, fields)| Some((inside(full)?, fields)));
+
+    let messages = SCHEMA
+        .messages
+        .iter()
+        .filter_map(|(full, fields)| Some((name_within(package, full)?.to_owned(), fields)));
     let mut needed: Vec<&str> = messages
         .clone()
         .flat_map(|(_, fields)| fields)
         .filter_map(|field| match &field.kind {
-            Kind::Message(name) | Kind::Enum(name) => {
-                packages().into_iter().find(|other| name.starts_with(&format!("{other}.")))
-            }
+            Kind::Message(name) | Kind::Enum(name) => package_of(name),
             _ => None,
         })
         .filter(|other| *other != package)
         .collect();
     needed.sort_unstable();
     needed.dedup();
+
     let file = FileDescriptorProto {
         name: Some(name),
         package: Some(package.to_owned()),
@@ -153,12 +123,14 @@ fn add_file(package: &str, files: &mut Vec<FileDescriptorProto>) -> Option<()> {
         ..FileDescriptorProto::default()
     };
     files.push(file);
+
     needed.into_iter().try_for_each(|package| add_file(package, files))
 }
 
 fn message(package: &str, name: String, fields: &[Field]) -> DescriptorProto {
     let mut unions: Vec<&str> = fields.iter().filter_map(|field| field.union).collect();
     unions.dedup();
+
     let field = |field: &Field| {
         let (kind, type_name) = field_type(&field.kind);
         let union = field.union.and_then(|union| unions.iter().position(|it| *it == union));
@@ -173,6 +145,7 @@ fn message(package: &str, name: String, fields: &[Field]) -> DescriptorProto {
             ..FieldDescriptorProto::default()
         }
     };
+
     DescriptorProto {
         field: fields.iter().map(field).collect(),
         enum_type: enums(&format!("{package}.{name}")),
@@ -204,25 +177,28 @@ fn field_type(kind: &Kind) -> (Type, Option<String>) {
 
 /// Returns the enumerations that are defined directly in a package or message.
 fn enums(scope: &str) -> Vec<EnumDescriptorProto> {
-    let inside = |full: &str| {
-        let name = full.strip_prefix(scope)?.strip_prefix('.')?;
-        (!name.contains('.')).then(|| name.to_owned())
-    };
-    let value = |(name, number): &(&str, i32)| EnumValueDescriptorProto {
-        name: Some((*name).to_owned()),
-        number: Some(*number),
-        ..EnumValueDescriptorProto::default()
-    };
-    let found = SCHEMA.enums.iter().filter_map(|(full, values)| {
-        Some(EnumDescriptorProto {
-            name: Some(inside(full)?),
-            value: values.iter().map(value).collect(),
+    let mut enums = Vec::new();
+    for (full_name, values) in &SCHEMA.enums {
+        let Some(name) = name_within(scope, full_name) else { continue };
+        if name.contains('.') {
+            continue;
+        }
+
+        let values = values.iter().map(|(name, number)| EnumValueDescriptorProto {
+            name: Some((*name).to_owned()),
+            number: Some(*number),
+            ..EnumValueDescriptorProto::default()
+        });
+        enums.push(EnumDescriptorProto {
+            name: Some(name.to_owned()),
+            value: values.collect(),
             ..EnumDescriptorProto::default()
-        })
-    });
-    found.collect()
+        });
+    }
+    enums
 }
 
+/// Returns the services of a package. The schema lists the methods of each service consecutively.
 fn services(package: &str) -> Vec<ServiceDescriptorProto> {
     let mut services: Vec<ServiceDescriptorProto> = Vec::new();
     for method in SCHEMA.methods.iter().filter(|method| method.package == package) {
@@ -230,15 +206,18 @@ fn services(package: &str) -> Vec<ServiceDescriptorProto> {
             let name = Some(method.service.to_owned());
             services.push(ServiceDescriptorProto { name, ..ServiceDescriptorProto::default() });
         }
+
         let described = MethodDescriptorProto {
             name: Some(method.name.to_owned()),
-            input_type: Some(format!(".{}", method.request.0)),
-            output_type: Some(format!(".{}", method.response.0)),
-            client_streaming: Some(method.request.1),
-            server_streaming: Some(method.response.1),
+            input_type: Some(format!(".{}", method.request.name)),
+            output_type: Some(format!(".{}", method.response.name)),
+            client_streaming: Some(method.request.is_stream),
+            server_streaming: Some(method.response.is_stream),
             ..MethodDescriptorProto::default()
         };
-        services.iter_mut().last().into_iter().for_each(|last| last.method.push(described.clone()));
+        if let Some(service) = services.last_mut() {
+            service.method.push(described);
+        }
     }
     services
 }
@@ -258,9 +237,11 @@ mod tests {
         let files = files(&Question::FileContainingSymbol("etcdserverpb.KV".to_owned()));
         let names: Vec<_> = files.iter().filter_map(|file| file.name.as_deref()).collect();
         assert_eq!(names, ["etcdserverpb.proto", "authpb.proto", "mvccpb.proto"]);
+
         let kv = &files[0].service[0];
         assert_eq!((kv.name.as_deref(), kv.method.len()), (Some("KV"), 6));
         assert!(kv.method[1].server_streaming());
+
         let range = files[0].message_type.iter().find(|it| it.name() == "RangeRequest").unwrap();
         assert_eq!((range.field.len(), range.enum_type.len()), (13, 2));
     }

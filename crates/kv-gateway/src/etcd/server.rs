@@ -1,0 +1,175 @@
+//! [`Etcd`]: the state that all services of etcd's API share.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kv_node::memory::ResponseMemory;
+use kv_proto::{Caller, Header};
+use tokio::sync::Semaphore;
+
+use super::convert;
+use super::messages::ResponseHeader;
+use super::meters::Meters;
+use super::renewals::Renewals;
+use super::status::Result;
+use crate::calls::{Calls, raise};
+use crate::drain::Drain;
+use crate::node::{Node, NodeQueries};
+use crate::report::Report;
+use crate::settings::Settings;
+
+/// The version of etcd whose API the node follows. Clients compare it with the version that they
+/// need, and expect numbers.
+pub const VERSION: &str = "3.7.4";
+
+/// The cluster version: as in etcd, [`VERSION`] with a patch number of 0.
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
+
+/// The maximum number of concurrent snapshots. Further ones wait.
+const MAX_SNAPSHOTS: usize = 4;
+
+/// How long a node may take to connect to the other members, as it does after its start.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The interval at which a node without a leader checks whether it reaches a quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// etcd's API for one caller on one thread. Each service adds its handlers in its own module.
+pub(crate) struct Etcd<N: Node> {
+    /// Executes operations, on this node or on the leader.
+    pub(super) calls: Calls<N>,
+    /// Queries the state of this node.
+    pub(crate) node: NodeQueries<N>,
+    pub(super) member_id: u64,
+    /// The client's connection uses TLS.
+    pub(crate) is_encrypted: bool,
+    /// Shared by the callers of one thread, like `renewals`.
+    pub(super) drain: Drain,
+    pub(super) renewals: Arc<Renewals>,
+    /// The token that the caller has presented.
+    pub(super) token: Option<hyper::header::HeaderValue>,
+    /// This service for the last request of the connection that had credentials.
+    pub(super) last_sender: Mutex<Option<Arc<Self>>>,
+    pub(super) shared: Arc<GlobalState>,
+}
+
+/// The state that all callers share, on all threads.
+pub(super) struct GlobalState {
+    pub(super) settings: Settings,
+    /// The cluster id in headers is final.
+    pub(super) is_founded: AtomicBool,
+    /// The highest term in any response. Some clients leave a node whose term goes down, which may
+    /// happen because some responses come from other nodes.
+    term: AtomicU64,
+    /// The highest compaction at revision 0 or 1, which the store does not record; otherwise -1.
+    pub(super) first_compaction: AtomicI64,
+    pub(super) memory: ResponseMemory,
+    /// One permit, for the response that is being assembled as a whole. Its size has no limit, and
+    /// it counts against `memory` only when it is complete, or it could wait for itself.
+    pub(super) assembly: Semaphore,
+    pub(super) snapshots: Semaphore,
+    meters: Arc<Meters>,
+}
+
+impl<N: Node> Etcd<N> {
+    /// Creates the service with the node itself as its caller.
+    pub(crate) fn new(node: Arc<N>, settings: Settings) -> Self {
+        let memory = node.response_memory();
+        Self {
+            calls: Calls::new(Arc::clone(&node), settings.answer_timeout),
+            node: NodeQueries::new(node, settings.answer_timeout),
+            member_id: settings.node_id,
+            drain: Drain::default(),
+            renewals: Arc::default(),
+            is_encrypted: false,
+            token: None,
+            last_sender: Mutex::default(),
+            shared: Arc::new(GlobalState {
+                settings,
+                is_founded: AtomicBool::new(false),
+                term: AtomicU64::new(0),
+                first_compaction: AtomicI64::new(-1),
+                memory,
+                assembly: Semaphore::new(1),
+                snapshots: Semaphore::new(MAX_SNAPSHOTS),
+                meters: Arc::new(Meters::new()),
+            }),
+        }
+    }
+
+    /// Returns the service for the node itself on another thread.
+    pub(crate) fn for_thread(&self, thread: usize) -> Self {
+        let calls = self.calls.for_thread(thread);
+        let drain = Drain::default();
+        Self { calls, drain, renewals: Arc::default(), ..self.for_caller(Caller::Local) }
+    }
+
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        Self {
+            calls: self.calls.for_caller(caller),
+            node: self.node.for_caller(caller),
+            member_id: self.member_id,
+            is_encrypted: self.is_encrypted,
+            drain: self.drain.clone(),
+            renewals: Arc::clone(&self.renewals),
+            token: None,
+            last_sender: Mutex::default(),
+            shared: Arc::clone(&self.shared),
+        }
+    }
+
+    pub(crate) fn calls(&self) -> &Calls<N> {
+        &self.calls
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    pub(crate) fn drain(&self) -> &Drain {
+        &self.drain
+    }
+
+    pub(crate) fn meters(&self) -> &Arc<Meters> {
+        &self.shared.meters
+    }
+
+    /// Waits until this node has no leader, and reaches too few voters to expect one. An election
+    /// does not end the wait, however long it takes.
+    pub(super) async fn quorum_lost(&self) {
+        tokio::time::sleep(CONNECT_TIMEOUT).await;
+
+        let node = self.node.for_caller(Caller::Local);
+        while !node.report().await.is_ok_and(|report| has_lost_quorum(&report)) {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn header(&self, header: &Header) -> ResponseHeader {
+        let term = raise(&self.shared.term, header.term);
+        ResponseHeader {
+            cluster_id: self.visible_cluster_id(),
+            // Even if the response comes from the leader, the client talks to this node.
+            member_id: self.member_id,
+            revision: convert::revision(header.revision),
+            raft_term: term,
+        }
+    }
+
+    /// Returns a header with the revision that this node has.
+    pub(super) async fn current_header(&self) -> Result<ResponseHeader> {
+        self.calls.catch_up().await;
+        let (header, _) = self.calls.status().await?;
+        Ok(self.header(&header))
+    }
+}
+
+fn has_lost_quorum(Report { raft, peers, .. }: &Report) -> bool {
+    let own = usize::from(!raft.is_learner);
+    let others = peers.iter().filter(|peer| !peer.is_learner);
+    let voters = own + others.clone().count();
+    let connected = own + others.filter(|peer| peer.is_connected).count();
+
+    raft.leader.is_none() && 2 * connected <= voters
+}

@@ -1,0 +1,69 @@
+//! [`Unary`]: the response to a call with one request. A small response goes to its connection
+//! directly, and a large one gets a task that [delivers](super::delivery) it in slices.
+
+use std::sync::Arc;
+
+use hyper::body::Bytes;
+use kv_node::memory::{Charge, ResponseMemory, SMALL_RESPONSE_BYTES};
+
+use super::delivery::PacedSender;
+use super::format::Format;
+use super::lists::List;
+use super::meters::Metered;
+use super::server::Etcd;
+use super::stream::Responder;
+use crate::body::Body;
+use crate::node::Node;
+
+/// The response to a call with one request.
+pub(super) enum Unary {
+    /// A message with the prefix of gRPC, which the connection can take as it is.
+    Small(Bytes),
+    Large(Large),
+}
+
+/// A response that must be [delivered](Etcd::deliver).
+pub(super) enum Large {
+    Message(Bytes, Charge),
+    List(Box<List>),
+}
+
+impl Unary {
+    pub(super) fn new(message: Bytes, memory: &ResponseMemory) -> Self {
+        if message.len() <= SMALL_RESPONSE_BYTES {
+            return Self::Small(message);
+        }
+        let charge = memory.charge(message.len());
+        Self::Large(Large::Message(message, charge))
+    }
+}
+
+impl<N: Node> Etcd<N> {
+    /// Starts to send a response, and returns the body that it arrives in.
+    pub(super) fn deliver(
+        self: &Arc<Self>,
+        response: Large,
+        format: Format,
+        metered: Metered,
+    ) -> Body {
+        let etcd = Arc::clone(self);
+        let (responder, body) = Responder::new(format, self.meters(), &metered);
+
+        tokio::spawn(async move {
+            let sender = PacedSender { responder: &responder, memory: &etcd.shared.memory };
+            let sent = async {
+                match response {
+                    Large::Message(message, charge) => sender.message(message, charge).await,
+                    Large::List(list) => list.send_whole(&etcd.calls, sender).await,
+                }
+            };
+
+            let result = tokio::select! {
+                result = sent => result,
+                () = responder.closed() => return,
+            };
+            responder.end(metered.finish(result)).await;
+        });
+        body
+    }
+}
