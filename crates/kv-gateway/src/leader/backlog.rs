@@ -92,13 +92,13 @@ enum Stage {
 }
 
 #[derive(Default)]
-struct BacklogState {
+struct State {
     stage: Stage,
     queued: FairQueue<Queued>,
     written: HashMap<u64, Written>,
 }
 
-impl BacklogState {
+impl State {
     fn may_write(&self, welcome: &Welcome) -> bool {
         // From this number of requests, the leader stops reading the connection.
         let max_in_flight = welcome.limits.max_in_flight.max(1) as usize;
@@ -116,7 +116,7 @@ impl BacklogState {
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    state: Mutex<BacklogState>,
+    state: Mutex<State>,
     has_changed: Notify,
     last_id: AtomicU64,
     /// Until this is set, no request was sent.
@@ -178,8 +178,7 @@ impl Backlog {
 
     /// Waits until a request can be written. Returns false if no request will follow.
     pub(super) async fn wait_for_batch(&self, welcome: &Welcome) -> bool {
-        let is_drained =
-            |state: &BacklogState| state.stage != Stage::Open && state.queued.is_empty();
+        let is_drained = |state: &State| state.stage != Stage::Open && state.queued.is_empty();
         self.wait_until(|state| state.may_write(welcome) || is_drained(state)).await;
         !is_drained(&self.state())
     }
@@ -269,7 +268,7 @@ impl Backlog {
 
     /// Drops all waiters without a result, and rejects further requests.
     pub(super) fn discard(&self) {
-        let closed = BacklogState { stage: Stage::Closed, ..BacklogState::default() };
+        let closed = State { stage: Stage::Closed, ..State::default() };
         let discarded = std::mem::replace(&mut *self.state(), closed);
         drop(discarded);
     }
@@ -311,7 +310,7 @@ impl Backlog {
         }
     }
 
-    async fn wait_until(&self, condition: impl Fn(&BacklogState) -> bool) {
+    async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         loop {
             let changed = self.has_changed.notified();
             if condition(&self.state()) {
@@ -321,7 +320,7 @@ impl Backlog {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, BacklogState> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
