@@ -62,9 +62,17 @@ pub struct Embedded {
 }
 
 /// The reason why an embedded store has not started, or has stopped by itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 #[non_exhaustive]
 pub struct EmbeddedError(String);
+
+/// Whether the data directory outlives the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    Temporary,
+    Persistent,
+}
 
 impl Embedded {
     /// Starts an empty store in a temporary directory. Returns when it serves requests.
@@ -75,7 +83,7 @@ impl Embedded {
     pub fn temporary() -> Result<Self, EmbeddedError> {
         let dir = TempDir::with_prefix("kv-embedded-")
             .map_err(|error| EmbeddedError(format!("cannot create a directory: {error}")))?;
-        let mut store = Self::start(dir.path(), true)?;
+        let mut store = Self::start(dir.path(), Storage::Temporary)?;
         store.temporary = Some(dir);
         Ok(store)
     }
@@ -86,17 +94,23 @@ impl Embedded {
     ///
     /// Also fails if the directory is in use, is damaged, or belongs to a cluster of several nodes.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, EmbeddedError> {
-        Self::start(dir.as_ref(), false)
+        Self::start(dir.as_ref(), Storage::Persistent)
     }
 
-    fn start(dir: &Path, is_temporary: bool) -> Result<Self, EmbeddedError> {
+    fn start(dir: &Path, storage: Storage) -> Result<Self, EmbeddedError> {
         // The program may change its working directory later.
         let data_dir = std::path::absolute(dir)
             .map_err(|error| EmbeddedError(format!("cannot use \"{}\": {error}", dir.display())))?;
+
         let (stop, stop_requested) = bounded(1);
-        let server = start_server(&data_dir, is_temporary, &Halt::in_host(stop.clone()))?;
-        let (address, failure) = (server.client_address(), Arc::<OnceLock<_>>::default());
-        let (stopper, failed) = (server.stopper(), Arc::clone(&failure));
+        let server = start_server(&data_dir, storage, &Halt::in_host(stop.clone()))?;
+        let address = server.client_address();
+        let stopper = server.stopper();
+
+        // A supervisor thread owns the server, so that a node that fails is shut down without a
+        // call from the program.
+        let failure = Arc::new(OnceLock::new());
+        let failed = Arc::clone(&failure);
         let supervise = move || {
             if let Ok(Some(why)) = stop_requested.recv() {
                 error!("the embedded store has stopped: {why}");
@@ -112,9 +126,11 @@ impl Embedded {
             stopper.stop_without_drain();
             EmbeddedError(format!("cannot start a thread: {error}"))
         })?);
+
         let client = Kv::new([address.to_string()]).map_err(EmbeddedError::of)?;
         let store = Self { address, client, data_dir, stop, failure, supervisor, temporary: None };
-        store.wait_until_ready().map(|()| store)
+        store.wait_until_ready()?;
+        Ok(store)
     }
 
     fn wait_until_ready(&self) -> Result<(), EmbeddedError> {
@@ -134,6 +150,7 @@ impl Embedded {
                 Ok(false) | Err(_) => thread::sleep(Duration::from_millis(2)),
             }
         }
+
         Err(EmbeddedError(format!(
             "the store in {} does not serve after {START_TIMEOUT:?}: if the directory belongs to \
              a cluster of several nodes, start it with kv-server",
@@ -193,10 +210,10 @@ impl Drop for Embedded {
 }
 
 /// Starts a node on free ports.
-fn start_server(dir: &Path, is_temporary: bool, halt: &Halt) -> Result<Server, EmbeddedError> {
+fn start_server(dir: &Path, storage: Storage, halt: &Halt) -> Result<Server, EmbeddedError> {
     let mut attempts = 1;
     loop {
-        let settings = settings(dir, is_temporary, halt).map_err(EmbeddedError::of)?;
+        let settings = settings(dir, storage, halt).map_err(EmbeddedError::of)?;
         match Server::start(&settings) {
             Err(error) if is_port_taken(&error) && attempts < PORT_ATTEMPTS => attempts += 1,
             result => return result.map_err(EmbeddedError::of),
@@ -206,21 +223,25 @@ fn start_server(dir: &Path, is_temporary: bool, halt: &Halt) -> Result<Server, E
 
 fn settings(
     dir: &Path,
-    is_temporary: bool,
+    storage: Storage,
     halt: &Halt,
 ) -> Result<Settings, Box<dyn std::error::Error>> {
     // An empty command line has the defaults of a server.
     let mut node = Options::try_parse_from(["kv-server"])?.node;
-    // Both are open at the same time, so that they differ.
-    let [raft, clients] = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
+
+    // The system chooses two free ports. Both are open at the same time, so that they differ.
+    let raft = TcpListener::bind("127.0.0.1:0")?;
+    let clients = TcpListener::bind("127.0.0.1:0")?;
     node.member.bind = Some(raft.local_addr()?.into());
     node.client_bind = vec![clients.local_addr()?.to_string().parse()?];
+
     node.member.data_dir = dir.into();
     node.log.log_segment_size = Size(LOG_SEGMENT_BYTES);
-    if is_temporary {
-        // It need not survive a full disk.
+    if storage == Storage::Temporary {
+        // A temporary store need not survive a full disk.
         node.log.log_reserve = Size(0);
     }
+
     Ok(Settings { halt: halt.clone(), ..node.try_into()? })
 }
 
@@ -245,11 +266,3 @@ impl EmbeddedError {
         Self(error.to_string())
     }
 }
-
-impl fmt::Display for EmbeddedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for EmbeddedError {}

@@ -14,10 +14,10 @@
 //! * [`demo`] runs a temporary cluster.
 //! * [`embedded`] runs a node inside another program.
 //! * [`etcd_mode`] translates etcd's flags.
-//! * `server` starts and stops all parts of a node, and handles signals.
+//! * `server` starts and stops all parts of a node. `server/start.rs` is the place to begin.
 //! * `gateway` connects `kv-gateway` (HTTP and etcd's API) to the node.
 //! * `console` executes the calls of the web console, `kv-console`.
-//! * `startup` opens the data directory and restores the node's state.
+//! * `startup` determines the node's cluster, and loads its data directory.
 //! * `threads` runs `kv-node`: the apply thread, the watches, the readers and the audit log.
 //! * `maintenance` calls the other members periodically, to compare digests and record changes.
 //! * `secure` issues certificates, and admits nodes with a join token.
@@ -67,11 +67,11 @@ mod threads;
 mod timeline;
 
 pub use config::{
-    ClientBind, Command, LogCommand, NodeOptions, Options, Origins, Place, Settings,
+    ClientBind, Command, ListenAddress, LogCommand, NodeOptions, Options, Origins, Settings,
     SnapshotCommand,
 };
 pub use embedded::{Embedded, EmbeddedError};
 pub use kv_client;
 pub use output::{logging, stdio};
 pub use server::{Server, SignalThread, Stopper};
-pub use startup::{Arrived, StartError, arrive};
+pub use startup::{PreparedStart, StartError, prepare_start};

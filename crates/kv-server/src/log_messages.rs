@@ -18,7 +18,7 @@ pub(crate) fn entries(count: u64) -> String {
     counted(count, "entry", "entries")
 }
 
-/// Explains a problem to the operator of node `own`, with the way out.
+/// Explains a problem to the operator of node `own`, with the remedy.
 pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &Path) -> String {
     match problem {
         Problem::Contradiction { leader } => contradiction(own, *leader),
@@ -29,7 +29,7 @@ pub(crate) fn problem(problem: &Problem, own: NodeId, members: &Members, dir: &P
         Problem::FileMissing(file) => missing_file(file),
         Problem::RefusedByMajority { peer } => other_directory(own, *peer, members, dir),
         Problem::Removed { peer } => removed(own, *peer),
-        Problem::RefusedByOne { peer } => refused_by_one(own, *peer, members),
+        Problem::RefusedByOne { peer } => rejected_by_one(own, *peer, members),
         Problem::OtherCluster { peer } => other_cluster(own, *peer, dir),
         Problem::DistantPeer { peer, round_trip, longest } => {
             distant_peer(own, *peer, *round_trip, *longest)
@@ -59,7 +59,8 @@ fn contradiction(own: NodeId, leader: NodeId) -> String {
 
 /// Explains why a node stops: `peer` knows it with another data directory.
 fn other_directory(own: NodeId, peer: NodeId, members: &Members, dir: &Path) -> String {
-    let (peer, dir) = (located(peer, members), dir.display());
+    let peer = located(peer, members);
+    let dir = dir.display();
     format!(
         "{peer} rejects this node because it knew {own} with a different data directory than \
          {dir}. Writes that {own} acknowledged may be missing here, so it is stopping immediately. \
@@ -78,7 +79,7 @@ fn distant_peer(own: NodeId, peer: NodeId, round_trip: Duration, longest: Durati
 }
 
 /// Explains why a node continues although `peer` knows it with another data directory.
-fn refused_by_one(own: NodeId, peer: NodeId, members: &Members) -> String {
+fn rejected_by_one(own: NodeId, peer: NodeId, members: &Members) -> String {
     let at = located(peer, members);
     format!(
         "{at} rejects this node because it knew {own} with a different data directory; a majority \
@@ -88,7 +89,7 @@ fn refused_by_one(own: NodeId, peer: NodeId, members: &Members) -> String {
     )
 }
 
-/// Explains what to do with a new node that is refused because of its cluster id.
+/// Explains what to do with a new node that is rejected because of its cluster id.
 fn other_cluster(own: NodeId, peer: NodeId, dir: &Path) -> String {
     format!(
         "{own} is new and derives its cluster ID from --cluster, but {peer} has a different \

@@ -26,6 +26,7 @@ const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
 
 fn main() -> ExitCode {
+    // `kv-server etcd` takes etcd's flags, which are translated before they are parsed.
     let Translation { arguments, notes, is_quiet } =
         match etcd_mode::prepare(env::args_os().collect(), env::vars_os()) {
             Ok(Start::Node(translation)) => translation,
@@ -38,6 +39,7 @@ fn main() -> ExitCode {
                 return ExitCode::from(USAGE);
             }
         };
+
     let (options, mut configuration) = match Options::load(arguments, env::vars_os()) {
         Ok(found) => found,
         Err(ConfigurationError::Flags(error)) => error.exit(),
@@ -47,7 +49,8 @@ fn main() -> ExitCode {
         }
     };
     configuration.warnings.extend(notes);
-    let (format, is_verbose) = (options.node.log_format, options.node.verbose);
+
+    // These options and the subcommands do not start a node.
     if options.configuration.print_config {
         stdio::print(&configuration.to_string().trim_end());
         return ExitCode::SUCCESS;
@@ -59,36 +62,49 @@ fn main() -> ExitCode {
     if options.configuration.check_config {
         return check(options.node, &configuration);
     }
+
     if let Some(command) = options.command {
-        logging::start(format, is_verbose, Target::Stderr);
-        if !is_verbose {
+        logging::start(options.node.log_format, options.node.verbose, Target::Stderr);
+        if !options.node.verbose {
             logging::set_quiet();
         }
         warn_of(&configuration);
-        return offline(command);
+        return run_subcommand(command);
     }
+
+    // A node must not block on its output, so all output goes through a thread from here on.
     if let Err(error) = stdio::start() {
         print_error(&error);
         return ExitCode::FAILURE;
     }
     std::panic::set_hook(Box::new(report_panic));
-    logging::start(format, is_verbose, Target::Pipe(stdio::log_target()));
+    let log_target = Target::Pipe(stdio::log_target());
+    logging::start(options.node.log_format, options.node.verbose, log_target);
     if is_quiet {
         logging::set_quiet();
     }
+
     warn_of(&configuration);
-    // First, because a node may wait for the others for a long time.
+    let code = run_node(options.node, &configuration);
+    stdio::finish();
+    code
+}
+
+/// Runs a node until it stops, and reports a failure.
+fn run_node(options: NodeOptions, configuration: &Configuration) -> ExitCode {
+    // Signals are handled first, because a node may wait for its peers for a long time.
     let signals = match SignalThread::start(configuration.clone()) {
         Ok(signals) => signals,
         Err(error) => {
             print_error(&error);
-            stdio::finish();
             return ExitCode::FAILURE;
         }
     };
-    let data_dir = options.node.member.data_dir.clone();
+
+    let data_dir = options.member.data_dir.clone();
     ownership::warn_of_start_as_root(&data_dir);
-    let code = match serve(options.node, signals) {
+
+    match serve(options, signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(StartError::Flags(error)) => {
             print_error(&configuration.explain(&error.to_string()));
@@ -98,9 +114,7 @@ fn main() -> ExitCode {
             print_failure(&error, ownership::diagnose_start(&data_dir));
             ExitCode::FAILURE
         }
-    };
-    stdio::finish();
-    code
+    }
 }
 
 /// Checks that the options do not contradict each other. Each value has been checked already.
@@ -126,8 +140,7 @@ fn warn_of(configuration: &Configuration) {
     }
 }
 
-/// Runs a subcommand.
-fn offline(command: Command) -> ExitCode {
+fn run_subcommand(command: Command) -> ExitCode {
     let node_dir = node_dir(&command).map(Path::to_owned);
     let _as_owner = match node_dir.as_deref().map(ownership::act_as_owner).transpose() {
         Ok(switched) => switched,
@@ -213,15 +226,17 @@ fn serve(options: NodeOptions, signals: SignalThread) -> Result<(), StartError> 
         exit_with_parent()?;
     }
 
-    let arrived = kv_server::arrive(options)?;
-    let settings = &arrived.settings.clone();
-    let server = Server::start_arrived(arrived)?;
+    let prepared = kv_server::prepare_start(options)?;
+    let settings = &prepared.settings.clone();
+    let server = Server::start_prepared(prepared)?;
     signals.control(&server);
+
     // A collector of etcd's log expects nothing but JSON, on both outputs.
     if !settings.has_etcd_layout() {
         print_addresses(&server, settings);
     }
     server.notify_when_ready(settings)?;
+
     let outcome = server.wait();
     signals.finish();
     outcome.map_err(|error| error.to_string().into())
@@ -242,10 +257,12 @@ fn print_addresses(server: &Server, settings: &Settings) {
     let node = settings.node_id;
     // kv-cli cannot use a Unix socket.
     if settings.client_binds.iter().all(|bind| bind.tcp().is_none()) {
-        let (raft, clients) = (server.raft_address(), &settings.client_binds[0]);
+        let raft = server.raft_address();
+        let clients = &settings.client_binds[0];
         let ready = format_args!("kv-server: node {node} ready: raft {raft}, clients {clients}");
         return stdio::print(&format_args!("{ready}\ndata: {}", server.data()));
     }
+
     let advertised = server.advertised_address();
     // Only an address with TLS has its scheme.
     let scheme = if advertised.contains("://") { "" } else { "http://" };
@@ -253,8 +270,9 @@ fn print_addresses(server: &Server, settings: &Settings) {
         Some(dir) => format!("--credentials {}", dir.display()),
         None => format!("--endpoints {advertised}"),
     };
+
     // A browser rarely trusts the node's CA, or has a client certificate.
-    let way_in = if scheme.is_empty() {
+    let console_hint = if scheme.is_empty() {
         format!("open it with: kv-cli {connection} console\n")
     } else {
         String::new()
@@ -264,7 +282,7 @@ fn print_addresses(server: &Server, settings: &Settings) {
         "kv-server: node {node} ready: raft {}, clients {}\n\
          connect with: kv-cli {connection}\n\
          console: {scheme}{advertised}/\n\
-         {way_in}data: {}",
+         {console_hint}data: {}",
         server.raft_address(),
         Address::from(server.client_address()),
         server.data(),

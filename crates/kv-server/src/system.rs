@@ -9,7 +9,7 @@ use kv_node::clock::Clock;
 use kv_proto::auth::Secret;
 use raft_core::Time;
 
-/// Has the clock of the replica.
+/// The replica's monotonic clock, together with the system's wall clock.
 #[derive(Debug)]
 pub struct SystemClock(pub raft_node::Clock);
 

@@ -2,7 +2,7 @@
 
 pub use crate::clients::{Bounds, Clients, FREE_HELD_BYTES, Listener, Services};
 pub use crate::output::halt::Halt;
-pub use crate::startup::Lobby;
+pub use crate::startup::EarlyPorts;
 pub use crate::system::SystemClock;
 pub use crate::threads::WatchThread;
 

@@ -14,18 +14,18 @@ pub(crate) const MIN_CLIENTS: usize = 16;
 /// The limits for one client, and for all clients together.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// The most clients at once. An idle client takes a few KiB.
+    /// The maximum number of concurrent clients. An idle client takes a few KiB.
     pub max_connections: usize,
     /// A client is refused if its connection gets this file descriptor or a higher one.
     pub first_reserved_descriptor: RawFd,
-    /// The memory of the answers to one client, in bytes: answers that it has not fetched, plus the
-    /// largest possible answers to its requests in flight. At this limit its connection is not
-    /// read, so the limit is exceeded by at most one answer.
+    /// The memory of the responses to one client: those that it has not read, plus the largest
+    /// possible ones to its requests in flight. At this limit its connection is not read, so the
+    /// limit is exceeded by at most one response.
     pub max_owed_bytes: usize,
     /// A request that takes this long is logged.
     pub slow_after: Duration,
     /// Has the limits for all connections together: [`Setting::MaxRequestMemory`], and
-    /// [`Setting::MaxAnswerMemory`], for which a value counts in each answer that shares it.
+    /// [`Setting::MaxAnswerMemory`], for which a value counts in each response that shares it.
     pub settings: SettingsInForce,
 }
 
@@ -41,19 +41,19 @@ impl Default for Bounds {
     }
 }
 
-/// The memory of incomplete requests, and of answers that are not fetched, that each connection may
+/// The memory of incomplete requests, and of unread responses, that each connection may
 /// always use. So clients with small requests are served while others use up the rest.
 pub const FREE_HELD_BYTES: usize = 64 << 10;
 
 /// The memory that all connections use together, and its limit. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct RequestMemory {
     total_bytes: Arc<AtomicUsize>,
     limit: Setting,
     settings: SettingsInForce,
 }
 
-impl Held {
+impl RequestMemory {
     pub(super) fn up_to(limit: Setting, settings: &SettingsInForce) -> Self {
         Self { total_bytes: Arc::default(), limit, settings: settings.clone() }
     }
@@ -64,6 +64,7 @@ impl Held {
         if before == after {
             return true;
         }
+
         // The addition wraps, so it also subtracts.
         let change = after.wrapping_sub(before);
         let total_bytes =
@@ -95,13 +96,13 @@ mod tests {
     fn only_large_connections_are_closed_at_the_common_limit() {
         let limit = Setting::MaxRequestMemory;
         let settings = SettingsInForce::new(&[(limit, 3 << 20)].into_iter().collect());
-        let held = Held::up_to(limit, &settings);
+        let held = RequestMemory::up_to(limit, &settings);
         assert!(held.change(0, 1 << 20));
         assert!(held.clone().change(0, 2 << 20), "on another thread");
-        assert!(!held.change(0, FREE_HELD_BYTES + 1), "there is no room");
+        assert!(!held.change(0, FREE_HELD_BYTES + 1), "there is no space");
         assert!(held.change(FREE_HELD_BYTES + 1, 0));
         assert!(held.change(0, FREE_HELD_BYTES), "it asks for little");
         assert!(held.change(2 << 20, 1 << 20), "it gives some back");
-        assert!(held.change(0, 512 << 10), "there is room again");
+        assert!(held.change(0, 512 << 10), "there is space again");
     }
 }

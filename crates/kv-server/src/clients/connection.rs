@@ -35,15 +35,15 @@ use super::counters::ClientCounters;
 use super::first_bytes::{Protocol, protocol};
 use super::handshakes::Opened;
 use super::oversized::Oversized;
-use super::seats::Seat;
+use super::permits::Permit;
 use super::unread::Share;
-use super::watch_answers::{self, WatchAnswers};
+use super::watch_responses::{self, WatchResponses};
 use crate::system::unix_millis;
 
 /// How long a new connection may take to send its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most encoded bytes that wait to be sent to a client. Beyond it, its connection is not read,
+/// The maximum number of encoded bytes that wait for a client. Beyond it, the client is not read,
 /// and further replies are not encoded yet.
 const MAX_UNSENT_BYTES: usize = 8 << 20;
 
@@ -53,7 +53,7 @@ const MAX_READS_IN_A_ROW: usize = 8;
 /// An empty send buffer that is larger than this is freed.
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
 
-/// The room for the envelope around a forwarded request, which may have the maximum size itself.
+/// The space for the envelope around a forwarded request, which may have the maximum size itself.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
 pub(super) struct Connection {
@@ -64,21 +64,25 @@ pub(super) struct Connection {
     /// Whether that certificate was valid for any request of this connection.
     was_certified: bool,
     /// `None` for another node.
-    pub(super) seat: Option<Seat>,
+    pub(super) permit: Option<Permit>,
+
     stream: Arc<dyn Transport>,
     peer: SocketAddr,
     reader: FrameReader,
+
+    /// The encoded output.
     unsent: Vec<u8>,
     /// The number of bytes at the front of `unsent` that were sent.
     sent: usize,
-    /// Mailboxes that do not fit into `unsent` yet. They are not encoded, so that they share large
+    /// Replies that do not fit into `unsent` yet. They are not encoded, so that they share large
     /// values.
     waiting: VecDeque<Reply>,
     waiting_bytes: usize,
     /// `None` until the connection has a watch.
-    watch_answers: Option<Box<WatchAnswers>>,
+    watch_responses: Option<Box<WatchResponses>>,
     /// The number of bytes that were sent on the connection.
     pub(super) all_sent: u64,
+
     /// The largest possible size of the replies to the requests in flight.
     promised_bytes: usize,
     max_owed_bytes: usize,
@@ -86,20 +90,24 @@ pub(super) struct Connection {
     pub(super) unread: Share,
     in_flight: u32,
     max_in_flight: u32,
+
     /// The negotiated version of the protocol.
     version: u16,
     /// The largest frame body that the client accepts.
     max_response_bytes: usize,
     oversized: Oversized,
+
     stage: Stage,
     /// Reading has stopped before the end of the input, because a limit is reached.
     is_paused: bool,
+
     counters: Arc<ClientCounters>,
     timeline: KnownTimeline,
     /// The id of a request for the timeline that has no response yet.
     timeline_request: Option<u64>,
 }
 
+/// What a thread has read from all its connections in one round.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     pub(super) requests: Vec<Request>,
@@ -115,9 +123,11 @@ enum Stage {
     Open,
     /// The server has shut down its half of the connection.
     Finished,
+    /// The gateway has taken the socket.
     HandedOver,
 }
 
+/// Why reading from a connection has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
     /// All input is read, or a limit is reached.
@@ -132,7 +142,7 @@ impl Connection {
     pub(super) fn new(
         id: usize,
         caller: Caller,
-        Opened { stream, peer, certified, seat }: Opened,
+        Opened { stream, peer, certified, permit }: Opened,
         max_owed_bytes: usize,
         counters: Arc<ClientCounters>,
         timeline: KnownTimeline,
@@ -142,7 +152,7 @@ impl Connection {
             caller,
             certified,
             was_certified: false,
-            seat,
+            permit,
             stream,
             peer,
             reader: FrameReader::new(MAX_HELLO_BYTES),
@@ -150,7 +160,7 @@ impl Connection {
             sent: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            watch_answers: None,
+            watch_responses: None,
             all_sent: 0,
             promised_bytes: 0,
             max_owed_bytes,
@@ -176,7 +186,7 @@ impl Connection {
         self.stage == Stage::New
     }
 
-    /// Reads the input. Adds valid requests to `incoming`, and answers invalid ones at once.
+    /// Reads the input. Adds valid requests to `incoming`, and rejects invalid ones immediately.
     pub(super) fn read(
         &mut self,
         welcome: &Welcome,
@@ -199,10 +209,12 @@ impl Connection {
                 }
                 Some(Protocol::Native) | None => {}
             }
+
             self.is_paused = self.is_saturated();
             if self.is_paused {
                 return Reading::Done;
             }
+
             match self.reader.fill(&mut &*self.stream) {
                 Ok(0) => return self.closed("it closed the connection"),
                 Ok(count) => self.count(&self.counters.received_bytes, count),
@@ -225,9 +237,8 @@ impl Connection {
         Ok((Arc::clone(&self.stream), self.reader.unread().to_vec()))
     }
 
-    /// Tells the client that the server is stopping and has not accepted the requests without an
-    /// answer. If an accepted request still has no answer, this would be wrong, and nothing is
-    /// sent.
+    /// Tells the client that the server is stopping, and has accepted none of the requests that
+    /// lack a response. While a request is in flight, that would be false, so nothing is sent.
     pub(super) fn finish(&mut self) {
         if self.in_flight == 0 && self.waiting.is_empty() {
             self.say_goodbye(RpcError::ShuttingDown);
@@ -236,17 +247,19 @@ impl Connection {
 
     /// Sends the remaining output, shuts down the server's half of the connection, and ignores
     /// further input. Closing a socket with unread input would reset the connection, and the client
-    /// could lose answers.
+    /// could lose responses.
     pub(super) fn linger(&mut self) -> Reading {
         if !self.send() {
             return Reading::Closed;
         }
+
         if !self.has_unsent() && self.stage != Stage::Finished {
             self.stage = Stage::Finished;
             if let Err(error) = self.stream.end_sending() {
                 return self.closed(&error.to_string());
             }
         }
+
         let mut ignored = [0; 16 << 10];
         for _ in 0..MAX_READS_IN_A_ROW {
             match self.stream.receive(&mut ignored) {
@@ -271,10 +284,11 @@ impl Connection {
         Reading::Closed
     }
 
+    /// Returns true if a limit of this connection stops further reading.
     fn is_saturated(&self) -> bool {
-        let has_much_waiting = !self.is_new() && self.in_flight >= self.max_in_flight;
-        let is_owed_much = self.unfetched_bytes() + self.promised_bytes >= self.max_owed_bytes;
-        has_much_waiting || is_owed_much || !self.has_room()
+        let is_at_request_limit = !self.is_new() && self.in_flight >= self.max_in_flight;
+        let is_at_byte_limit = self.unfetched_bytes() + self.promised_bytes >= self.max_owed_bytes;
+        is_at_request_limit || is_at_byte_limit || !self.has_space()
     }
 
     /// Handles complete frames while no limit is reached. Returns false if the connection must be
@@ -294,6 +308,7 @@ impl Connection {
                 Ok(Some(body)) => body,
                 Err(error) => return self.fail(self.explain(error)),
             };
+
             if is_new {
                 match ClientHello::decode(body).and_then(|hello| hello.negotiate()) {
                     Ok(version) => self.open(version, welcome, &limits.configured),
@@ -301,12 +316,14 @@ impl Connection {
                 }
                 continue;
             }
+
             let request = match RpcRequest::decode(body) {
                 Ok(request) => request,
                 // Without the ID of the request, nothing can be responded to.
                 Err(error) => return self.fail(error),
             };
             let id = request.id;
+
             if let Some(certified) = &self.certified {
                 // A login replaces the certificate, also if it fails. Until then the name is looked
                 // up each time, because its user may be added or deleted while the client stays.
@@ -316,16 +333,21 @@ impl Connection {
                 };
                 let user = auth.certified(certified).filter(|_| !is_login);
                 self.caller = self.caller.identified_as(user.unwrap_or_default());
+
                 let is_valid = user.map(|user| auth.name_of(user).is_some());
                 // The client may have a new certificate by now, which only a new connection uses.
                 if self.was_certified && is_valid == Some(false) {
-                    // This goodbye says that no request is left without a response.
-                    return self.in_flight == 0
-                        && self.waiting.is_empty()
-                        && self.fail(RpcError::ShuttingDown);
+                    // The goodbye promises that every accepted request has its response.
+                    if self.in_flight == 0 && self.waiting.is_empty() {
+                        self.fail(RpcError::ShuttingDown);
+                    }
+                    return false;
                 }
+
                 self.was_certified |= is_valid == Some(true);
-                self.certified.take_if(|_| is_login);
+                if is_login {
+                    self.certified = None;
+                }
             }
 
             let size_bytes = body.len().saturating_sub(envelope_bytes(self.caller));
@@ -339,6 +361,7 @@ impl Connection {
             {
                 admitted = admitted.map(denied_after_catching_up);
             }
+
             match admitted {
                 Ok(Admitted::Request(request)) => {
                     self.in_flight += 1;
@@ -351,7 +374,7 @@ impl Connection {
                     incoming.forwarded.push(*forwarded);
                 }
                 Ok(Admitted::Watch(call)) => {
-                    self.watch_answers.get_or_insert_default();
+                    self.watch_responses.get_or_insert_default();
                     incoming.watch_calls.push((self.id, id, call));
                 }
                 // The request for the timeline is the only one that a connection serves by itself.
@@ -391,7 +414,9 @@ impl Connection {
 
     fn open(&mut self, version: u16, welcome: &Welcome, configured: &Limits) {
         self.stage = Stage::Open;
-        self.seat.iter_mut().for_each(Seat::settle);
+        if let Some(permit) = &mut self.permit {
+            permit.mark_native();
+        }
         self.version = version;
 
         // The settings may change while the connection is open, so each request is checked later.
@@ -428,15 +453,19 @@ impl Connection {
             // Every client retries this error immediately.
             reply.result = Err(RpcError::Overwritten);
         }
+
         self.in_flight = self.in_flight.saturating_sub(1);
         self.promised_bytes = self.promised_bytes.saturating_sub(reply.request_id.most_reply_bytes);
+
+        // A successful login changes the user of the connection.
         if let Ok((_, RpcReply::Admin(reply))) = &mut reply.result
             && let AdminReply::Auth(AuthReply::LoggedIn { principal, .. }) = &mut **reply
         {
             self.caller = self.caller.identified_as(*principal);
             *principal = principal.with_proof(None);
         }
-        if self.waiting.is_empty() && self.has_room() {
+
+        if self.waiting.is_empty() && self.has_space() {
             return self.write(reply.into_response());
         }
         self.waiting_bytes += reply_bytes(&reply.result);
@@ -470,20 +499,21 @@ impl Connection {
             && auth.get().certified(certified).is_some_and(|it| it != reply.request_id.principal)
     }
 
-    pub(super) fn answer_watch(&mut self, answer: Answer) {
-        self.watch_answers.get_or_insert_default().add(answer);
+    pub(super) fn respond_to_watch(&mut self, response: Answer) {
+        self.watch_responses.get_or_insert_default().add(response);
     }
 
     pub(super) fn has_watches(&self) -> bool {
-        self.watch_answers.is_some()
+        self.watch_responses.is_some()
     }
 
-    /// Encodes answers to watches while there is little to send.
-    fn encode_watch_answers(&mut self) {
-        while self.unsent_bytes() < watch_answers::MAX_UNSENT_BYTES
-            && let Some(answer) = self.watch_answers.as_mut().and_then(|answers| answers.next())
+    /// Encodes responses to watches while there is little to send.
+    fn encode_watch_responses(&mut self) {
+        while self.unsent_bytes() < watch_responses::MAX_UNSENT_BYTES
+            && let Some(response) =
+                self.watch_responses.as_mut().and_then(|responses| responses.next())
         {
-            let Answer { id, header, reply, unfetched, .. } = answer;
+            let Answer { id, header, reply, unfetched, .. } = response;
             if self.oversized.has_ended(id) {
                 if let SharedReply::Ended(_) = reply {
                     self.oversized.forget(id);
@@ -491,14 +521,19 @@ impl Connection {
                 continue;
             }
 
-            let is_written = matches!(&reply, SharedReply::Events { events, continues }
-                if self.write_events(id, header, events, *continues));
+            let is_written = match &reply {
+                SharedReply::Events { events, continues } => {
+                    self.write_events(id, header, events, *continues)
+                }
+                _ => false,
+            };
             if !is_written {
                 self.write(RpcResponse::Done { id, header, reply: RpcReply::Watch(reply.into()) });
             }
+
             let end = self.all_sent + self.unsent_bytes() as u64;
-            if let Some(answers) = &mut self.watch_answers {
-                answers.encoded(end, unfetched);
+            if let Some(responses) = &mut self.watch_responses {
+                responses.encoded(end, unfetched);
             }
         }
     }
@@ -516,6 +551,7 @@ impl Connection {
         if self.timeline_request.is_some() {
             self.announce_timeline();
         }
+
         let events = events.iter().map(|event| (&**event, event.native()));
         let start = self.unsent.len();
         write_events(&mut self.unsent, id, header, &events, continues).is_ok()
@@ -550,6 +586,7 @@ impl Connection {
         if self.timeline_request.is_some() {
             self.announce_timeline();
         }
+
         let response = response.for_version(self.version);
         let start = self.unsent.len();
         let Err(error) = response.write(&mut self.unsent) else {
@@ -575,14 +612,15 @@ impl Connection {
             self.unsent.drain(..self.sent);
             self.sent = 0;
         }
-        while self.has_room()
+
+        while self.has_space()
             && let Some(reply) = self.waiting.pop_front()
         {
             self.waiting_bytes -= reply_bytes(&reply.result);
             self.write(reply.into_response());
         }
-        if self.watch_answers.is_some() {
-            self.encode_watch_answers();
+        if self.watch_responses.is_some() {
+            self.encode_watch_responses();
         }
     }
 
@@ -592,18 +630,19 @@ impl Connection {
 
     /// Returns the size of the output that the client has not fetched.
     pub(super) fn unfetched_bytes(&self) -> usize {
-        let of_watches = self.watch_answers.as_ref().map_or(0, |answers| answers.waiting_bytes());
+        let of_watches =
+            self.watch_responses.as_ref().map_or(0, |responses| responses.waiting_bytes());
         self.unsent_bytes() + self.waiting_bytes + of_watches
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.unsent_bytes() < MAX_UNSENT_BYTES
     }
 
     pub(super) fn has_unsent(&self) -> bool {
         self.unsent_bytes() > 0
             || !self.waiting.is_empty()
-            || self.watch_answers.as_ref().is_some_and(|answers| !answers.is_empty())
+            || self.watch_responses.as_ref().is_some_and(|responses| !responses.is_empty())
     }
 
     /// Returns the memory of an incomplete request.
@@ -623,12 +662,15 @@ impl Connection {
             if !self.has_unsent() {
                 break;
             }
+
             match self.stream.send(&self.unsent[self.sent..]) {
                 Ok(0) => return false,
                 Ok(count) => {
                     self.sent += count;
                     self.all_sent += count as u64;
-                    self.watch_answers.iter_mut().for_each(|answers| answers.sent(self.all_sent));
+                    if let Some(responses) = &mut self.watch_responses {
+                        responses.sent(self.all_sent);
+                    }
                     self.count(&self.counters.sent_bytes, count);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
@@ -639,6 +681,7 @@ impl Connection {
                 }
             }
         }
+
         self.sent = 0;
         if self.unsent.capacity() > KEPT_BUFFER_BYTES {
             self.unsent = Vec::new();
@@ -654,8 +697,8 @@ fn envelope_bytes(caller: Caller) -> usize {
     if matches!(caller, Caller::Member(_)) { ENVELOPE_BYTES } else { 0 }
 }
 
-/// For a certificate whose user this node does not know: it may only lag behind. So what would be
-/// denied without a confirmed read on this node gets one.
+/// Delays a denial until a linearizable read has completed. This is for a certificate whose user
+/// the node does not know, because the node may merely lag behind.
 #[cold]
 fn denied_after_catching_up(admitted: Admitted) -> Admitted {
     let (waiter, timeout) = match admitted {

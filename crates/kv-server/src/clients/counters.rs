@@ -21,7 +21,7 @@ const SLOW_PAUSE: Duration = Duration::from_secs(10);
 /// include those of the gateway.
 #[derive(Debug)]
 pub(crate) struct ClientCounters {
-    /// Requests have the time since then.
+    /// The origin of the arrival times that requests carry.
     started_at: Instant,
     /// A request that takes this long is logged.
     slow_after: Duration,
@@ -74,7 +74,7 @@ impl ClientCounters {
             started_at: Instant::now(),
             slow_after,
             slow_warnings: Mutex::new(LogThrottle::new(SLOW_PAUSE)),
-            // A list can show more than a log should.
+            // The console's list has a lower threshold than the log.
             slow: SlowRequests::new(slow_after / 3),
             connections: AtomicU64::new(0),
             refused_connections: AtomicU64::new(0),
@@ -95,15 +95,18 @@ impl ClientCounters {
         }
     }
 
-    /// Returns a time as requests have it.
+    /// Returns `now` as an arrival time.
     pub(super) fn nanos_at(&self, now: Instant) -> u64 {
         let since_start = now.saturating_duration_since(self.started_at).as_nanos();
         u64::try_from(since_start).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn answered(&self, reply: &Reply, now: Instant) {
+    /// Records the outcome and the latency of a request.
+    pub(super) fn responded(&self, reply: &Reply, now: Instant) {
         let arrived_at = self.started_at + Duration::from_nanos(reply.request_id.arrived_nanos);
         let took = now.saturating_duration_since(arrived_at);
+
+        // The index in `OPERATIONS`.
         let operation = match &reply.result {
             Ok((_, RpcReply::Put(_))) => 0,
             Ok((_, RpcReply::Delete(_))) => 1,
@@ -118,6 +121,7 @@ impl ClientCounters {
             }
         };
         self.requests[operation].add(took);
+
         // Requests of tools, such as backups, are expected to take long.
         if took >= self.slow.threshold && operation < OPERATIONS.len() - 1 {
             self.slow.add(OPERATIONS[operation], reply, took);
@@ -132,7 +136,8 @@ impl ClientCounters {
     fn warn_of_slow(&self, operation: &str, reply: &Reply, took: Duration) {
         let mut warnings = self.slow_warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.is_due((), Instant::now()) {
-            let (millis, bytes) = (took.as_millis(), reply_bytes(&reply.result));
+            let millis = took.as_millis();
+            let bytes = reply_bytes(&reply.result);
             warn!("a slow {operation} took {millis} ms, for a response of about {bytes} bytes");
         }
     }

@@ -25,8 +25,8 @@ pub(crate) fn protocol(first: &[u8]) -> Option<Protocol> {
     if first.starts_with(HTTP_2) {
         return Some(Protocol::Http(HttpVersion::Http2));
     }
-    // The gateway gets HTTP/2 only with its whole beginning. Until then, the time limit for hellos
-    // counts.
+
+    // An incomplete HTTP/2 preface stays undecided, and so remains subject to the hello timeout.
     (!HTTP_2.starts_with(first)).then_some(Protocol::Http(HttpVersion::Http1))
 }
 

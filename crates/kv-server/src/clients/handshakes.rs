@@ -32,7 +32,7 @@ use wire::transport::Transport;
 use wire_tls::Handshake;
 
 use super::first_bytes::{Protocol, protocol};
-use super::seats::Seat;
+use super::permits::Permit;
 use super::{Accepted, ClientCounters, HELLO_TIMEOUT, Mailboxes, WARNING_PAUSE};
 use crate::config::ClientPortTls;
 
@@ -61,10 +61,10 @@ pub(super) struct Opened {
     /// With `--client-cert-auth` or `--secure`, the user in its verified certificate.
     pub(super) certified: Option<Arc<CertifiedUser>>,
     /// `None` for another node.
-    pub(super) seat: Option<Seat>,
+    pub(super) permit: Option<Permit>,
 }
 
-/// The handle of a thread that serves clients. Dropping it ends the handshakes.
+/// A client thread's handle to its handshake thread, which exits when the handle is dropped.
 pub(super) struct Handshakes {
     // The queues need no bound: the number of connections is limited.
     arrivals: Option<Sender<Pending>>,
@@ -92,14 +92,17 @@ impl Handshakes {
         tls: ClientPortTls,
         max_connections: usize,
         counters: Arc<ClientCounters>,
-        (mailboxes, owner): (Mailboxes, usize),
+        mailboxes: Mailboxes,
+        owner: usize,
         auth: SharedAuth,
         warnings: Warnings,
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKER)?;
-        let ((arrivals, arrived), (done, opened)) = (unbounded(), unbounded());
-        // Stalled handshakes must leave room for clients, also with few file descriptors.
+        let (arrivals, arrived) = unbounded();
+        let (done, opened) = unbounded();
+
+        // Stalled handshakes must leave space for clients, also with few file descriptors.
         let limit = MAX_HANDSHAKES.min(max_connections / 4) / mailboxes.threads();
         let thread = HandshakeThread {
             tls,
@@ -115,6 +118,7 @@ impl Handshakes {
             counters,
             warnings,
         };
+
         std::thread::Builder::new().name("handshakes".into()).spawn(move || {
             if let Err(why) = thread.run(&arrived) {
                 error!("cannot accept new clients: {why}; restart this node");
@@ -124,12 +128,16 @@ impl Handshakes {
     }
 
     /// Begins the handshake on a non-blocking socket.
-    pub(super) fn begin(&self, Accepted { socket, peer, accepts_plaintext, seat }: Accepted) {
-        let (socket, deadline) = (Arc::new(socket), Instant::now() + HELLO_TIMEOUT);
+    pub(super) fn begin(&self, Accepted { socket, peer, accepts_plaintext, permit }: Accepted) {
+        let socket = Arc::new(socket);
+        let deadline = Instant::now() + HELLO_TIMEOUT;
         let pending =
-            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, seat };
-        // An error means that the thread has failed, and has said why.
-        let _ = self.arrivals.as_ref().map(|it| it.send(pending));
+            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, permit };
+
+        // Sending fails only if the thread has failed, and has logged why.
+        if let Some(arrivals) = &self.arrivals {
+            let _ = arrivals.send(pending);
+        }
         let _ = self.waker.wake();
     }
 
@@ -170,7 +178,7 @@ struct Pending {
     accepts_plaintext: bool,
     deadline: Instant,
     stage: Stage,
-    seat: Seat,
+    permit: Permit,
 }
 
 enum Stage {
@@ -190,12 +198,18 @@ impl HandshakeThread {
             while let Some((_, late)) = self.pop_late(now) {
                 self.give_up(&late, &format!("its handshake took longer than {HELLO_TIMEOUT:?}"));
             }
+
             let oldest = self.pending.first_key_value().map(|(_, it)| it.deadline - now);
             let timeout = if self.queue.is_empty() { oldest } else { Some(Duration::ZERO) };
-            match self.poll.poll(&mut events, timeout) {
-                Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
-                _ => events.iter().for_each(|event| self.advance(event.token().0)),
+            if let Err(error) = self.poll.poll(&mut events, timeout)
+                && error.kind() != ErrorKind::Interrupted
+            {
+                return Err(error);
             }
+            for event in &events {
+                self.advance(event.token().0);
+            }
+
             loop {
                 match arrivals.try_recv() {
                     Ok(pending) => {
@@ -206,6 +220,8 @@ impl HandshakeThread {
                     Err(TryRecvError::Disconnected) => return Ok(()),
                 }
             }
+
+            // Newest first, so that a client does not wait behind an earlier flood.
             for _ in 0..TAKEN_TOGETHER {
                 let Some((id, pending)) = self.queue.pop_back() else { break };
                 self.add(id, pending);
@@ -213,6 +229,7 @@ impl HandshakeThread {
         }
     }
 
+    /// Removes a connection whose deadline has passed.
     fn pop_late(&mut self, now: Instant) -> Option<(usize, Pending)> {
         let late = self.pending.first_entry().filter(|it| it.get().deadline <= now);
         let late = late.map(OccupiedEntry::remove_entry);
@@ -226,6 +243,7 @@ impl HandshakeThread {
             let why = format!("it has the oldest of {} unfinished handshakes", self.limit);
             self.give_up(&oldest, &why);
         }
+
         let source = &mut SourceFd(&pending.socket.as_raw_fd());
         let interest = Interest::READABLE | Interest::WRITABLE;
         if let Err(error) = self.poll.registry().register(source, Token(id), interest) {
@@ -245,6 +263,7 @@ impl HandshakeThread {
             outcome =
                 pending.socket.shutdown(Shutdown::Write).and_then(|()| pending.advance(&self.tls));
         }
+
         let peer = pending.peer;
         match outcome {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -265,27 +284,36 @@ impl HandshakeThread {
         if !self.tls.is_automatic {
             return Some(CertifiedUser::new(name, None));
         }
+
         let presented = crate::secure::presented(stream)?;
-        // Earlier releases have recorded none. Those in `credentials` renew themselves.
-        if name != ROOT && !self.auth.get().has_record_of(presented.id.serial) {
-            // The client's next connection tries again.
-            let _ = self.tls.unrecorded.as_ref().map(|queue| queue.try_send(presented));
+        // Version 0.1.2 did not record the certificates that it issued, so one is recorded at
+        // its first use. Root's are exempt, because the nodes renew those in `credentials`.
+        if name != ROOT
+            && !self.auth.get().has_record_of(presented.id.serial)
+            && let Some(unrecorded) = &self.tls.unrecorded
+        {
+            // If the queue is full, the client's next connection tries again.
+            let _ = unrecorded.try_send(presented);
         }
+
         let mut user = CertifiedUser::new(name, Some(presented.user_id));
         user.certificate = Some(presented.id);
         Some(user)
     }
 
+    /// Returns a connection to its client thread, or closes it if it was rejected.
     fn hand_back(&self, pending: Pending) -> io::Result<()> {
-        let Pending { socket, peer, accepts_plaintext, stage, seat, .. } = pending;
+        let Pending { socket, peer, accepts_plaintext, stage, permit, .. } = pending;
         self.poll.registry().deregister(&mut SourceFd(&socket.as_raw_fd()))?;
-        // Until this node has applied the founding, its state would give everyone full access.
+
+        // Until this node has applied the bootstrap, its state would give everyone full access.
         if self.tls.is_automatic
             && !self.tls.accepts_plaintext
             && self.auth.get().keyring().authorities.is_empty()
         {
             return Err(io::Error::other("this node does not have the state of its cluster yet"));
         }
+
         let (stream, user): (Arc<dyn Transport>, _) = match stage {
             Stage::Tls(handshake) => {
                 let stream = handshake.into_stream()?;
@@ -295,7 +323,8 @@ impl HandshakeThread {
             Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),
             Stage::Silent | Stage::Rejected(_) => return Ok(()),
         };
-        let opened = Opened { stream, peer, certified: user.map(Arc::new), seat: Some(seat) };
+
+        let opened = Opened { stream, peer, certified: user.map(Arc::new), permit: Some(permit) };
         // An error means that the node is shutting down.
         let _ = self.done.send(opened);
         self.mailboxes.wake(self.owner);
@@ -326,10 +355,12 @@ impl Pending {
                 if count == 0 {
                     return Err(ErrorKind::UnexpectedEof.into());
                 }
+
                 if wire_tls::begins_handshake(&first[..count]) {
                     self.stage = Stage::Tls(Box::new(tls.server.accept(Arc::clone(&self.socket))?));
                     return self.advance(tls);
                 }
+
                 let protocol = protocol(&first[..count]).ok_or(ErrorKind::WouldBlock)?;
                 if self.accepts_plaintext || tls.accepts_plaintext {
                     return Ok(());
@@ -354,7 +385,7 @@ pub(crate) fn plaintext_rejection(protocol: Protocol) -> Vec<u8> {
     match protocol {
         Protocol::Native => {
             let mut frame = Vec::new();
-            // It fails only if it is too long.
+            // Writing fails only for a message that is too long, and this one is constant.
             let _ = ServerHello::Refused(RpcError::invalid(REQUIRES_TLS).into()).write(&mut frame);
             frame
         }
@@ -373,7 +404,8 @@ mod tests {
 
     #[test]
     fn no_cause_hides_another_until_there_are_too_many() {
-        let (warnings, now) = (Warnings::new(), Instant::now());
+        let warnings = Warnings::new();
+        let now = Instant::now();
         let is_due = |cause: usize| warnings.is_due(&format!("cause {cause}"), now);
         assert!((0..WARNING_KINDS).all(|cause| is_due(cause) && !is_due(cause)));
         assert!(!is_due(WARNING_KINDS));

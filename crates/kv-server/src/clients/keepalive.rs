@@ -1,8 +1,8 @@
 //! TCP keepalive: detects clients whose machine or network has failed.
 //!
 //! Such a client sends no packet that closes its connection, which would stay open for ever. So the
-//! operating system probes idle connections, and closes one about a minute after the last answer. A
-//! client that is only slow, idle or stopped stays connected, because its operating system answers.
+//! operating system probes idle connections, and closes one about a minute after the last response.
+//! A client that is only slow, idle or stopped stays connected, because its kernel responds.
 
 use std::io;
 use std::net::TcpStream;

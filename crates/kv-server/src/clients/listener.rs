@@ -16,7 +16,7 @@ use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use socket2::Socket;
 
-use crate::config::{ClientBind, Place};
+use crate::config::{ClientBind, ListenAddress};
 
 /// The number of connections that can wait to be accepted. Beyond it the system drops packets,
 /// which clients repeat after a second. Linux limits this to `net.core.somaxconn`, usually the same
@@ -34,9 +34,9 @@ pub struct Listener {
 
 impl Listener {
     pub(crate) fn bind(bind: &ClientBind) -> io::Result<Self> {
-        let (socket, file) = match &bind.place {
-            Place::Tcp(address) => (TcpListener::bind(address)?.into(), None),
-            Place::Unix(path) => {
+        let (socket, file) = match &bind.address {
+            ListenAddress::Tcp(address) => (TcpListener::bind(address)?.into(), None),
+            ListenAddress::Unix(path) => {
                 remove_stale(path)?;
                 (OwnedFd::from(UnixListener::bind(path)?).into(), Some(path.clone()))
             }
@@ -72,8 +72,10 @@ impl From<TcpListener> for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // If this fails, the next start removes it.
-        let _ = self.file.as_ref().map(fs::remove_file);
+        if let Some(file) = &self.file {
+            // If this fails, the next start removes the file.
+            let _ = fs::remove_file(file);
+        }
     }
 }
 

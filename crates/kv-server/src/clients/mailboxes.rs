@@ -24,14 +24,14 @@ type Batch = (Vec<Reply>, InTransit);
 pub(super) struct Mailboxes {
     threads: Arc<[Mailbox]>,
     http: Connections,
-    /// Counts those responses, because they do not pass a thread that serves clients.
+    /// Counts the responses for the gateway, which do not pass a client thread.
     counters: Arc<ClientCounters>,
 }
 
 #[derive(Debug)]
 struct Mailbox {
     replies: Sender<Batch>,
-    /// Answers to watches, each with its connection. The watches limit their size.
+    /// Responses to watches, each with its connection. The watches limit their size.
     of_watches: Sender<(u64, Answer)>,
     waker: Waker,
     /// The thread was woken and has not read the queue yet, so another system call to wake it is
@@ -39,7 +39,7 @@ struct Mailbox {
     is_woken: Arc<AtomicBool>,
 }
 
-/// The receiver of the answers for one thread.
+/// The receiver of the responses for one thread.
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     receiver: Receiver<Batch>,
@@ -47,45 +47,54 @@ pub(super) struct ReplyQueue {
     is_woken: Arc<AtomicBool>,
 }
 
-/// Creates a queue for the thread of each waker. `http` takes the answers for its clients.
+/// Creates a queue for the thread of each waker. `http` takes the responses for its clients.
 pub(super) fn queues(
     wakers: Vec<Waker>,
     http: Connections,
     counters: Arc<ClientCounters>,
 ) -> (Mailboxes, Vec<ReplyQueue>) {
     let both_ends = |waker| {
-        let ((replies, receiver), (watch_sender, of_watches)) = (unbounded(), unbounded());
+        let (replies, receiver) = unbounded();
+        let (watch_sender, of_watches) = unbounded();
         let is_woken = Arc::default();
         let mailbox =
             Mailbox { replies, of_watches: watch_sender, waker, is_woken: Arc::clone(&is_woken) };
         (mailbox, ReplyQueue { receiver, of_watches, is_woken })
     };
+
     let (threads, queues): (Vec<_>, _) = wakers.into_iter().map(both_ends).unzip();
     (Mailboxes { threads: threads.into(), http, counters }, queues)
 }
 
 impl ReplySink for Mailboxes {
     fn send(&self, mut replies: Vec<Reply>) {
+        // The replies to HTTP requests go straight to the gateway.
         let is_http = |reply: &Reply| reply.request_id.connection == RequestId::GATEWAY;
         if replies.iter().any(is_http) {
-            let (now, mut bytes) = (Instant::now(), 0);
+            let now = Instant::now();
+            let mut bytes = 0;
             for reply in replies.iter().filter(|reply| is_http(reply)) {
-                self.counters.answered(reply, now);
+                self.counters.responded(reply, now);
                 bytes += reply_bytes(&reply.result);
             }
             let http = replies.extract_if(.., |reply| is_http(reply)).map(Reply::into_response);
             self.http.answer(http, self.http.response_memory().reserve(bytes));
         }
+
         if self.threads.len() == 1 || replies.is_empty() {
             return self.send_to(0, replies);
         }
+
+        // A combined renewal has no connection, so its request number identifies the thread.
         let mut batches = vec![Vec::new(); self.threads.len()];
         for reply in replies {
             let RequestId { connection, request, .. } = reply.request_id;
             let number = if connection == RequestId::RENEWALS { request } else { connection };
             batches[self.thread_of(number)].push(reply);
         }
-        batches.into_iter().enumerate().for_each(|(thread, batch)| self.send_to(thread, batch));
+        for (thread, batch) in batches.into_iter().enumerate() {
+            self.send_to(thread, batch);
+        }
     }
 }
 
@@ -94,6 +103,7 @@ impl Mailboxes {
         if replies.is_empty() {
             return;
         }
+
         let bytes = replies.iter().map(|reply| reply_bytes(&reply.result)).sum();
         let reserved = self.http.response_memory().reserve(bytes);
         // An error means that the thread has ended with the server, and all connections are closed.
@@ -102,10 +112,10 @@ impl Mailboxes {
         }
     }
 
-    /// Sends an answer to a watch of this connection.
-    pub(super) fn send_to_watch(&self, connection: u64, answer: Answer) {
+    /// Sends a response to a watch of this connection.
+    pub(super) fn send_to_watch(&self, connection: u64, response: Answer) {
         let thread = self.thread_of(connection);
-        if self.threads[thread].of_watches.send((connection, answer)).is_ok() {
+        if self.threads[thread].of_watches.send((connection, response)).is_ok() {
             self.wake(thread);
         }
     }
@@ -136,14 +146,14 @@ impl Mailboxes {
 
 impl ReplyQueue {
     pub(super) fn next_batch(&self) -> Option<Batch> {
-        // The flag is cleared before the queue is read, so that later answers wake the thread
+        // The flag is cleared before the queue is read, so that later responses wake the thread
         // again. This must be a swap, not a store: it is ordered with the swap in `wake`, so either
-        // this call finds the new answer, or its sender finds the flag cleared.
+        // this call finds the new response, or its sender finds the flag cleared.
         self.is_woken.swap(false, Ordering::AcqRel);
         self.receiver.try_recv().ok()
     }
 
-    /// Returns the next answer to a watch. Must be called after [`next_batch`](Self::next_batch),
+    /// Returns the next response to a watch. Must be called after [`next_batch`](Self::next_batch),
     /// which clears the flag.
     pub(super) fn next_of_watches(&self) -> Option<(u64, Answer)> {
         self.of_watches.try_recv().ok()
@@ -158,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_count_as_under_way_until_they_are_received() {
+    fn responses_count_as_in_flight_until_they_are_received() {
         let poll = Poll::new().expect("a poll");
         let (replies, queues) = queues(
             vec![Waker::new(poll.registry(), Token(0)).expect("a waker")],

@@ -27,7 +27,7 @@ const MAX_ARRIVALS: usize = 4 * MAX_MEMBER_CONNECTIONS;
 /// Tells whether a node is still a member.
 type IsMember = Arc<OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>>;
 
-/// The part of a thread that serves clients.
+/// The connections of other nodes that one client thread serves.
 pub(super) struct NodeConnections {
     arrivals: Receiver<(Caller, Arc<dyn Transport>)>,
     is_member: IsMember,
@@ -35,6 +35,7 @@ pub(super) struct NodeConnections {
     open: Vec<(usize, Caller)>,
 }
 
+/// Passes connections from the Raft port to the client threads.
 #[derive(Clone, Default)]
 pub(super) struct Entrance {
     arrivals: Vec<Sender<(Caller, Arc<dyn Transport>)>>,
@@ -42,7 +43,7 @@ pub(super) struct Entrance {
 }
 
 impl NodeConnections {
-    /// Creates the part of the next thread, and adds that to `entrance`.
+    /// Creates the connections of the next thread, and registers that thread with `entrance`.
     pub(super) fn new(entrance: &mut Entrance) -> Self {
         let (sender, arrivals) = bounded(MAX_ARRIVALS);
         entrance.arrivals.push(sender);
@@ -57,6 +58,7 @@ impl NodeConnections {
     /// Records a connection. Returns the id of another one that must be closed for it.
     pub(super) fn add(&mut self, id: usize, caller: Caller) -> Option<usize> {
         self.open.push((id, caller));
+
         let mut of_caller = self.open.iter().filter(|(_, other)| *other == caller);
         let (oldest, _) = of_caller.next()?;
         let max = if caller == Caller::Joining { MAX_CONNECTIONS } else { MAX_MEMBER_CONNECTIONS };
@@ -84,6 +86,7 @@ impl Entrance {
         let Self { arrivals, is_member: slot } = self;
         // A node has one network, so a second function would be the same.
         let _ = slot.set(Box::new(is_member));
+
         move |member, stream| {
             let caller = member.map_or(Caller::Joining, |id| Caller::Member(id.get()));
             let thread = mailboxes.thread_of(member.map_or(0, NodeId::get));

@@ -1,7 +1,7 @@
-//! [`Renewals`]: lets renewals of leases that arrive together share one entry of the log.
+//! [`Renewals`]: lets lease renewals that arrive together share one log entry.
 //!
 //! Each owner of a lease renews it by itself. An entry costs every node several times as much as
-//! the renewal in it, so the requests that are read in one round become one, and its answer is
+//! the renewal in it, so the requests that are read in one round become one, and its response is
 //! divided among them. No request waits for another to arrive.
 
 use std::collections::HashMap;
@@ -13,22 +13,23 @@ use kv_proto::{LeaseCommand, LeaseId, LeaseReply, LogCommand, Principal, RpcRepl
 
 use super::Reply;
 
-/// The most requests that wait for a shared entry. Further ones go to the event loop one by one,
+/// How many requests may wait for a shared entry. Further ones go to the event loop one by one,
 /// where they count against its own limit.
 const MAX_WAITING: usize = 1 << 17;
 
 /// The requests that wait for shared entries.
 #[derive(Debug)]
 pub(super) struct Renewals {
-    /// By the number of the request that stands for them.
-    under_way: HashMap<u64, Vec<Part>>,
+    /// The original requests, by the number of their combined request.
+    in_flight: HashMap<u64, Vec<Part>>,
     /// The number of all parts.
     waiting: usize,
-    /// Divided by `threads`, each number leaves the thread that its answer goes to.
+    /// The number of the last combined request. Modulo `threads`, it is this thread's index.
     last_number: u64,
     threads: u64,
 }
 
+/// One original request, and how many leases it renews.
 #[derive(Debug)]
 struct Part {
     waiter: RequestId,
@@ -37,8 +38,8 @@ struct Part {
 
 /// Requests that will share an entry.
 struct Group {
-    /// The place of the first of them among all requests.
-    place: usize,
+    /// The position of the first of them among all requests.
+    position: usize,
     timeout: Duration,
     ids: Vec<LeaseId>,
     parts: Vec<Part>,
@@ -47,28 +48,37 @@ struct Group {
 impl Renewals {
     /// Creates the renewals of one of `threads`.
     pub(super) fn new(thread: usize, threads: usize) -> Self {
-        let (last_number, threads) = (thread as u64, threads as u64);
-        Self { under_way: HashMap::new(), waiting: 0, last_number, threads }
+        Self {
+            in_flight: HashMap::new(),
+            waiting: 0,
+            last_number: thread as u64,
+            threads: threads as u64,
+        }
     }
 
-    /// Replaces renewals among these requests by fewer ones. Their answers go to
+    /// Replaces renewals among these requests by fewer ones. Their responses go to
     /// [`divide`](Self::divide).
     pub(super) fn combine(&mut self, requests: &mut Vec<Request>) {
         if self.waiting >= MAX_WAITING {
             return;
         }
+
         let mut groups: Vec<Group> = Vec::new();
         // The group that takes further requests, for each class of timeouts.
         let mut open: HashMap<u128, usize> = HashMap::new();
-        let mut place = 0;
+        let mut position = 0;
+
+        // The first request of each group stays in the list, and the others are removed.
         requests.retain(|request| {
             match lease_command(request) {
                 // An entry has one principal, and is denied as a whole.
                 Some((LeaseCommand::Renew { mut ids }, false))
                     if request.waiter.principal == Principal::Anonymous =>
                 {
-                    let (class, timeout) = (timeout_class(request.timeout), request.timeout);
+                    let timeout = request.timeout;
+                    let class = timeout_class(timeout);
                     let part = Part { waiter: request.waiter, leases: ids.len() };
+
                     let group = open.get(&class).map(|at| &mut groups[*at]);
                     if let Some(group) = group.filter(|it| it.ids.len() + ids.len() <= MAX_RENEWALS)
                     {
@@ -77,43 +87,53 @@ impl Renewals {
                         group.parts.push(part);
                         return false;
                     }
+
                     open.insert(class, groups.len());
-                    groups.push(Group { place, timeout, ids, parts: vec![part] });
+                    groups.push(Group { position, timeout, ids, parts: vec![part] });
                 }
                 // Combining must not move a renewal before the grant or the revocation of its
                 // lease.
                 Some(_) => open.clear(),
                 None => {}
             }
-            place += 1;
+            position += 1;
             true
         });
+
         for group in groups.into_iter().filter(|group| group.parts.len() > 1) {
-            let place = group.place;
-            requests[place] = self.begin(group);
+            let position = group.position;
+            requests[position] = self.begin(group);
         }
     }
 
     /// Returns the request that stands for a group.
     fn begin(&mut self, Group { timeout, ids, parts, .. }: Group) -> Request {
         let write = Write::Lease(LeaseCommand::Renew { ids });
-        let (mut bytes, mut command) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut command = Vec::new();
         // A group has no more ids than one request may have, so they fit.
         let _ = write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command));
+
         self.last_number += self.threads;
         self.waiting += parts.len();
-        self.under_way.insert(self.last_number, parts);
-        let (connection, request) = (RequestId::RENEWALS, self.last_number);
-        let waiter = RequestId { connection, request, ..RequestId::default() };
+        self.in_flight.insert(self.last_number, parts);
+
+        let waiter = RequestId {
+            connection: RequestId::RENEWALS,
+            request: self.last_number,
+            ..RequestId::default()
+        };
         Request { waiter, timeout, call: Call::Write(command.into()) }
     }
 
-    /// Returns the answers to the requests that have shared the entry with this answer.
+    /// Splits the reply to a combined request into the replies to the original requests.
     pub(super) fn divide(&mut self, reply: &Reply) -> Vec<Reply> {
-        let parts = self.under_way.remove(&reply.request_id.request).unwrap_or_default();
+        let parts = self.in_flight.remove(&reply.request_id.request).unwrap_or_default();
         self.waiting -= parts.len();
+
         let mut before = 0;
-        let answer = |Part { waiter, leases }| {
+        let mut replies = Vec::with_capacity(parts.len());
+        for Part { waiter, leases } in parts {
             let result = match &reply.result {
                 Ok((header, RpcReply::Lease(LeaseReply::Renewed { ttl_millis }))) => {
                     let ttl_millis = ttl_millis.iter().skip(before).take(leases).copied().collect();
@@ -122,9 +142,9 @@ impl Renewals {
                 other => other.clone(),
             };
             before += leases;
-            Reply { request_id: waiter, result }
-        };
-        parts.into_iter().map(answer).collect()
+            replies.push(Reply { request_id: waiter, result });
+        }
+        replies
     }
 }
 
@@ -157,7 +177,9 @@ mod tests {
     use super::*;
 
     fn request(number: u64, timeout_millis: u64, command: LeaseCommand) -> Request {
-        let (write, mut bytes, mut command) = (Write::Lease(command), Vec::new(), Vec::new());
+        let write = Write::Lease(command);
+        let mut bytes = Vec::new();
+        let mut command = Vec::new();
         write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
         let waiter = RequestId { connection: 7, request: number, ..RequestId::default() };
         let timeout = Duration::from_millis(timeout_millis);
@@ -218,7 +240,7 @@ mod tests {
             let replies = renewals.divide(&Reply { request_id: requests[0].waiter, result });
             let replies = replies.into_iter().map(|it| (it.request_id.request, it.result));
             assert_eq!(replies.collect::<Vec<_>>(), (0..).zip(expected).collect::<Vec<_>>());
-            assert_eq!((renewals.waiting, renewals.under_way.len()), (0, 0));
+            assert_eq!((renewals.waiting, renewals.in_flight.len()), (0, 0));
         }
     }
 }

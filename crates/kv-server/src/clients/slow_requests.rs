@@ -43,6 +43,7 @@ impl SlowRequests {
     pub(super) fn add(&self, operation: &'static str, reply: &Reply, took: Duration) {
         // When everything is slow, the threads that respond must not also wait for each other.
         let Ok(mut requests) = self.requests.try_lock() else { return };
+
         let detail = match &reply.result {
             Ok((_, RpcReply::Range(range))) => match range.kvs.first() {
                 Some(first) => {
@@ -59,6 +60,7 @@ impl SlowRequests {
             Ok((header, _)) => format!("revision {}", header.revision),
             Err(error) => error.to_string(),
         };
+
         requests.truncate(MAX_REQUESTS - 1);
         requests.push_front(SlowRequest {
             ended_at: SystemTime::now(),
@@ -84,6 +86,7 @@ impl SlowRequests {
                 "detail": it.detail,
             })
         };
+
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let rows: Value = requests.iter().map(row).collect();
         json!({ "thresholdMillis": millis(self.threshold), "requests": rows }).to_string()

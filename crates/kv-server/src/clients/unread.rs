@@ -30,6 +30,7 @@ pub(super) struct Unread {
     pub(super) check_at: Option<Instant>,
 }
 
+/// One connection's part of the sum.
 #[derive(Debug, Default)]
 pub(super) struct Share {
     bytes: usize,
@@ -39,8 +40,13 @@ pub(super) struct Share {
 
 impl Unread {
     pub(super) fn new(memory: &ResponseMemory, settings: &SettingsInForce) -> Self {
-        let (charge, settings) = (memory.charge(0), settings.clone());
-        Self { memory: memory.clone(), charge, all_bytes: Arc::default(), settings, check_at: None }
+        Self {
+            memory: memory.clone(),
+            charge: memory.charge(0),
+            all_bytes: Arc::default(),
+            settings: settings.clone(),
+            check_at: None,
+        }
     }
 
     pub(super) fn for_thread(&self) -> Self {
@@ -54,15 +60,18 @@ impl Unread {
         if after == before {
             return true;
         }
+
         self.charge.set(self.charge.bytes() - before + after);
         // The addition wraps, so it also subtracts.
         let change = after.wrapping_sub(before);
         let all_bytes = self.all_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
+
         if after == 0 {
             share.sent_at_check = None;
             return true;
         }
         self.check_at.get_or_insert_with(|| Instant::now() + CHECK_INTERVAL);
+
         // Large reads alone stay far below this. But writes that return pairs, and piles of small
         // responses, have not waited for memory.
         let max_bytes = self.limit_bytes().saturating_mul(2).saturating_add(OVERSHOOT_BYTES);
@@ -80,9 +89,12 @@ impl Unread {
 
     /// Returns whether a connection that has sent this much in total keeps other reads waiting.
     pub(super) fn is_stalled(&self, share: &mut Share, sent_bytes: u64) -> bool {
-        let before = (share.bytes > 0).then(|| share.sent_at_check.replace(sent_bytes)).flatten();
-        before.is_some_and(|before| sent_bytes - before < FREE_HELD_BYTES as u64)
-            && self.memory.is_contended()
+        if share.bytes == 0 {
+            return false;
+        }
+
+        let Some(sent_before) = share.sent_at_check.replace(sent_bytes) else { return false };
+        sent_bytes - sent_before < FREE_HELD_BYTES as u64 && self.memory.is_contended()
     }
 
     #[cold]

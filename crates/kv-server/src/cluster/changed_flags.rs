@@ -49,23 +49,23 @@ impl ChangedFlags {
             |it: &&Setting| it.default_value().is_none() && **it != Setting::CacheSize;
         let with_flags = Setting::ALL.iter().filter(is_for_cluster);
         let values: Vec<_> = with_flags.map(|it| (*it, flags.get(*it))).collect();
-        let text = values.iter().fold(String::new(), |mut text, (setting, value)| {
-            let unit = if *setting == Setting::KeepTime { MILLIS } else { "" };
-            let value = value.map_or_else(|| UNSET.to_owned(), |value| format!("{value}{unit}"));
-            // Writing to memory does not fail.
-            let _ = writeln!(text, "{setting} {value}");
-            text
-        });
+
         let file = data_dir.join(names::FLAGS);
         let last = read(&optional::read_text(&file).unwrap_or_default(), flags);
-        let changed = values.into_iter().filter_map(|(setting, value)| {
+        let text = to_text(&values);
+
+        let mut changed = Vec::new();
+        for (setting, value) in values {
             let is_changed = last.get(&setting).is_some_and(|last| *last != value);
-            let value = value.filter(|_| is_changed)?;
-            // The leader would reject it, and the other changed flags with it.
-            let warn = |why: &String| warn!("--{setting} is not applied to the cluster: {why}");
-            setting.check(value).inspect_err(warn).ok().map(|()| (setting, value))
-        });
-        let changed: Vec<(Setting, u64)> = changed.collect();
+            if is_changed && let Some(value) = value {
+                // The leader would reject an invalid value, and the other changed flags with it.
+                match setting.check(value) {
+                    Ok(()) => changed.push((setting, value)),
+                    Err(why) => warn!("--{setting} is not applied to the cluster: {why}"),
+                }
+            }
+        }
+
         let names: Vec<&str> = changed.iter().map(|(setting, _)| setting.name()).collect();
         let change = changed.iter().map(|(setting, value)| (*setting, Some(*value))).collect();
         let found = Self { change, names: names.join(", "), file, text };
@@ -89,7 +89,18 @@ impl ChangedFlags {
     }
 }
 
-/// Reads the values. A line that is none counts as missing, and so does a setting that the release
+fn to_text(values: &[(Setting, Option<u64>)]) -> String {
+    let mut text = String::new();
+    for (setting, value) in values {
+        let unit = if *setting == Setting::KeepTime { MILLIS } else { "" };
+        let value = value.map_or_else(|| UNSET.to_owned(), |value| format!("{value}{unit}"));
+        // Writing to memory does not fail.
+        let _ = writeln!(text, "{setting} {value}");
+    }
+    text
+}
+
+/// Reads the values. A malformed line counts as missing, and so does a setting that the release
 /// of the last start did not know.
 fn read(text: &str, flags: &ClusterSettings) -> BTreeMap<Setting, Option<u64>> {
     let value = |line: &str| {

@@ -2,7 +2,7 @@
 //!
 //! Other members are reached on the Raft port, whose handshake checks cluster, timeline and node
 //! id. Their client addresses are for clients: from here, such an address may lead nowhere, or to
-//! another cluster. It is used only for a member of an earlier release, which has no other way.
+//! another cluster. It is used only for a member before version 0.1.2, which has no other way.
 
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,18 @@ use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
 use kv_gateway::Relay;
-use kv_node::admission::inspect;
+use kv_node::admission;
 use kv_node::known_timeline::KnownTimeline;
 use kv_node::replica::{Event, Inspection};
-use kv_proto::{Caller, Error, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION, Welcome};
+use kv_proto::{
+    Caller, Consistency, Error, Member, Rpc, RpcReply, TIMELINE_SINCE_VERSION, Welcome,
+};
 use raft_core::NodeId;
 use raft_net_tcp::{Requests, RequestsError};
 
 use crate::cluster::round_trips::RoundTrips;
 
-/// The ways from this node to the members.
+/// The routes from this node to the members.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeCalls {
     pub(crate) node_id: u64,
@@ -43,6 +45,7 @@ impl NodeCalls {
     ) -> Result<Answer<RpcReply>, ConnectionError> {
         let (sender, result) = bounded(1);
         self.relay.send(Caller::Local, call.to_body()?, timeout, move |done| _ = sender.send(done));
+
         let done = result.recv_timeout(timeout).map_err(|_| ConnectionError::TimedOut)?;
         Ok(done.map(|(header, reply)| Answer { header, reply })?)
     }
@@ -57,6 +60,7 @@ impl NodeCalls {
         if member.id == self.node_id {
             return self.call(&call, timeout);
         }
+
         let mut connection = self.connect(member.id, member.client_address.as_deref(), timeout)?;
         connection.call(call, &Deadline::after(timeout))
     }
@@ -102,6 +106,7 @@ impl NodeCalls {
             Err(RequestsError::Unsupported) if self.timeline.id().is_none() => client_address,
             Err(why) => return unreachable(why.to_string()),
         };
+
         let Some(address) = address else {
             return unreachable(format!("the client address of node {id} is not known"));
         };
@@ -114,24 +119,39 @@ impl NodeCalls {
 }
 
 /// Returns true if a welcome is that of the expected member of an earlier release. A current node
-/// with the same ids may belong to another founding.
+/// with the same ids may belong to a separately bootstrapped cluster.
 fn is_earlier_member(welcome: &Welcome, cluster_id: u64, node_id: u64) -> bool {
-    (welcome.cluster_id, welcome.node_id) == (cluster_id, node_id)
+    welcome.cluster_id == cluster_id
+        && welcome.node_id == node_id
         && welcome.version < TIMELINE_SINCE_VERSION
+}
+
+/// Lets the apply thread call `inspector`, without waiting for it. If the node cannot respond,
+/// `inspector` is dropped without being called.
+pub(crate) fn inspect(
+    caller: Caller,
+    events: &Sender<Event>,
+    consistency: Consistency,
+    timeout: Duration,
+    inspector: impl Fn(Inspection<'_>) + Send + Sync + 'static,
+) {
+    let is_linearizable = consistency != Consistency::Stale;
+    admission::inspect(caller, events, is_linearizable, timeout, inspector);
 }
 
 /// Inspects the node for one of its own threads, and waits for the result. Returns `None` if the
 /// node cannot respond now.
 pub(crate) fn inspect_now<T: Send + 'static>(
     events: &Sender<Event>,
-    is_linearizable: bool,
+    consistency: Consistency,
     inspector: fn(&Inspection<'_>) -> T,
 ) -> Option<T> {
     /// Long enough for the round of heartbeats of the slowest timing preset.
     const TIMEOUT: Duration = Duration::from_secs(10);
+
     let (sender, result) = crossbeam_channel::bounded(1);
     let send = move |node: Inspection<'_>| _ = sender.try_send(inspector(&node));
-    inspect(Caller::Local, events, is_linearizable, TIMEOUT, send);
+    inspect(Caller::Local, events, consistency, TIMEOUT, send);
     result.recv().ok()
 }
 
@@ -142,7 +162,8 @@ mod tests {
     #[test]
     fn a_client_address_must_lead_to_the_expected_node_of_an_earlier_release() {
         let is_accepted = |version, cluster_id, node_id| {
-            let (limits, server) = (kv_proto::Limits::default(), String::new());
+            let limits = kv_proto::Limits::default();
+            let server = String::new();
             is_earlier_member(&Welcome { version, cluster_id, node_id, limits, server }, 7, 2)
         };
         assert!(is_accepted(5, 7, 2));

@@ -21,7 +21,7 @@ pub(crate) struct OwnAddress {
     pub(crate) is_original: bool,
     /// The flags, if they are etcd's.
     pub(crate) given: Option<GivenUrls>,
-    /// Those have not changed, so the cluster's record outranks them.
+    /// etcd's flags have not changed, so the cluster's record outranks them.
     pub(crate) follows_record: bool,
 }
 
@@ -32,18 +32,11 @@ impl OwnAddress {
         members: &[Member],
         records: &MemberRecords,
     ) -> Option<MemberCommand> {
-        let reachable = |address: &Address| {
-            if !is_anywhere(address) {
-                return Some(address.to_string());
-            }
-            let others = members.iter().filter(|member| member.id != self.id);
-            let ip = local_ip(others.map(|member| member.raft_address.clone()))?;
-            Some(SocketAddr::new(ip, address.port()).to_string())
-        };
         let record = records.0.get(&self.id).filter(|it| !it.raft_address.is_empty());
         let recorded = record.filter(|_| self.follows_record).map(|it| it.raft_address.clone());
-        let raft_address = recorded.or_else(|| reachable(&self.raft))?;
-        let client_address = reachable(&self.client)?;
+        let raft_address = recorded.or_else(|| self.reachable(&self.raft, members))?;
+        let client_address = self.reachable(&self.client, members)?;
+
         let is_known = match record {
             Some(record) => {
                 record.raft_address == raft_address
@@ -53,6 +46,17 @@ impl OwnAddress {
             None => self.is_original && !is_anywhere(&self.raft) && self.given.is_none(),
         };
         (!is_known).then_some(MemberCommand::Move { id: self.id, raft_address, client_address })
+    }
+
+    /// Replaces a wildcard host by the local IP address that leads to the other members.
+    fn reachable(&self, address: &Address, members: &[Member]) -> Option<String> {
+        if !is_anywhere(address) {
+            return Some(address.to_string());
+        }
+
+        let others = members.iter().filter(|member| member.id != self.id);
+        let ip = local_ip(others.map(|member| member.raft_address.clone()))?;
+        Some(SocketAddr::new(ip, address.port()).to_string())
     }
 }
 

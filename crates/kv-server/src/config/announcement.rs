@@ -52,6 +52,7 @@ impl From<AnnouncementOptions> for Announcement {
 fn setting(text: &str) -> Result<(Setting, u64), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, as in max-txn-ops=256")?;
     let setting = name.parse::<Setting>()?;
+
     let value = match (value.parse(), setting.unit()) {
         (Ok(number), _) => number,
         _ if value == "unlimited" => u64::MAX,
@@ -59,5 +60,7 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
         (_, Unit::Bytes) => value.parse::<Size>()?.0,
         _ => whole(0..=u64::MAX)(value)?,
     };
-    setting.check(value).map(|()| (setting, value))
+
+    setting.check(value)?;
+    Ok((setting, value))
 }

@@ -7,18 +7,18 @@ use std::str::FromStr;
 
 use addresses::Address;
 
-/// A place at which a node listens for clients. `A` is its TCP address, as written or resolved.
+/// Where a node listens for clients. `A` is its TCP address, as written or resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientBind<A = SocketAddr> {
     /// The port or the socket.
-    pub place: Place<A>,
-    /// It serves clients without TLS even if the node has a certificate.
+    pub address: ListenAddress<A>,
+    /// Clients need no TLS here, even if the node has a certificate.
     pub accepts_plaintext: bool,
 }
 
 /// A TCP port, or a Unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place<A> {
+pub enum ListenAddress<A> {
     /// The address of the port.
     Tcp(A),
     Unix(PathBuf),
@@ -27,16 +27,16 @@ pub enum Place<A> {
 impl<A> ClientBind<A> {
     /// Returns the address, unless this is a Unix socket.
     pub fn tcp(&self) -> Option<&A> {
-        match &self.place {
-            Place::Tcp(address) => Some(address),
-            Place::Unix(_) => None,
+        match &self.address {
+            ListenAddress::Tcp(address) => Some(address),
+            ListenAddress::Unix(_) => None,
         }
     }
 }
 
 impl From<Address> for ClientBind<Address> {
     fn from(address: Address) -> Self {
-        Self { place: Place::Tcp(address), accepts_plaintext: false }
+        Self { address: ListenAddress::Tcp(address), accepts_plaintext: false }
     }
 }
 
@@ -53,10 +53,15 @@ impl FromStr for ClientBind<Address> {
                 if path.is_empty() {
                     return Err(format!("expected a path, as in {scheme}:/run/kv.sock"));
                 }
-                Ok(Self { place: Place::Unix(path.into()), accepts_plaintext: scheme == "unix" })
+                Ok(Self {
+                    address: ListenAddress::Unix(path.into()),
+                    accepts_plaintext: scheme == "unix",
+                })
             }
             _ => Ok(Self {
-                place: Place::Tcp(text.parse::<Address>().map_err(|why| why.to_string())?),
+                address: ListenAddress::Tcp(
+                    text.parse::<Address>().map_err(|why| why.to_string())?,
+                ),
                 accepts_plaintext: text.starts_with("http://"),
             }),
         }
@@ -65,9 +70,9 @@ impl FromStr for ClientBind<Address> {
 
 impl<A: fmt::Display> fmt::Display for ClientBind<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place::Tcp(address) => address.fmt(f),
-            Place::Unix(path) => write!(f, "unix:{}", path.display()),
+        match &self.address {
+            ListenAddress::Tcp(address) => address.fmt(f),
+            ListenAddress::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }
 }

@@ -19,7 +19,7 @@ const MAX_CACHE_BYTES: u64 = 128 * MIB;
 /// What version 0.1.1 allows for history. An upgrade must not shorten it.
 const MIN_KEEP_BYTES: u64 = 64 * MIB;
 
-/// The least default for requests, and for responses: several of the largest ones.
+/// The minimum default for requests, and for responses: several of the largest ones.
 const MIN_IN_FLIGHT_BYTES: u64 = 32 * MIB;
 
 /// Returns the memory that this process may use, if the system reports it.
@@ -29,16 +29,21 @@ pub(super) fn available_bytes() -> Option<u64> {
 
 pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
     let memory_bytes = memory_bytes.unwrap_or(ASSUMED_BYTES);
-    let part = |parts: u64| (memory_bytes / parts / MIB).max(1) * MIB;
-    let keep_memory = part(8).max(MIN_KEEP_BYTES);
-    let cache_size = part(64).min(MAX_CACHE_BYTES);
-    // The defaults of a large machine are the most that they get.
-    let in_flight =
-        [(Setting::MaxAnswerMemory, 8), (Setting::MaxRequestMemory, 16)].map(|(it, parts)| {
-            (it, part(parts).clamp(MIN_IN_FLIGHT_BYTES, it.default_value().unwrap_or(u64::MAX)))
-        });
-    let others = [(Setting::KeepMemory, keep_memory), (Setting::CacheSize, cache_size)];
-    others.into_iter().chain(in_flight).collect()
+    let fraction = |divisor: u64| (memory_bytes / divisor / MIB).max(1) * MIB;
+
+    // These settings have a fixed default, which suits a large machine and is their maximum here.
+    let in_flight = |setting: Setting, bytes: u64| {
+        let max_bytes = setting.default_value().unwrap_or(u64::MAX);
+        (setting, bytes.clamp(MIN_IN_FLIGHT_BYTES, max_bytes))
+    };
+
+    let defaults = [
+        (Setting::KeepMemory, fraction(8).max(MIN_KEEP_BYTES)),
+        (Setting::CacheSize, fraction(64).min(MAX_CACHE_BYTES)),
+        in_flight(Setting::MaxAnswerMemory, fraction(8)),
+        in_flight(Setting::MaxRequestMemory, fraction(16)),
+    ];
+    defaults.into_iter().collect()
 }
 
 /// Returns the lowest of the machine's memory and the limits of the control groups of this process.
@@ -46,16 +51,22 @@ pub(crate) fn memory_defaults(memory_bytes: Option<u64>) -> ClusterSettings {
 fn memory_bytes(root: &Path) -> Option<u64> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let machine_kib = field(&read("proc/meminfo"), "MemTotal:");
-    let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
+    let groups = read("proc/self/cgroup");
+    let mounts = read("proc/self/mountinfo");
+
     let limits = mounts.lines().filter_map(|mount| group_limit(root, mount, &groups));
     limits.chain(machine_kib.map(|kib| kib.saturating_mul(1024))).min()
 }
 
 /// Returns the limit of this process in the control groups of one line of `mountinfo`, if any.
 fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
-    let (place, kind) = mount.split_once(" - ")?;
-    let (mut place, mut kind) = (place.split(' '), kind.split(' '));
-    let (mounted_group, mount_point) = (place.nth(3)?, place.next()?);
+    // The format is `ID PARENT DEVICE ROOT MOUNT_POINT ... - TYPE SOURCE OPTIONS`.
+    let (location, kind) = mount.split_once(" - ")?;
+    let mut location = location.split(' ');
+    let mounted_group = location.nth(3)?;
+    let mount_point = location.next()?;
+    let mut kind = kind.split(' ');
+
     let has = |list: &str, controller| list.split(',').any(|name| name == controller);
     // Version 2 has one hierarchy, which lists no controllers.
     let (controller, files) = match (kind.next()?, kind.nth(1)?) {
@@ -65,11 +76,14 @@ fn group_limit(root: &Path, mount: &str, groups: &str) -> Option<u64> {
         }
         _ => return None,
     };
+
+    // Each line of `groups` is `ID:CONTROLLERS:PATH`.
     let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
     // A container may see only its own group, under a name that it cannot resolve.
     let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
     let top = root.join(mount_point.trim_start_matches('/'));
+
     // The limits of the parents apply too. "max" stands for none.
     let limits = group.ancestors().flat_map(|group| {
         let directory = top.join(group);
@@ -113,7 +127,8 @@ mod tests {
 
     #[test]
     fn the_lowest_limit_of_the_machine_and_the_control_groups_counts() {
-        let (half, one) = ("536870912", "1073741824");
+        let half = "536870912";
+        let one = "1073741824";
         assert_eq!(mebibytes("", "", &[]), Some(8192));
         assert_eq!(mebibytes(V2, "0::/", &[("memory.max", "max")]), Some(8192));
         assert_eq!(mebibytes(V2, "0::/", &[("memory.max", one)]), Some(1024));
@@ -124,8 +139,8 @@ mod tests {
             Some(512)
         );
 
-        let (groups, limit) =
-            ("5:pids:/x\n4:memory:/docker/ab\n0::/", "memory/memory.limit_in_bytes");
+        let groups = "5:pids:/x\n4:memory:/docker/ab\n0::/";
+        let limit = "memory/memory.limit_in_bytes";
         let none = (limit, "9223372036854771712");
         assert_eq!(mebibytes(V1, groups, &[none]), Some(8192));
         assert_eq!(mebibytes(V1, groups, &[(limit, half)]), Some(512));

@@ -24,7 +24,7 @@ mod timing;
 mod tls;
 
 pub(crate) use announcement::Announcement;
-pub use client_bind::{ClientBind, Place};
+pub use client_bind::{ClientBind, ListenAddress};
 pub use command_line::{Command, LogCommand, Options, SnapshotCommand};
 pub(crate) use command_line::{DemoOptions, RecoverOptions, ResolveOptions, RevisionOptions};
 pub(crate) use loopback_name::{LoopbackName, is_loopback_name};

@@ -36,13 +36,13 @@ impl FromStr for NodeIdFlag {
                 format!("the host name {name:?} does not end in a number, as kv-0 does")
             });
         }
-        of_host(text).map_or_else(
-            || {
-                let id = flags::whole(1..=u64::MAX)(text);
-                id.map(Self::from).map_err(|why| format!("{why}, or a host name such as kv-0"))
-            },
-            Ok,
-        )
+
+        if let Some(flag) = of_host(text) {
+            return Ok(flag);
+        }
+
+        let id = flags::whole(1..=u64::MAX)(text);
+        id.map(Self::from).map_err(|why| format!("{why}, or a host name such as kv-0"))
     }
 }
 

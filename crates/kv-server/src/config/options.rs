@@ -202,14 +202,14 @@ pub struct EtcdOptions {
 
 impl NodeOptions {
     /// Returns true for a host whose number is beyond `--cluster`. All pods of a StatefulSet have
-    /// one command line, and the list of founders must not grow with them.
+    /// one command line, and the list of initial members must not grow with them.
     pub(crate) fn is_beyond_list(&self) -> bool {
         let NodeIdFlag { id, is_of_host } = self.member.node_id;
         let is_beyond = |members: &Members| members.iter().all(|(listed, _)| listed < id);
         is_of_host && self.member.cluster.as_ref().is_some_and(is_beyond)
     }
 
-    /// Returns the addresses through which the node joins; none for a founder.
+    /// Returns the addresses through which the node joins; none for an initial member.
     pub(crate) fn contacts(&self) -> Vec<Address> {
         let listed = self.member.cluster.iter().filter(|_| self.is_beyond_list());
         let listed = listed.flat_map(Members::iter).map(|(_, address)| address);
@@ -226,6 +226,7 @@ impl NodeOptions {
             (Setting::LogKeepSize, log.log_keep_size.0),
             (Setting::SnapshotRate, log.snapshot_rate.0),
         ];
+
         let optional = [
             (Setting::KeepRevisions, history.keep_revisions),
             (Setting::KeepSize, history.keep_size),
@@ -233,6 +234,7 @@ impl NodeOptions {
             (Setting::Quota, history.quota),
             (Setting::CacheSize, self.cache_size),
         ];
+
         let given = optional.into_iter().filter_map(|(setting, value)| Some((setting, value?)));
         values.into_iter().chain(given).collect()
     }

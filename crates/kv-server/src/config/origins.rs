@@ -10,22 +10,22 @@ impl FromStr for Origins {
     type Err = String;
 
     fn from_str(list: &str) -> Result<Self, String> {
-        let origin = |text: &str| {
-            let origin = text.trim().trim_end_matches('/');
-            let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
-            // A browser sends the scheme, the host and the port, and nothing else.
-            let is_origin = host.is_some_and(|host| {
-                !host.is_empty() && !host.contains(['/', '?', '#', '@', '*']) && host.is_ascii()
-            });
-            if is_origin {
-                Ok(origin.to_owned())
-            } else {
-                Err(format!(
-                    "{text:?} is not a valid origin: use https://HOST or https://HOST:PORT"
-                ))
-            }
-        };
-        list.split(',').map(origin).collect::<Result<_, _>>().map(Self)
+        list.split(',').map(parse_origin).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+fn parse_origin(text: &str) -> Result<String, String> {
+    let origin = text.trim().trim_end_matches('/');
+    let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
+
+    // A browser sends the scheme, the host and the port, and nothing else.
+    let is_origin = host.is_some_and(|host| {
+        !host.is_empty() && !host.contains(['/', '?', '#', '@', '*']) && host.is_ascii()
+    });
+    if is_origin {
+        Ok(origin.to_owned())
+    } else {
+        Err(format!("{text:?} is not a valid origin: use https://HOST or https://HOST:PORT"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A node's place in its cluster: the one that its flags suggest, and the one that it takes.
+//! A node's *place*: its id and its cluster. The flags suggest one, which the peers may correct.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,11 @@ pub(crate) fn is_anywhere(address: &Address) -> bool {
 impl Settings {
     /// Returns what the flags say about the node's place.
     pub(crate) fn intent(&self) -> Intent {
-        let (own, profile) = (self.own_address(), self.announcement.profile.as_ref());
+        let own = self.own_address();
+        let profile = self.announcement.profile.as_ref();
         // With etcd's flags, the ids follow from a list that installers rewrite.
         let has_etcd_flags = profile.is_some_and(|profile| !profile.peer_urls.is_empty());
+
         let mut intent = self.intent_as_member();
         intent.is_added = false;
         intent.is_id_derived = self.is_id_of_host || has_etcd_flags;

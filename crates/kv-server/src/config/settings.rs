@@ -1,6 +1,5 @@
 //! [`Settings`]: the checked values of the flags.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -17,7 +16,7 @@ use raft_node::life_cycle::Markers;
 use raft_node::replica::LogRetention;
 
 use super::announcement::Announcement;
-use super::client_bind::{ClientBind, Place};
+use super::client_bind::{ClientBind, ListenAddress};
 use super::loopback_name::{LoopbackName, Port};
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, TimingOptions};
 use super::timing::{Span, Timing, TimingError, TimingMode};
@@ -29,15 +28,16 @@ use crate::output::halt::Halt;
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they stand for independent flags")]
 pub struct Settings {
+    // The node and its cluster.
     pub node_id: u64,
     pub members: Members,
     /// The list of `--cluster`. The members come from the log or the cluster if they can.
     pub(crate) listed: Option<Members>,
     /// The addresses through which the node joins.
     pub(crate) contacts: Vec<Address>,
-    /// The role that it asks for when it joins.
+    /// The role that the node asks for when it joins.
     pub(crate) role: NewMember,
-    /// When it may found the cluster.
+    /// When the node may bootstrap the cluster.
     pub(crate) bootstrap: Bootstrap,
     /// The id comes from a host name, so the node may take another one if it was removed.
     pub(crate) is_id_of_host: bool,
@@ -45,12 +45,16 @@ pub struct Settings {
     pub(crate) cluster_token: Option<String>,
     /// The other addresses in etcd's `--initial-cluster`, after the first start.
     pub(crate) initial_peers: Vec<Address>,
-    /// The distance of the client port from the Raft port, at members of an earlier release.
+    /// The distance of the client port from the Raft port, at members before version 0.1.2.
     pub(crate) client_port_offset: u16,
-    /// What ends the node after a fatal problem.
+
+    // The process.
+    /// Stops the node after a fatal problem.
     pub(crate) halt: Halt,
     /// The controls of the demo that the node is a part of.
     pub(crate) demo: Option<(kv_console::DemoControl, kv_console::Partition)>,
+
+    // Ports and clients.
     /// The address at which to listen for other nodes.
     pub raft_bind: SocketAddr,
     /// Where to listen for clients: at least one place.
@@ -74,7 +78,9 @@ pub struct Settings {
     pub(crate) client_threads: usize,
     /// The memory that the node may use, if it is known.
     pub(crate) memory_bytes: Option<u64>,
-    pub(crate) token_max_age: Option<std::time::Duration>,
+    pub(crate) token_max_age: Option<Duration>,
+
+    // Storage and consensus.
     pub data_dir: PathBuf,
     /// The number of revisions before the current one that can be read, if it is limited.
     pub keep_revisions: Option<u64>,
@@ -95,7 +101,7 @@ pub struct Settings {
     pub log_segment_bytes: u64,
     /// The size of the file that reserves space for a full disk.
     pub log_reserve_bytes: u64,
-    /// The most bytes per second of a snapshot to another node; `None` for no limit.
+    /// The maximum bytes per second of a snapshot to another node; `None` for no limit.
     pub snapshot_rate: Option<NonZeroU64>,
 }
 
@@ -108,8 +114,8 @@ impl Settings {
     /// Returns the members with which the cluster began. A node that joined later does not know
     /// them: it learns of the members from the log.
     pub(crate) fn bootstrap_members(&self) -> ClusterConfig {
-        let is_founder = !Markers::new(&self.data_dir).has_joined();
-        if is_founder { self.members.to_config() } else { ClusterConfig::default() }
+        let has_joined = Markers::new(&self.data_dir).has_joined();
+        if has_joined { ClusterConfig::default() } else { self.members.to_config() }
     }
 
     /// Returns the address at which the other nodes reach this one. Its host may be unspecified.
@@ -133,7 +139,7 @@ impl Settings {
             let given = &self.client_address;
             let is_local = given.host() == "localhost" && at.ip().is_loopback();
             overlap(&(*at).into(), given)
-                || given.port() == at.port() && (is_local || at.ip().is_unspecified())
+                || (given.port() == at.port() && (is_local || at.ip().is_unspecified()))
         };
         self.client_binds
             .iter()
@@ -156,17 +162,10 @@ impl Settings {
     }
 }
 
-/// The reason why the flags are refused: a sentence with the flag, its value and the remedy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why the flags are rejected: a message with the flag, its value and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct SettingsError(String);
-
-impl fmt::Display for SettingsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for SettingsError {}
 
 impl From<AddressError> for SettingsError {
     fn from(error: AddressError) -> Self {
@@ -203,10 +202,14 @@ impl Settings {
     ) -> Result<Self, SettingsError> {
         let timing = timing(&options.timing);
         timing.validate()?;
-        let (flags, contacts) = (options.cluster_settings(), options.contacts());
+
+        let flags = options.cluster_settings();
+        let contacts = options.contacts();
         let listed = options.member.cluster.clone();
         let is_mapped = options.member.advertise.is_some();
         let is_id_of_host = options.member.node_id.is_of_host;
+
+        // A known place overrides the ids in the flags.
         let is_placed = place.is_some();
         let member = match place {
             Some((id, members)) => {
@@ -220,6 +223,7 @@ impl Settings {
             Some(id) if !is_placed => members.with_cluster_id(id),
             _ => members,
         };
+
         let mut client_binds = options.client_bind;
         // With only Unix sockets, the node still needs an address to name.
         let client_bind = match client_binds.iter().find_map(ClientBind::tcp) {
@@ -233,6 +237,7 @@ impl Settings {
             Some(address) => address,
             None => advertised(&client_bind, own_address(&members, node_id)?),
         };
+
         // Behind mapped ports, the address at which the node listens is not the one that others
         // use.
         let reached_at = if is_mapped { &client_address } else { &client_bind };
@@ -240,6 +245,7 @@ impl Settings {
             check_overlap(&client_bind, &bind)?;
             members.iter().try_for_each(|(_, listed)| check_overlap(reached_at, listed))?;
         }
+
         check_file_size("--log-segment-size", options.log.log_segment_size)?;
         if options.log.log_reserve.0 > 0 {
             check_file_size("--log-reserve", options.log.log_reserve)?;
@@ -321,11 +327,13 @@ impl TryFrom<MemberOptions> for MemberSettings {
     fn try_from(options: MemberOptions) -> Result<Self, SettingsError> {
         let MemberOptions { node_id, bind, advertise, cluster, data_dir } = options;
         let node_id = node_id.id;
+
         let bind = match (bind, &cluster) {
             (Some(bind), _) => bind,
             (None, Some(members)) => own_address(members, node_id)?.clone(),
             (None, None) => DEFAULT_BIND.parse()?,
         };
+
         let reached_at = advertise.as_ref().unwrap_or(&bind);
         let members = cluster.unwrap_or_else(|| Members::single(node_id, reached_at.clone()));
         let listed = own_address(&members, node_id)?;
@@ -347,6 +355,7 @@ fn timing(options: &TimingOptions) -> Timing {
     } else {
         options.timing_mode
     };
+
     let preset = mode.timing();
     let or = |flag: Option<Span>, preset| flag.map_or(preset, |span| span.0);
     Timing {
@@ -379,6 +388,7 @@ fn check_own_address(listed: &Address, bind: &Address, node_id: u64) -> Result<(
     if listed_at == bound_to || is_anywhere {
         return Ok(());
     }
+
     Err(SettingsError(format!(
         "--bind is {bind}, but --cluster lists node {node_id} at {listed}, where the other nodes \
          will look for it: use the same address in both, or omit --bind; if the port is mapped, \
@@ -416,37 +426,39 @@ fn resolve_all(
     all: &[ClientBind<Address>],
     raft: &Address,
 ) -> Result<Vec<ClientBind>, SettingsError> {
-    let check = |(at, bind): (usize, &ClientBind<Address>)| {
-        let place = match &bind.place {
-            Place::Unix(path) => Place::Unix(path.clone()),
-            Place::Tcp(address) => {
+    let mut resolved = Vec::new();
+    for (index, bind) in all.iter().enumerate() {
+        let address = match &bind.address {
+            ListenAddress::Unix(path) => ListenAddress::Unix(path.clone()),
+            ListenAddress::Tcp(address) => {
                 check_overlap(address, raft)?;
-                let mut earlier = all[..at].iter().filter_map(ClientBind::tcp);
+                let mut earlier = all[..index].iter().filter_map(ClientBind::tcp);
                 if let Some(earlier) = earlier.find(|earlier| overlap(earlier, address)) {
                     return Err(SettingsError(format!(
                         "--client-bind {address} overlaps with {earlier}: remove one of them"
                     )));
                 }
-                Place::Tcp(resolve("--client-bind", address)?)
+                ListenAddress::Tcp(resolve("--client-bind", address)?)
             }
         };
-        Ok(ClientBind { place, accepts_plaintext: bind.accepts_plaintext })
-    };
-    all.iter().enumerate().map(check).collect()
+        resolved.push(ClientBind { address, accepts_plaintext: bind.accepts_plaintext });
+    }
+    Ok(resolved)
 }
 
 fn check_file_size(flag: &str, size: Size) -> Result<(), SettingsError> {
-    let least = raft_storage::Options::MIN_SEGMENT_BYTES;
-    let most = raft_storage::Options::MAX_SEGMENT_BYTES;
-    if size.0.is_multiple_of(512) && (least..=most).contains(&size.0) {
+    let min = Size(raft_storage::Options::MIN_SEGMENT_BYTES);
+    let max = Size(raft_storage::Options::MAX_SEGMENT_BYTES);
+    if size.0.is_multiple_of(512) && (min.0..=max.0).contains(&size.0) {
         return Ok(());
     }
-    let (least, most) = (Size(least), Size(most));
+
     Err(SettingsError(format!(
-        "{flag} is {size}: it must be a multiple of 512 bytes from {least} to {most}"
+        "{flag} is {size}: it must be a multiple of 512 bytes from {min} to {max}"
     )))
 }
 
+/// Returns true if two listeners at these addresses would compete for one port.
 fn overlap(raft: &Address, client: &Address) -> bool {
     let (Some(raft_at), Some(client_at)) = (raft.to_socket_addr(), client.to_socket_addr()) else {
         return raft == client;
@@ -609,20 +621,24 @@ mod tests {
         assert!(said.contains("--node-id 4") && said.contains("1, 2"), "{said}");
         let said = refusal("--bind 127.0.0.1:9 --cluster 127.0.0.1:8,127.0.0.1:7");
         assert!(said.contains("127.0.0.1:9") && said.contains("127.0.0.1:8"), "{said}");
+
         let said = refusal("--client-port-offset 1 --cluster 127.0.0.1:8080,127.0.0.1:8081");
         assert!(said.contains("overlaps") && said.contains("127.0.0.1:8081"), "{said}");
         assert!(refusal("--client-bind 127.0.0.1:8080").contains("overlaps"));
         assert!(refusal("--client-bind 0.0.0.0:7 --client-bind 127.0.0.1:7").contains("overlaps"));
         assert!(refusal("--bind 127.0.0.1:65000").contains("66000"));
         assert!(refusal("--cluster 1=127.0.0.1:1,1=127.0.0.1:2").contains("given twice"));
+
         let said = refusal("--heartbeat-interval 80ms");
         assert!(said.contains("80ms") && said.contains("150ms"), "{said}");
         assert!(refusal("--heartbeat-interval 5parsecs").contains("5parsecs"));
+
         let said = refusal("--log-reserve 5");
         assert!(said.contains("--log-reserve is 5") && said.contains("1GiB"), "{said}");
         assert!(refusal("--log-segment-size 2GiB").contains("2GiB"));
         assert!(settings("--log-reserve 0").is_ok());
         assert!(settings("--client-bind unix:s --cluster 127.0.0.1:1,127.0.0.1:1001").is_ok());
+
         assert!(refusal("--demo-mode --debug-mode").contains("--debug-mode"));
         assert!(refusal("--node-id 0").contains('0'));
         assert!(refusal("--frobnicate").contains("--frobnicate"));

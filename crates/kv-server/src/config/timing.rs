@@ -1,6 +1,5 @@
 //! [`Timing`]: the timeouts, intervals and delays of a node, in three presets, and their bounds.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -72,6 +71,7 @@ impl Timing {
         let mut config = Config::new(NodeId::new(1));
         self.apply_to(&mut config);
         config.validate().map_err(TimingError::Bound)?;
+
         if self.event_loop_delay.is_zero() {
             return Err(TimingError::ZeroEventLoopDelay);
         }
@@ -94,7 +94,8 @@ impl Timing {
     /// Returns flags that are suitable for this round trip.
     pub(crate) fn flags_for(round_trip: Duration) -> String {
         let heartbeat = round_trip.as_millis().max(1);
-        let (min, max) = (10 * heartbeat, 20 * heartbeat);
+        let min = 10 * heartbeat;
+        let max = 20 * heartbeat;
         format!(
             "--heartbeat-interval {heartbeat}ms --election-timeout-min {min}ms \
              --election-timeout-max {max}ms"
@@ -110,13 +111,19 @@ impl Timing {
 }
 
 /// Values that contradict each other.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimingError {
     /// A bound between heartbeats and elections.
+    #[error("{}", with_remedy(.0))]
     Bound(ConfigError),
     /// The loop would never sleep.
+    #[error("--event-loop-delay is zero: it must be at least 1ms")]
     ZeroEventLoopDelay,
     /// A paced loop would handle heartbeats more slowly than they arrive.
+    #[error(
+        "the event loop would handle messages every {event_loop_delay:?}, but heartbeats arrive \
+         every {heartbeat_interval:?}: lower --event-loop-delay or raise --heartbeat-interval"
+    )]
     EventLoopTooSlow {
         /// The time between two iterations.
         event_loop_delay: Duration,
@@ -125,39 +132,18 @@ pub enum TimingError {
     },
 }
 
-impl fmt::Display for TimingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let flags = match self {
-            Self::ZeroEventLoopDelay => {
-                return write!(f, "--event-loop-delay is zero: it must be at least 1ms");
-            }
-            Self::EventLoopTooSlow { event_loop_delay, heartbeat_interval } => {
-                return write!(
-                    f,
-                    "the event loop would handle messages every {event_loop_delay:?}, but \
-                     heartbeats arrive every {heartbeat_interval:?}: lower --event-loop-delay or \
-                     raise --heartbeat-interval"
-                );
-            }
-            Self::Bound(error) => {
-                error.fmt(f)?;
-                match error {
-                    ConfigError::ZeroHeartbeat => "--heartbeat-interval",
-                    ConfigError::HeartbeatTooSlow { .. } => {
-                        "--heartbeat-interval or --election-timeout-min"
-                    }
-                    ConfigError::EmptyElectionRange { .. } => {
-                        "--election-timeout-min or --election-timeout-max"
-                    }
-                    ConfigError::NoLease { .. } | ConfigError::ZeroLimit { .. } => return Ok(()),
-                }
-            }
-        };
-        write!(f, "; change {flags}")
-    }
+/// Describes a broken bound, with the flags that can fix it.
+fn with_remedy(error: &ConfigError) -> String {
+    let flags = match error {
+        ConfigError::ZeroHeartbeat => "--heartbeat-interval",
+        ConfigError::HeartbeatTooSlow { .. } => "--heartbeat-interval or --election-timeout-min",
+        ConfigError::EmptyElectionRange { .. } => {
+            "--election-timeout-min or --election-timeout-max"
+        }
+        ConfigError::NoLease { .. } | ConfigError::ZeroLimit { .. } => return error.to_string(),
+    };
+    format!("{error}; change {flags}")
 }
-
-impl std::error::Error for TimingError {}
 
 /// A [`duration`](flags::duration) in a flag: at most a day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,10 +44,16 @@ pub(super) trait Switch {
 
 impl Switch for Arg {
     fn switch(self, default: bool) -> Self {
-        let values = self.action(ArgAction::Set).value_parser(BoolishValueParser::new());
-        let values = values.num_args(0..=1).require_equals(true).default_missing_value("true");
-        let values = values.default_value(if default { "true" } else { "false" }).required(false);
-        values.value_name("BOOL").hide_default_value(true).hide_possible_values(true)
+        self.action(ArgAction::Set)
+            .value_parser(BoolishValueParser::new())
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true")
+            .default_value(if default { "true" } else { "false" })
+            .required(false)
+            .value_name("BOOL")
+            .hide_default_value(true)
+            .hide_possible_values(true)
     }
 }
 
@@ -188,22 +194,23 @@ pub(crate) struct TlsSettings {
 #[derive(Clone, Debug)]
 pub(crate) struct Automatic {
     /// This node makes its authority that of the cluster, and enables authentication.
-    pub(crate) founds: bool,
+    pub(crate) bootstraps: bool,
     /// The names of `--cert-host`.
     pub(crate) hosts: Vec<String>,
     /// The Raft port's certificate, for callers that have none yet.
     pub(crate) enrolment_tls: ServerTls,
 }
 
+/// Where the certificate of the client port comes from.
 #[derive(Clone, Debug)]
 enum ClientCertificate {
     None,
     Loaded(ServerTls),
-    /// It is in the data directory, so it is loaded when the node has that.
+    /// `--auto-tls`: the certificate is in the data directory, and is loaded with that.
     SelfSigned(Box<Options>),
     /// `--secure`, before the node has looked into its data directory.
     Unprepared,
-    /// The node writes it when it knows its addresses.
+    /// `--secure`: the node issues the certificate when it knows its addresses.
     Automatic(Box<Options>, Automatic),
 }
 
@@ -218,27 +225,34 @@ pub struct ClientPortTls {
     pub(crate) is_self_signed: bool,
     /// The cluster issues the certificates.
     pub(crate) is_automatic: bool,
-    /// Takes those that clients present, and the cluster has no record of.
+    /// Takes the certificates that clients present, and of which the cluster has no record.
     pub(crate) unrecorded: Option<crossbeam_channel::Sender<IssuedCertificate>>,
 }
 
 impl TlsOptions {
     /// Checks the flags, and reads their files.
     pub(crate) fn load(&self) -> Result<TlsSettings, String> {
-        let load = || {
-            let (clients, peers) = (self.load_clients()?, self.load_peers()?);
-            if self.tls.is_some() && peers.is_none() && matches!(clients, ClientCertificate::None) {
-                return Err(
-                    "--tls needs certificates: add --secure, --cert-file or --peer-cert-file"
-                        .into(),
-                );
-            }
-            let admits_any_peer_name =
-                self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
-            let (names_users, step) = (self.client_cert_auth, self.tls.unwrap_or_default());
-            Ok(TlsSettings { clients, names_users, peers, admits_any_peer_name, step })
-        };
-        self.loaded.get_or_init(load).clone()
+        self.loaded.get_or_init(|| self.load_uncached()).clone()
+    }
+
+    fn load_uncached(&self) -> Result<TlsSettings, String> {
+        let clients = self.load_clients()?;
+        let peers = self.load_peers()?;
+        if self.tls.is_some() && peers.is_none() && matches!(clients, ClientCertificate::None) {
+            return Err(
+                "--tls needs certificates: add --secure, --cert-file or --peer-cert-file".into()
+            );
+        }
+
+        let admits_any_peer_name =
+            self.peer_cert_allowed_cn.is_empty() && self.peer_cert_allowed_hostname.is_empty();
+        Ok(TlsSettings {
+            clients,
+            names_users: self.client_cert_auth,
+            peers,
+            admits_any_peer_name,
+            step: self.tls.unwrap_or_default(),
+        })
     }
 
     pub(crate) fn is_secure(&self) -> bool {
@@ -247,7 +261,8 @@ impl TlsOptions {
 
     /// Does what `--secure` does.
     pub(crate) fn set_secure(&mut self) {
-        (self.secure, self.loaded) = (true, Arc::default());
+        self.secure = true;
+        self.loaded = Arc::default();
     }
 
     pub(crate) fn join_token(&self) -> Option<&Secret> {
@@ -265,26 +280,33 @@ impl TlsOptions {
         &mut self,
         data_dir: &Path,
         step: Step,
-        founds: bool,
+        bootstraps: bool,
     ) -> Result<(), String> {
         let file = |name| data_dir.join(TLS).join(name);
-        let (mut peers, mut clients) = (self.common(), self.for_clients());
-        (peers.reloads_quietly, clients.reloads_quietly) = (true, true);
+        let failed = |why| format!("cannot use TLS between nodes: {why}");
+
+        // A node that enrols has no certificate yet, so the TLS for it requires none.
+        let mut peers = self.common();
+        peers.reloads_quietly = true;
         peers.identity =
             Some(KeyFiles::new(file(automatic_files::NODE), file(automatic_files::NODE)));
-        let failed = |why| format!("cannot use TLS between nodes: {why}");
         let enrolment_tls = ServerTls::load(peers.clone()).map_err(failed)?;
+
         peers.trusted_ca_file = Some(file(automatic_files::NODE_CA));
         peers.server_name = Some(NODE_HOST.into());
-        // Otherwise the members could not agree on its successor.
+        // Members must still connect after their CA has expired, to agree on its successor.
         peers.ignores_authority_dates = true;
+
+        let mut clients = self.for_clients();
+        clients.reloads_quietly = true;
         let server = file(automatic_files::SERVER);
         clients.identity = Some(KeyFiles::new(&server, &server));
         clients.trusted_ca_file = Some(file(automatic_files::CLIENT_CA));
         clients.crl_file = Some(file(automatic_files::CLIENT_CRL));
-        // A password will do too.
+        // A client may log in with a password instead.
         clients.certificate_is_optional = true;
-        let automatic = Automatic { founds, hosts: self.cert_host.clone(), enrolment_tls };
+
+        let automatic = Automatic { bootstraps, hosts: self.cert_host.clone(), enrolment_tls };
         let settings = TlsSettings {
             clients: ClientCertificate::Automatic(Box::new(clients), automatic),
             names_users: true,
@@ -305,7 +327,8 @@ impl TlsOptions {
 
     fn common(&self) -> Options {
         let mut options = Options::default();
-        (options.min_version, options.max_version) = (self.tls_min_version, self.tls_max_version);
+        options.min_version = self.tls_min_version;
+        options.max_version = self.tls_max_version;
         options.cipher_suites = words(&self.cipher_suites);
         options
     }
@@ -321,11 +344,13 @@ impl TlsOptions {
                     .into(),
             );
         }
+
         let mut options = self.for_clients();
         options.identity = key_files(self.cert_file.as_ref(), self.key_file.as_ref());
         options.trusted_ca_file.clone_from(&self.trusted_ca_file);
         options.crl_file.clone_from(&self.client_crl_file);
         options.allowed_hostnames = words(&self.client_cert_allowed_hostname);
+
         match (&options.identity, self.auto_tls, &self.trusted_ca_file) {
             (Some(_), ..) => load_server(options).map(ClientCertificate::Loaded),
             (None, true, _) => Ok(ClientCertificate::SelfSigned(Box::new(options))),
@@ -345,6 +370,7 @@ impl TlsOptions {
         options.crl_file.clone_from(&self.peer_crl_file);
         options.allowed_common_names = words(&self.peer_cert_allowed_cn);
         options.allowed_hostnames = words(&self.peer_cert_allowed_hostname);
+
         let loaded = match (&options.identity, &options.trusted_ca_file) {
             (Some(_), Some(_)) => PeerTls::load(options),
             (Some(_), None) => {
@@ -420,12 +446,12 @@ impl TlsSettings {
                 (load_server(options)?, true)
             }
         };
-        let (names_users, accepts_plaintext) = (self.names_users, self.step != Step::Require);
+
         let is_automatic = self.automatic()?.is_some();
         Ok(Some(ClientPortTls {
             server,
-            names_users,
-            accepts_plaintext,
+            names_users: self.names_users,
+            accepts_plaintext: self.step != Step::Require,
             is_self_signed,
             is_automatic,
             unrecorded: None,
@@ -433,7 +459,7 @@ impl TlsSettings {
     }
 }
 
-const UNPREPARED: &str = "--secure needs options that have passed through `arrive`";
+const UNPREPARED: &str = "--secure needs options that have passed through `prepare_start`";
 
 /// Parses a name for a certificate: a host name, which may begin with `*.`, or an IP address.
 fn host(text: &str) -> Result<String, String> {
@@ -442,6 +468,7 @@ fn host(text: &str) -> Result<String, String> {
         !label.is_empty() && label.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
     };
     let is_name = text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label);
+
     if is_name || text.parse::<std::net::IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
@@ -455,7 +482,10 @@ fn load_server(options: Options) -> Result<ServerTls, String> {
 fn create_self_signed(dir: &Path, files: &KeyFiles, host: &str) -> io::Result<()> {
     let mut hosts = ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
     let host = host.trim_matches(['[', ']']).to_owned();
-    hosts.extend(Some(host).filter(|host| !hosts.contains(host)));
+    if !hosts.contains(&host) {
+        hosts.push(host);
+    }
+
     let (certificate, key) = wire_tls::self_signed(&hosts)?;
     fs::create_dir_all(dir)?;
 

@@ -11,14 +11,14 @@ use kv_proto::{AdminCall, Caller, Forward, Header, Member, Origin, Rpc, RpcReply
 
 use crate::cluster::node_calls::NodeCalls;
 
-/// The ways to all members, this node included.
+/// The routes to all members, this node included.
 #[derive(Debug)]
 pub(crate) struct Members {
     pub(super) calls: NodeCalls,
     own_welcome: Welcome,
     /// A member that takes longer for a request is shown as unreachable.
     timeout: Duration,
-    /// A page asks every second, and a TLS handshake would cost more than its requests.
+    /// Connections are reused: a page asks every second, and TLS handshakes would dominate.
     idle: Mutex<HashMap<u64, Connection>>,
 }
 
@@ -27,6 +27,7 @@ impl Members {
         Self { calls, own_welcome, timeout, idle: Mutex::default() }
     }
 
+    /// Runs `ask` with a connection to `member`. It runs twice if a reused connection fails.
     pub(super) fn ask<T>(
         &self,
         member: &Member,
@@ -34,17 +35,24 @@ impl Members {
         ask: impl Fn(&mut dyn Peer) -> Result<T, String>,
     ) -> Result<T, String> {
         if member.id == self.calls.node_id {
-            return ask(&mut Own(self));
+            return ask(&mut ThisNode(self));
         }
+
         let ask_over = |connection| {
-            let mut other = Other { connection, caller, timeout: self.timeout };
-            ask(&mut other).inspect(|_| drop(self.idle().insert(member.id, other.connection)))
+            let mut other = OtherMember { connection, caller, timeout: self.timeout };
+            let result = ask(&mut other);
+            if result.is_ok() {
+                self.idle().insert(member.id, other.connection);
+            }
+            result
         };
+
         let idle = self.idle().remove(&member.id);
-        // The member may have restarted since.
+        // A failure on this connection may only mean that the member has restarted since.
         if let Some(Ok(result)) = idle.map(ask_over) {
             return Ok(result);
         }
+
         let connection =
             self.calls.connect(member.id, member.client_address.as_deref(), self.timeout);
         ask_over(connection.map_err(|why| why.to_string())?)
@@ -55,32 +63,34 @@ impl Members {
     }
 }
 
-struct Own<'a>(&'a Members);
+struct ThisNode<'a>(&'a Members);
 
-impl Peer for Own<'_> {
+impl Peer for ThisNode<'_> {
     fn welcome(&self) -> &Welcome {
         &self.0.own_welcome
     }
 
     fn call(&mut self, call: Rpc<'_>) -> Result<(Header, RpcReply), String> {
-        let answer = self.0.calls.call(&call, self.0.timeout);
-        answer.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
+        let response = self.0.calls.call(&call, self.0.timeout);
+        response.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
     }
 }
 
-struct Other {
+struct OtherMember {
     connection: Connection,
     caller: Caller,
     timeout: Duration,
 }
 
-impl Peer for Other {
+impl Peer for OtherMember {
     fn welcome(&self) -> &Welcome {
         self.connection.welcome()
     }
 
     fn call(&mut self, call: Rpc<'_>) -> Result<(Header, RpcReply), String> {
-        let (mut origin, body) = (Vec::new(), call.to_body().map_err(|why| why.to_string())?);
+        let body = call.to_body().map_err(|why| why.to_string())?;
+        let mut origin = Vec::new();
+
         // This node may be behind, so the member decides who may see its keys and users.
         let call = match call {
             Rpc::Admin(AdminCall::Report(topic))
@@ -91,7 +101,8 @@ impl Peer for Other {
             }
             call => call,
         };
-        let answer = self.connection.call(call, &Deadline::after(self.timeout));
-        answer.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
+
+        let response = self.connection.call(call, &Deadline::after(self.timeout));
+        response.map(|it| (it.header, it.reply)).map_err(|why| why.to_string())
     }
 }

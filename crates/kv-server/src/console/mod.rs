@@ -15,16 +15,16 @@ use crossbeam_channel::bounded;
 use handoff::Sender;
 use kv_console::{DemoControl, Peer};
 use kv_gateway::Answer;
-use kv_node::admission::inspect;
 use kv_node::audit::{AuditLog, Client};
 use kv_node::replica::Event;
-use kv_proto::{Caller, Member, Principal, Rpc, RpcError, RpcResult};
+use kv_proto::{Caller, Consistency, Member, Principal, Rpc, RpcError, RpcResult};
 use kv_store::{Need, SharedAuth, Store};
 use log::debug;
 
 pub(crate) use self::members::Members;
+use crate::cluster::node_calls::inspect;
 
-/// The most calls that are executed concurrently. A browser sends up to six.
+/// The maximum number of concurrent calls. A browser sends up to six.
 const MAX_CALLS: usize = 32;
 
 const FORBIDDEN: u16 = 403;
@@ -72,13 +72,16 @@ impl Console {
 
 impl Call {
     fn execute(&self, name: &str, request: &[u8]) -> (u16, String) {
-        let response = kv_console::call(self, name, request);
-        if response.0 == FORBIDDEN && !self.is_denial_audited.load(Ordering::Relaxed) {
-            let (auth, source) = (self.console.auth.get(), self.caller.source());
+        let (status, body) = kv_console::call(self, name, request);
+
+        // The console denies some calls by itself, without a request that the node would audit.
+        if status == FORBIDDEN && !self.is_denial_audited.load(Ordering::Relaxed) {
+            let auth = self.console.auth.get();
+            let source = self.caller.source();
             let client = Client { name: auth.name_of(self.caller.principal()), source };
             self.console.audit.denied(client, ("console", None), &RpcError::NotPermitted);
         }
-        response
+        (status, body)
     }
 
     /// Returns the sender of a request. A page polls the keys that it shows, which must not make
@@ -112,11 +115,13 @@ impl kv_console::Node for Call {
         let Console { members, timeout, .. } = &*self.console;
         let respond = move |done| _ = sender.send(done);
         members.calls.relay.send(self.sender(call), call.to_body()?, *timeout, respond);
-        // The gateway has stopped, and the outcome of a write is unknown.
+
+        // Without a result, the gateway has stopped, and the outcome of a write is unknown.
         let result = result.recv().unwrap_or(Err(RpcError::LeadershipLost));
-        result.inspect_err(|error| {
-            _ = self.is_denial_audited.fetch_or(error.is_denial(), Ordering::Relaxed);
-        })
+        if result.as_ref().is_err_and(RpcError::is_denial) {
+            self.is_denial_audited.store(true, Ordering::Relaxed);
+        }
+        result
     }
 
     fn inspect<T: Send + 'static>(
@@ -126,15 +131,17 @@ impl kv_console::Node for Call {
         let (sender, result) = bounded(1);
         let Console { events, timeout, members, .. } = &*self.console;
         let own = members.calls.node_id;
-        inspect(self.caller, events, false, *timeout, move |node| {
-            // As for stale reads. Such a state may even lack the users.
-            let _ = sender.try_send(if node.replica.is_corrupt {
+
+        inspect(self.caller, events, Consistency::Stale, *timeout, move |node| {
+            // The rules of stale reads apply. An incomplete state may even lack the users.
+            let outcome = if node.replica.is_corrupt {
                 Err(RpcError::Diverged { node: own, index: node.store.applied_index() })
             } else if node.is_complete {
                 Ok(look(node.store))
             } else {
                 Err(RpcError::NoLeader)
-            });
+            };
+            let _ = sender.try_send(outcome);
         });
         result.recv().unwrap_or(Err(RpcError::Busy))
     }

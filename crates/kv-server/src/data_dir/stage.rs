@@ -1,6 +1,6 @@
 //! [`Stage`]: the subdirectory in which a procedure assembles its result.
 
-use std::{fmt, io};
+use std::io;
 
 use raft_storage::{LOCK_FILE, META_FILE, OpenError, Tree, TreeError};
 
@@ -98,10 +98,12 @@ fn count_numbered(dir: &Tree, prefix: &str) -> usize {
 }
 
 /// The reason why a step of a procedure has failed. It names the path.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum StageError {
     /// The directory cannot be created or locked.
+    #[error("{0}")]
     Open(OpenError),
+    #[error("{0}")]
     Disk(io::Error),
 }
 
@@ -116,14 +118,3 @@ impl From<TreeError> for StageError {
         Self::Disk(error.into())
     }
 }
-
-impl fmt::Display for StageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open(error) => error.fmt(f),
-            Self::Disk(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for StageError {}

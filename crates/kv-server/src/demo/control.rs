@@ -53,11 +53,13 @@ impl Control {
         let mut line = String::new();
         BufReader::new(stream.take(MAX_LINE_BYTES)).read_line(&mut line)?;
         let words: Vec<_> = line.split_whitespace().collect();
-        // The time that digests take to compare tells nothing about the secret.
-        let is_known = |secret: &str| Sha256::digest(secret) == Sha256::digest(&self.secret);
-        let Some((_, command)) = words.split_first().filter(|(secret, _)| is_known(secret)) else {
+
+        // Digests are compared, so that the time of the comparison reveals nothing of the secret.
+        let Some((secret, command)) = words.split_first() else { return Ok(()) };
+        if Sha256::digest(*secret) != Sha256::digest(&self.secret) {
             return Ok(());
-        };
+        }
+
         let mut nodes = nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let response: Value = match execute(command, &mut nodes) {
             Ok(message) => json!({ "message": message, "partitioned": nodes.partitioned() }),
@@ -82,6 +84,7 @@ fn execute(command: &[&str], nodes: &mut Nodes) -> Result<String, String> {
     if !matches!(verb, "stop" | "start" | "restart" | "partition" | "write" | "log") {
         return Err(USAGE.into());
     }
+
     let id = nodes.find(node)?;
     Ok(match verb {
         "stop" => {

@@ -12,11 +12,11 @@ use std::thread;
 #[derive(Clone, Debug)]
 pub(super) struct Front {
     pub(super) address: SocketAddr,
-    state: Arc<Mutex<State>>,
+    routing: Arc<Mutex<Routing>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Routing {
     avoided: BTreeSet<u64>,
     /// The last choice. All connections of a page should see the same state.
     chosen: u64,
@@ -27,33 +27,43 @@ struct State {
 impl Front {
     /// Serves `listener`. `nodes` has the client addresses in the order of the ids.
     pub(super) fn start(listener: TcpListener, nodes: Vec<String>) -> io::Result<Self> {
-        let front = Self { address: listener.local_addr()?, state: Arc::default() };
+        let front = Self { address: listener.local_addr()?, routing: Arc::default() };
         let own = front.clone();
-        thread::spawn(move || listener.incoming().flatten().for_each(|it| own.connect(it, &nodes)));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                own.connect(client, &nodes);
+            }
+        });
         Ok(front)
     }
 
     /// Moves browsers away from these nodes. They connect again by themselves.
     pub(super) fn avoid(&self, nodes: &BTreeSet<u64>) {
-        let mut state = self.state();
-        let is_new = |id: &u64| nodes.contains(id) && !state.avoided.contains(id);
-        let left = state.connections.iter().filter(|(id, _)| is_new(id));
+        let mut routing = self.routing();
+        let is_new = |id: &u64| nodes.contains(id) && !routing.avoided.contains(id);
+        let left = routing.connections.iter().filter(|(id, _)| is_new(id));
         for connection in left.filter_map(|(_, connection)| connection.upgrade()) {
             let _ = connection.shutdown(Shutdown::Both);
         }
-        state.avoided.clone_from(nodes);
+        routing.avoided.clone_from(nodes);
     }
 
     fn connect(&self, client: TcpStream, nodes: &[String]) {
-        let mut state = self.state();
+        let mut routing = self.routing();
+
+        // Prefer nodes that are not avoided, and among those the last choice.
         let mut nodes: Vec<_> = (1..).zip(nodes).collect();
-        nodes.sort_by_key(|(id, _)| (state.avoided.contains(id), *id != state.chosen));
+        nodes.sort_by_key(|(id, _)| (routing.avoided.contains(id), *id != routing.chosen));
         let connect = |(id, address)| Some((id, TcpStream::connect(address).ok()?));
         let Some((id, node)) = nodes.into_iter().find_map(connect) else { return };
-        let (client, node) = (Arc::new(client), Arc::new(node));
-        state.chosen = id;
-        state.connections.retain(|(_, connection)| connection.strong_count() > 0);
-        state.connections.push((id, Arc::downgrade(&client)));
+
+        let client = Arc::new(client);
+        let node = Arc::new(node);
+        routing.chosen = id;
+        routing.connections.retain(|(_, connection)| connection.strong_count() > 0);
+        routing.connections.push((id, Arc::downgrade(&client)));
+
+        // One thread copies each direction.
         for (from, to) in [(Arc::clone(&client), Arc::clone(&node)), (node, client)] {
             thread::spawn(move || {
                 let _ = to.set_nodelay(true).and_then(|()| io::copy(&mut &*from, &mut &*to));
@@ -62,7 +72,7 @@ impl Front {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn routing(&self) -> MutexGuard<'_, Routing> {
+        self.routing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

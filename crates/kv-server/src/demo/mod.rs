@@ -39,7 +39,7 @@ use crate::config::{DemoOptions, Options, Settings, TimingMode};
 use crate::data_dir::names::CREDENTIALS;
 use crate::output::stdio;
 use crate::server::Server;
-use crate::startup::arrive;
+use crate::startup::prepare_start;
 use crate::system::random_key;
 
 const NODES: usize = 3;
@@ -59,7 +59,7 @@ const SAMPLE: [(&str, &str); 5] = [
     ("settings/colour", "blue"),
 ];
 
-/// They are of another cluster, and the prompt must not use them.
+/// These would hold the credentials of another cluster, which the prompt must not use.
 const CREDENTIAL_VARIABLES: [&str; 7] = [
     "KV_CACERT",
     "KV_CERT",
@@ -70,10 +70,10 @@ const CREDENTIAL_VARIABLES: [&str; 7] = [
     "KV_USER",
 ];
 
-/// The folder of the demo, which is removed when this is dropped.
-struct Folder(PathBuf);
+/// The directory of the demo, which is removed when this is dropped.
+struct DemoDirectory(PathBuf);
 
-impl Drop for Folder {
+impl Drop for DemoDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             stdio::print_error(&format_args!("cannot remove {}: {error}", self.0.display()));
@@ -101,73 +101,88 @@ pub fn run(options: &DemoOptions) -> Result<ExitCode, Box<dyn Error>> {
     if !options.node.is_empty() {
         return run_node(&options.node);
     }
+
     // Ctrl-C belongs to the prompt. Other signals end it, and with it the demo.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
-    let folder = Folder(tempfile::Builder::new().prefix("kv-demo-").tempdir()?.keep());
-    let credentials = options.secure.then(|| folder.0.join("1").join(CREDENTIALS));
+
+    let directory = DemoDirectory(tempfile::Builder::new().prefix("kv-demo-").tempdir()?.keep());
+    let credentials = options.secure.then(|| directory.0.join("1").join(CREDENTIALS));
     let control = Control::bind()?;
     let variable = control.variable()?;
-    let (cluster, endpoints, console) = start(options, &folder, credentials.as_deref(), &variable)?;
+    let (cluster, endpoints, console) =
+        start(options, &directory, credentials.as_deref(), &variable)?;
     control.serve(Arc::clone(&cluster.0));
     if options.port > 0 && !endpoints.ends_with(&format!(":{}", usize::from(options.port) + NODES))
     {
         stdio::print_error(&format_args!("the demo's usual ports are taken, so it uses others"));
     }
-    // Before the first write, so that the first election can be watched.
+
+    // The greeting precedes the first write, so that the first election can be watched.
     stdio::print(&greeting(options, &endpoints, console, credentials.as_deref()));
+
     let mut client = Client::with_config(endpoints.split(','), config(credentials.as_deref())?)?;
     let puts = SAMPLE.map(|(key, value)| Put::new(key.as_bytes(), value.as_bytes()).into());
     client.transaction(&Transaction::new([], puts))?;
     if let Some(dir) = &credentials {
-        // A browser has no client certificate.
-        let password: String = random_key()?.expose().chars().take(16).collect();
-        client.add_user("demo", Some(password.as_str().into()))?;
-        client.change_auth(AuthCommand::GrantRole { user: "demo".into(), role: ROOT.into() })?;
-        stdio::print(&format_args!(
-            "Log in to the console as demo, with the password {password}\n\
-             Your browser will warn of its certificate: the demo is its own authority\n\
-             At the prompt you are root, with --credentials {}\n\
-             Try: cert status, cert rotate, user list",
-            dir.display()
-        ));
+        add_console_user(&mut client, dir)?;
     }
+
     if has_traffic(options) {
         traffic::start(client, options.timing_mode);
     }
-    let code = match prompt(&endpoints, credentials.as_deref(), &variable) {
-        Ok(mut child) => {
-            let (handle, pid) = (signals.handle(), Pid::from_child(&child));
-            let watcher = thread::spawn(move || {
-                if signals.forever().any(|signal| signal != SIGINT) {
-                    // It has ended by itself otherwise.
-                    let _ = kill_process(pid, Signal::TERM);
-                }
-            });
-            let status = child.wait()?;
-            handle.close();
-            // It only waits for signals.
-            let _ = watcher.join();
-            status
-                .code()
-                .and_then(|code| u8::try_from(code).ok())
-                .map_or(ExitCode::FAILURE, ExitCode::from)
-        }
+
+    match prompt(&endpoints, credentials.as_deref(), &variable) {
+        Ok(child) => Ok(wait_for_prompt(child, signals)?),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             stdio::print(&format_args!(
                 "no prompt is available because kv-cli was not found next to kv-server or in PATH; \
                  press Ctrl-C to stop the demo"
             ));
             signals.forever().next();
-            ExitCode::SUCCESS
+            Ok(ExitCode::SUCCESS)
         }
-        Err(error) => return Err(error.into()),
-    };
-    Ok(code)
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Adds a user with a password, because a browser has no client certificate.
+fn add_console_user(client: &mut Client, credentials: &Path) -> Result<(), Box<dyn Error>> {
+    let password: String = random_key()?.expose().chars().take(16).collect();
+    client.add_user("demo", Some(password.as_str().into()))?;
+    client.change_auth(AuthCommand::GrantRole { user: "demo".into(), role: ROOT.into() })?;
+
+    stdio::print(&format_args!(
+        "Log in to the console as demo, with the password {password}\n\
+         Your browser will warn of its certificate: the demo is its own authority\n\
+         At the prompt you are root, with --credentials {}\n\
+         Try: cert status, cert rotate, user list",
+        credentials.display()
+    ));
+    Ok(())
+}
+
+/// Returns the exit code of the prompt. Any of the `signals` but Ctrl-C terminates it.
+fn wait_for_prompt(mut prompt: Child, mut signals: Signals) -> io::Result<ExitCode> {
+    let handle = signals.handle();
+    let pid = Pid::from_child(&prompt);
+    let watcher = thread::spawn(move || {
+        if signals.forever().any(|signal| signal != SIGINT) {
+            // This fails only if the prompt has exited already.
+            let _ = kill_process(pid, Signal::TERM);
+        }
+    });
+
+    let status = prompt.wait()?;
+    handle.close();
+    let _ = watcher.join();
+
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
 /// A script expects the keys and revisions that it has made, and no others.
 fn has_traffic(options: &DemoOptions) -> bool {
-    options.traffic || !options.no_traffic && io::stdin().is_terminal()
+    options.traffic || (!options.no_traffic && io::stdin().is_terminal())
 }
 
 /// Says where the demo is, and what to try.
@@ -181,18 +196,17 @@ fn greeting(
     let tls = credentials.map(Path::display).map(|dir| {
         format!(" --cacert {dir}/ca.crt --cert {dir}/client.pem --key {dir}/client.pem")
     });
-    let (tls, hint) = (
-        tls.unwrap_or_default(),
-        match options.timing_mode {
-            TimingMode::Fast => "\nTo watch Raft step by step: kv-server demo --timing-mode demo",
-            TimingMode::Debug | TimingMode::Demo => "",
-        },
-    );
+    let tls = tls.unwrap_or_default();
+    let hint = match options.timing_mode {
+        TimingMode::Fast => "\nTo watch Raft step by step: kv-server demo --timing-mode demo",
+        TimingMode::Debug | TimingMode::Demo => "",
+    };
     let traffic = if has_traffic(options) {
         format!("A simulated shop changes the keys under {} (off: --no-traffic)\n", traffic::PREFIX)
     } else {
         String::new()
     };
+
     format!(
         "Quorate demo: three nodes are listening at {endpoints}\n\n  \
          Console: {scheme}://{console}/\n  \
@@ -209,7 +223,8 @@ fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
     let words = [OsString::from("kv-server")].into_iter().chain(flags.iter().cloned());
     let token = env::vars_os().filter(|(name, _)| name == TOKEN_VARIABLE);
     let node = Options::load(words, token).map_err(|_| "invalid flags")?.0.node;
-    // It begins first, because a node that joins may wait for a member that has exited.
+
+    // The watcher starts first, because a joining node may wait for a member that has exited.
     let partition = Partition::default();
     let demo = env::var(DEMO_VARIABLE).ok().map(|it| (DemoControl(it), partition.clone()));
     let watcher = thread::spawn(move || {
@@ -219,10 +234,11 @@ fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
         // The data is thrown away, so there is nothing to shut down gracefully.
         std::process::exit(0)
     });
+
     let _server = if node.tls.is_secure() {
-        let mut arrived = arrive(node)?;
-        arrived.settings.demo = demo;
-        Server::start_arrived(arrived)?
+        let mut prepared = prepare_start(node)?;
+        prepared.settings.demo = demo;
+        Server::start_prepared(prepared)?
     } else {
         Server::start(&Settings { demo, ..Settings::try_from(node)? })?
     };
@@ -234,7 +250,8 @@ fn run_node(flags: &[OsString]) -> Result<ExitCode, Box<dyn Error>> {
 fn config(credentials: Option<&Path>) -> Result<Config, Box<dyn Error>> {
     let mut config = Config::default().with_timeout(TIMEOUT);
     if let Some(dir) = credentials {
-        let (mut files, identity) = (tls::Options::default(), dir.join("client.pem"));
+        let identity = dir.join("client.pem");
+        let mut files = tls::Options::default();
         files.identity = Some(KeyFiles::new(&identity, &identity));
         files.trusted_ca_file = Some(dir.join("ca.crt"));
         config.tls = Some(ClientTls::load(files)?);
@@ -246,7 +263,7 @@ fn config(credentials: Option<&Path>) -> Result<Config, Box<dyn Error>> {
 /// and the address of the console.
 fn start(
     options: &DemoOptions,
-    folder: &Folder,
+    directory: &DemoDirectory,
     credentials: Option<&Path>,
     variable: &str,
 ) -> Result<(Cluster, String, SocketAddr), Box<dyn Error>> {
@@ -254,11 +271,13 @@ fn start(
     let front = Front::start(console, clients.clone())?;
     let timing = options.timing_mode.to_possible_value();
     let timing = timing.map(|it| it.get_name().to_owned()).unwrap_or_default();
+
     let console = front.address;
     let cluster = Cluster(Arc::new(Mutex::new(Nodes::new(front))));
+
     for (at, address) in clients.iter().enumerate() {
         let id = (at + 1).to_string();
-        let data = folder.0.join(&id).display().to_string();
+        let data = directory.0.join(&id).display().to_string();
         let flags = [
             ["--node-id", &id],
             ["--bind", &raft[at]],
@@ -269,6 +288,7 @@ fn start(
             ["--log-segment-size", "1MiB"],
             ["--log-reserve", "0"],
         ];
+
         let mut node = Command::new(env::current_exe()?);
         node.args(["demo", "--"]).args(flags.into_iter().flatten());
         node.env_remove(TOKEN_VARIABLE).env(DEMO_VARIABLE, variable);
@@ -281,8 +301,9 @@ fn start(
                 node.args(["--join", &raft[0]]).env(TOKEN_VARIABLE, token.expose())
             }
         };
-        cluster.nodes().add(node, address.clone(), folder.0.join(format!("{id}.log")))?;
+        cluster.nodes().add(node, address.clone(), directory.0.join(format!("{id}.log")))?;
     }
+
     cluster.nodes().config = config(credentials)?;
     Ok((cluster, clients.join(","), console))
 }
@@ -292,6 +313,7 @@ fn prompt(endpoints: &str, credentials: Option<&Path>, variable: &str) -> io::Re
     let beside = env::current_exe()?.with_file_name("kv-cli");
     let program = if beside.is_file() { beside } else { "kv-cli".into() };
     let credentials = credentials.iter().flat_map(|dir| [Path::new("--credentials"), dir]);
+
     let mut prompt = Command::new(program);
     for name in CREDENTIAL_VARIABLES {
         prompt.env_remove(name);

@@ -52,8 +52,13 @@ impl Node {
 
 impl Nodes {
     pub(super) fn new(front: Front) -> Self {
-        let (all, partitioned, config) = Default::default();
-        Self { all, partitioned, front, config, writes: 0 }
+        Self {
+            all: Vec::new(),
+            partitioned: BTreeSet::new(),
+            front,
+            config: Config::default(),
+            writes: 0,
+        }
     }
 
     /// Adds the next node, and starts it.
@@ -67,6 +72,7 @@ impl Nodes {
         command.stderr(file.map_err(|why| format!("cannot create {}: {why}", log.display()))?);
         // In a process group of its own, Ctrl-C at the prompt does not reach it.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
+
         let id = self.all.len() as u64 + 1;
         self.all.push(Node { id, client_address, command, log, process: None });
         self.start(id)
@@ -79,9 +85,11 @@ impl Nodes {
         if node.is_running() {
             return Ok(());
         }
+
         let process = node.command.spawn().map_err(|why| failed(format!(": {why}")))?;
         let out = node.process.insert(process).stdout.take();
         self.announce_partition();
+
         match out.and_then(|mut out| out.read_exact(&mut [0]).ok()) {
             Some(()) => Ok(()),
             None => Err(failed(format!(":\n{}", self.log(id)?))),
@@ -93,6 +101,7 @@ impl Nodes {
         let path = &self.node(id)?.log;
         let log = fs::read(path).map_err(|why| format!("cannot read {}: {why}", path.display()))?;
         let log = String::from_utf8_lossy(&log);
+
         let lines: Vec<_> = log.lines().collect();
         Ok(match &lines[lines.len().saturating_sub(LOG_LINES)..] {
             [] => format!("node {id} has logged no warning"),
@@ -112,7 +121,10 @@ impl Nodes {
         for process in self.all.iter().filter_map(|node| node.process.as_ref()) {
             let _ = kill_process(Pid::from_child(process), Signal::STOP);
         }
-        (1..=self.all.len() as u64).for_each(|id| self.stop(id));
+
+        for id in 1..=self.all.len() as u64 {
+            self.stop(id);
+        }
         self.all.clear();
     }
 
@@ -133,14 +145,17 @@ impl Nodes {
     /// Sends a put to exactly this node, even if it can no longer commit one. Returns the put.
     pub(super) fn write(&mut self, id: u64) -> Result<String, String> {
         self.writes += 1;
-        let (key, mut bytes) = (format!("x/{}", self.writes), Vec::new());
+        let key = format!("x/{}", self.writes);
+        let mut bytes = Vec::new();
         let put = kv_proto::Command::Put(Put::new(key.as_bytes(), b"written by the demo"));
         put.encode(&mut bytes).map_err(|why| why.to_string())?;
-        let (address, deadline) =
-            (self.node(id)?.client_address.clone(), Deadline::after(super::TIMEOUT));
+
+        let address = self.node(id)?.client_address.clone();
+        let deadline = Deadline::after(super::TIMEOUT);
         let mut connection = Connection::open_with(&address, &self.config, &deadline)
             .map_err(|why| format!("cannot reach node {id}: {why}"))?;
-        // What becomes of it is what the console shows.
+
+        // Nothing waits for the response, because the console shows what becomes of the write.
         thread::spawn(move || drop(connection.call(Rpc::Write(&bytes), &deadline)));
         Ok(format!("put {key}"))
     }
@@ -153,6 +168,7 @@ impl Nodes {
                 .map_err(|_| format!("{name:?} is no node: expected 1, 2, 3 or leader"))?;
             return self.node(id).map(|node| node.id);
         }
+
         let status = |node: &Node| {
             let client = Client::with_config([&node.client_address], self.config.clone()).ok()?;
             Some(client.status(&node.client_address).ok()?.reply.node)
@@ -172,8 +188,11 @@ impl Nodes {
         lines.collect::<Vec<_>>().join("\n")
     }
 
+    /// Tells each running node which nodes it is cut off from.
     fn announce_partition(&mut self) {
-        let (all, partitioned) = (1..=super::NODES as u64, &self.partitioned);
+        let all = 1..=super::NODES as u64;
+        let partitioned = &self.partitioned;
+
         for Node { id, process, .. } in &mut self.all {
             let is_lost = |other: &u64| partitioned.contains(id) || partitioned.contains(other);
             let lost: Vec<_> = all.clone().filter(is_lost).map(|it| it.to_string()).collect();

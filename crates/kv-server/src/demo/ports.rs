@@ -21,16 +21,19 @@ impl Ports {
     pub(super) fn choose(first: u16) -> io::Result<Self> {
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let any = || (0..NODES).map(|_| bind(0)).collect::<io::Result<Vec<_>>>();
+
         // The console's port stays open. So no other demo takes the next ones before the nodes do,
         // or while a node is stopped.
-        let console = Some(first).filter(|port| *port > 0).and_then(|port| bind(port).ok());
+        let console = if first > 0 { bind(first).ok() } else { None };
         let next = console.as_ref().and_then(|_| {
             let next = (1..).take(NODES).map(|offset| bind(first.checked_add(offset)?).ok());
             next.collect::<Option<Vec<_>>>()
         });
         let console = console.map_or_else(|| bind(0), Ok)?;
+
         // All are open at the same time, so that they differ. Nobody types a Raft address.
-        let (clients, raft) = (next.map_or_else(any, Ok)?, any()?);
+        let clients = next.map_or_else(any, Ok)?;
+        let raft = any()?;
         Ok(Self { console, clients: addresses(&clients)?, raft: addresses(&raft)? })
     }
 }

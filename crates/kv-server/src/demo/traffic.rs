@@ -30,6 +30,7 @@ pub(super) fn start(mut client: Client, mode: TimingMode) {
         TimingMode::Debug => 4,
         TimingMode::Demo => 12,
     });
+
     thread::spawn(move || {
         let mut written = BTreeMap::new();
         for step in 0.. {
@@ -37,7 +38,7 @@ pub(super) fn start(mut client: Client, mode: TimingMode) {
             let (name, content) = change(step);
             let key = format!("{PREFIX}{name}");
             let own = written.entry(name).or_insert_with(|| vec![None]);
-            // Breaking the cluster is what a demo is for.
+            // Failures are expected, because the user breaks the cluster on purpose.
             let _ = write(&mut client, key.as_bytes(), content, own);
         }
     });
@@ -70,6 +71,7 @@ fn write(
     if own.is_empty() || found == content {
         return Ok(());
     }
+
     own.push(content.clone());
     let operation = match &content {
         Some(value) => Put::new(key, value).into(),

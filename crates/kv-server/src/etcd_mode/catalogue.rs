@@ -3,6 +3,7 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
+    /// `translate` has code for the flag.
     Translated,
     /// The node has the same flag. It counts if the URLs of this flag have TLS.
     Tls(&'static str),
@@ -100,19 +101,25 @@ pub(super) fn find(name: &str) -> Option<Flag> {
     all().find(|flag| flag.name == name)
 }
 
-pub(super) fn help() -> String {
-    let list = |is_wanted: fn(Fate) -> bool| {
-        let (mut text, mut column) = (String::new(), usize::MAX / 2);
-        for Flag { name, .. } in all().filter(|flag| is_wanted(flag.fate)) {
-            if column + name.len() > 96 {
-                text.push_str("\n ");
-                column = 1;
-            }
-            text.extend([" --", name]);
-            column += name.len() + 3;
+/// Lists the wanted flags on indented lines.
+fn list(is_wanted: fn(Fate) -> bool) -> String {
+    const WIDTH: usize = 96;
+
+    let mut text = String::new();
+    // The first flag begins a new line.
+    let mut column = WIDTH + 1;
+    for Flag { name, .. } in all().filter(|flag| is_wanted(flag.fate)) {
+        if column + name.len() > WIDTH {
+            text.push_str("\n ");
+            column = 1;
         }
-        text
-    };
+        text.extend([" --", name]);
+        column += name.len() + 3;
+    }
+    text
+}
+
+pub(super) fn help() -> String {
     format!(
         "Run a node of Quorate with the flags, ETCD_* variables and configuration file of etcd\n\n\
          Usage: kv-server etcd [FLAGS], or etcd [FLAGS] through a link with that name\n\n\

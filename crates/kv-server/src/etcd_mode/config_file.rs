@@ -37,10 +37,11 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
     if let Some(at) = content.lines().position(|line| line.contains(OLD_LINE_BREAKS)) {
         return Err(format!("line {} has a Unicode line separator: remove it", at + 1));
     }
-    // etcd decodes it, also in a name.
+    // etcd decodes this tag, also in a name, so it could hide a restriction from this parser.
     if content.contains("!!binary") || content.contains("2002:binary") {
         return Err("the tag !!binary is not supported: write the text itself".into());
     }
+
     let documents = load(content.trim_start_matches('\u{feff}'))?;
     let mut lines = Vec::new();
     for (key, value) in entries(documents.first().unwrap_or(&Yaml::Null))? {
@@ -50,31 +51,40 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
                  names of flags, such as client-crl-file"
             ));
         }
+
         if ![CLIENT_SECURITY, PEER_SECURITY].contains(&&*key) {
             // etcd reads this only in a section, and it would turn a check off.
             let flag = catalogue::find(&key).filter(|flag| !flag.name.ends_with(SKIP_CHECK));
             lines.push(line(flag, key, &value)?);
             continue;
         }
+
         for (name, value) in entries(&value).map_err(|why| format!("{key}: {why}"))? {
-            let (flag, place) = (security_flag(&key, &name), format!("{key}.{name}"));
-            // To ignore these weakens nothing.
-            let is_harmless = name == SKIP_CHECK
-                || scalar(&value).is_some_and(|it| it.is_empty() || it == "false");
-            if flag.is_none() && !is_harmless {
-                return Err(format!(
-                    "{place:?} is not supported, and may be meant as a restriction"
-                ));
-            }
-            // The flag is a list with commas, in which such a name would allow others, or all.
-            let is_lost = |name: &str| name.trim().is_empty() || name.contains(',');
-            if value.as_vec().into_iter().flatten().filter_map(Yaml::as_str).any(is_lost) {
-                return Err(format!("{place:?} has a name that is empty or contains a comma"));
-            }
-            lines.push(line(flag, place, &value)?);
+            lines.push(security_line(&key, &name, &value)?);
         }
     }
     Ok(lines)
+}
+
+/// Reads one entry of a security section. Fails unless the entry is understood, or harmless.
+fn security_line(section: &str, name: &str, value: &Yaml) -> Result<Line, String> {
+    let flag = security_flag(section, name);
+    let place = format!("{section}.{name}");
+
+    // Ignoring an entry that is off, or that would turn a check off, weakens nothing.
+    let is_harmless =
+        name == SKIP_CHECK || scalar(value).is_some_and(|it| it.is_empty() || it == "false");
+    if flag.is_none() && !is_harmless {
+        return Err(format!("{place:?} is not supported, and may be meant as a restriction"));
+    }
+
+    // The flag is a list with commas, in which such a name would allow others, or all.
+    let mut names = value.as_vec().into_iter().flatten().filter_map(Yaml::as_str);
+    if names.any(|name| name.trim().is_empty() || name.contains(',')) {
+        return Err(format!("{place:?} has a name that is empty or contains a comma"));
+    }
+
+    line(flag, place, value)
 }
 
 /// Also accepts a tab between a colon and its value, as etcd does. Only the parser can tell that
@@ -82,13 +92,16 @@ pub(super) fn parse(content: &str) -> Result<Vec<Line>, String> {
 fn load(content: &str) -> Result<Vec<Yaml>, String> {
     // YAML reads all three line ends alike, and the parser counts them all.
     let mut content = content.replace("\r\n", "\n").replace('\r', "\n");
+
     loop {
         let why = match YamlLoader::load_from_str(&content) {
             Ok(documents) => return Ok(documents),
             Err(why) => why,
         };
+
         // The marker's index counts bytes in some places and characters in others.
-        let (line, column) = (why.marker().line(), why.marker().col());
+        let line = why.marker().line();
+        let column = why.marker().col();
         let start: usize = content.split_inclusive('\n').take(line - 1).map(str::len).sum();
         match content[start..].char_indices().take(column).last() {
             Some((at, '\t')) if why.info().starts_with("':' must be followed") => {
@@ -135,17 +148,20 @@ fn merged(mapping: &Yaml) -> Result<Hash, String> {
     if mapping.is_null() {
         return Ok(all);
     }
+
     for (key, value) in mapping.as_hash().ok_or("expected lines like 'name: value'")? {
         if key.as_str() != Some(MERGE) {
             all.insert(key.clone(), value.clone());
             continue;
         }
+
         let mut inherited = Hash::new();
+        let sources = value.as_vec().map_or(std::slice::from_ref(value), Vec::as_slice);
         // Of several sources, the first one counts.
-        for source in value.as_vec().map_or(std::slice::from_ref(value), Vec::as_slice).iter().rev()
-        {
+        for source in sources.iter().rev() {
             inherited.extend(merged(source)?);
         }
+
         // YAML lets the earlier line count, but some of Go's parsers the merge.
         if let Some((key, _)) =
             all.iter().find(|(key, own)| inherited.get(key).is_some_and(|it| it != *own))

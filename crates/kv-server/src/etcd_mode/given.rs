@@ -1,4 +1,4 @@
-//! [`Given`]: etcd's flags, from wherever they were given.
+//! [`EtcdFlags`]: etcd's flags, from wherever they were given.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,31 +13,35 @@ const ACTIONS: [&str; 4] = ["help", "version", "print-config", "check-config"];
 
 /// The values by the names of their flags. An empty value counts as none.
 #[derive(Debug, Default)]
-pub(super) struct Given {
+pub(super) struct EtcdFlags {
     values: BTreeMap<&'static str, String>,
     /// A sentence for each name that is unknown, where etcd tolerates that.
     pub(super) unknown: Vec<String>,
 }
 
-impl Given {
+impl EtcdFlags {
     /// A flag overrides its variable. As in etcd, a configuration file replaces both.
     pub(super) fn read(
         flags: &[OsString],
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, String> {
-        let (mut given, mut of_flags) = (Self::default(), Self::default());
+        let mut of_flags = Self::default();
         of_flags.read_flags(flags)?;
+
         let variables: Vec<_> = variables.into_iter().collect();
         let of_variable = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
         let of_variable = of_variable.map(|(_, path)| text(path)).transpose()?.map(str::trim);
-        if let Some(path) = of_flags.get("config-file").or(of_variable).filter(|it| !it.is_empty())
-        {
+        let config_file = of_flags.get("config-file").or(of_variable).filter(|it| !it.is_empty());
+
+        let mut given = Self::default();
+        if let Some(path) = config_file {
             given.read_file(path).map_err(|why| format!("{path}: {why}"))?;
             of_flags.values.retain(|name, _| ACTIONS.contains(name));
         } else {
             given.read_variables(&variables)?;
             given.unknown.append(&mut of_flags.unknown);
         }
+
         given.values.append(&mut of_flags.values);
         Ok(given)
     }
@@ -62,6 +66,7 @@ impl Given {
         for (variable, value) in variables {
             let Some(variable) = variable.to_str() else { continue };
             let Some(name) = variable.strip_prefix("ETCD_") else { continue };
+
             // Images set ETCD_VERSION to say what they contain.
             match catalogue::find(&name.to_lowercase().replace('_', "-")).filter(is_configurable) {
                 Some(flag) => self.set(flag, text(value)?, variable)?,
@@ -78,15 +83,21 @@ impl Given {
             let Some(flag) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
                 return Err(format!("{word:?} is not a flag; a switch takes its value after '='"));
             };
-            let (name, value) = flag.split_once('=').map_or((flag, None), |(a, b)| (a, Some(b)));
+            let (name, value) = match flag.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (flag, None),
+            };
+
             match (catalogue::find(name), value) {
                 (Some(flag), value) => {
-                    let value = value.or(flag.is_switch.then_some("true")).map(Ok);
-                    let value = value.or_else(|| words.next());
-                    let value = value.ok_or_else(|| format!("--{name} needs a value"))??;
+                    let value = match value {
+                        Some(value) => value,
+                        None if flag.is_switch => "true",
+                        None => words.next().ok_or_else(|| format!("--{name} needs a value"))??,
+                    };
                     self.set(flag, value, &format!("--{name}"))?;
                 }
-                // These come and go with etcd's releases, and the rest of them are switches.
+                // Experimental flags vary between etcd's releases. The unknown ones are switches.
                 (None, _) if name.starts_with("experimental-") => {
                     self.unknown.push(format!("--{} has no effect", name.escape_debug()));
                 }
@@ -97,13 +108,14 @@ impl Given {
     }
 
     fn read_file(&mut self, path: &str) -> Result<(), String> {
-        let file = config_file::parse(&fs::read_to_string(path).map_err(|why| why.to_string())?)?;
-        for Line { place, flag, value } in file {
+        let content = fs::read_to_string(path).map_err(|why| why.to_string())?;
+
+        for Line { place, flag, value } in config_file::parse(&content)? {
             match flag.filter(is_configurable) {
                 Some(flag) => {
                     let earlier = self.values.get(flag.name).cloned();
                     self.set(flag, &value, &place)?;
-                    // Which of them counts would depend on the reader.
+                    // Which of two different values counts would depend on the parser.
                     if earlier.is_some_and(|earlier| earlier != self.values[flag.name]) {
                         return Err(format!("{place} contradicts an earlier line"));
                     }
@@ -116,7 +128,7 @@ impl Given {
         Ok(())
     }
 
-    /// `place` is what the user has written.
+    /// `place` is the flag's name as the user has written it, for error messages.
     fn set(&mut self, flag: Flag, value: &str, place: &str) -> Result<(), String> {
         let value = match (flag.is_switch, &*value.trim().to_lowercase()) {
             (true, "1" | "t" | "true" | "y" | "yes" | "on") => "true",

@@ -16,18 +16,21 @@ use kv_proto::FEATURE_LEVEL;
 use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, LogIdentity};
 
-use self::given::Given;
+use self::given::EtcdFlags;
 use self::translate::{Stored, translate, translate_restore};
 use crate::cluster::given_urls::GivenUrls;
 use crate::config::{Options, RestoreArguments, flag_name};
 use crate::startup::layout;
 
+/// What a command line asks for.
 #[derive(Debug)]
 pub enum Start {
+    /// Print this help or version, and exit.
     Print(String),
     Node(Translation),
 }
 
+/// A native command line.
 #[derive(Debug, Default)]
 pub struct Translation {
     /// The name of the program, and its flags.
@@ -50,7 +53,7 @@ pub fn prepare(
     if let Some(restore) = RestoreArguments::split(&arguments)
         && let Some(flags) = etcd_flags(&restore.member)
     {
-        let given = Given::read(flags, variables)?;
+        let given = EtcdFlags::read(flags, variables)?;
         return translate_restore(&given, restore.own).map(Start::Node);
     }
 
@@ -59,16 +62,18 @@ pub fn prepare(
         [_, command, flags @ ..] if command == "etcd" => flags,
         _ => return Ok(Start::Node(Translation { arguments, ..Translation::default() })),
     };
-    let given = Given::read(flags, variables)?;
+    let given = EtcdFlags::read(flags, variables)?;
+
     if given.is_on("help") {
         return Ok(Start::Print(catalogue::help()));
     }
     if given.is_on("version") {
         // Installers compare the first line with the version that they want.
-        let (etcd, own) = (kv_gateway::etcd::VERSION, kv_node::VERSION);
-        let own = format!("Quorate Version: {own} (feature level {FEATURE_LEVEL})");
+        let etcd = kv_gateway::etcd::VERSION;
+        let own = format!("Quorate Version: {} (feature level {FEATURE_LEVEL})", kv_node::VERSION);
         return Ok(Start::Print(format!("etcd Version: {etcd}\n{own}")));
     }
+
     let data_dir = given.data_dir();
     // The node reports an error of `member/` when it starts.
     let is_replaced = layout::is_replaced(&data_dir).unwrap_or(false);
@@ -94,6 +99,10 @@ fn etcd_flags(member: &[OsString]) -> Option<&[OsString]> {
 /// Returns whom the data directory belongs to, unless the node must find its cluster again. A
 /// directory that cannot be read is reported when the node starts.
 fn stored_identity(dir: &Path) -> Option<LogIdentity> {
-    let disk = Markers::new(dir).has_usable_log().then(|| FileDisk::create(dir))?;
-    disk.and_then(|disk| raft_storage::identity(&disk)).ok()?
+    if !Markers::new(dir).has_usable_log() {
+        return None;
+    }
+
+    let disk = FileDisk::create(dir).ok()?;
+    raft_storage::identity(&disk).ok()?
 }

@@ -1,4 +1,7 @@
 //! Writes the native flags that etcd's flags stand for.
+//!
+//! [`translate`] lists the topics, each of which is one method of [`Translator`]. A flag with less
+//! effect than in etcd adds a note for the log. One that cannot be honoured is an error.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,7 +19,7 @@ use raft_storage::LogIdentity;
 
 use super::Translation;
 use super::catalogue::{self, Fate};
-use super::given::Given;
+use super::given::EtcdFlags;
 use crate::cluster::given_urls::GivenUrls;
 use crate::config::is_anywhere;
 
@@ -27,29 +30,33 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
+/// What the data directory says. It overrides the flags that count only at the first start.
 #[derive(Default)]
 pub(super) struct Stored {
-    /// That of a log which the node resumes.
+    /// The identity of the log, if the node resumes one.
     pub(super) identity: Option<LogIdentity>,
     pub(super) given_urls: Option<GivenUrls>,
     pub(super) has_etcd_data: bool,
 }
 
-pub(super) fn translate(given: &Given, stored: &Stored) -> Result<Translation, String> {
+pub(super) fn translate(given: &EtcdFlags, stored: &Stored) -> Result<Translation, String> {
     let out = Translation {
         arguments: vec!["kv-server".into()],
         notes: given.unknown.clone(),
         is_quiet: false,
     };
     let mut translator = Translator { given, out };
+
     translator.flag("name", given.name());
     translator.flag("data-dir", given.data_dir().display());
     translator.switch("etcd-layout");
+
     translator.clients()?;
     translator.peers(stored)?;
     if given.get("strict-reconfig-check") != Some("false") {
         translator.switch("strict-reconfig-check");
     }
+
     translator.by_fate()?;
     translator.actions();
     translator.timing()?;
@@ -59,13 +66,14 @@ pub(super) fn translate(given: &Given, stored: &Stored) -> Result<Translation, S
     translator.watch_progress();
     translator.tokens()?;
     translator.logging()?;
+
     Ok(translator.out)
 }
 
 /// Appends the flags that identify the member to the `arguments` of `restore`. The member's
 /// listeners and certificates need not be given.
 pub(super) fn translate_restore(
-    given: &Given,
+    given: &EtcdFlags,
     arguments: Vec<OsString>,
 ) -> Result<Translation, String> {
     let out = Translation { arguments, notes: given.unknown.clone(), is_quiet: false };
@@ -94,14 +102,17 @@ impl Url {
             _ if is_socket(text) => return Err(wrong(&"only clients can use Unix sockets")),
             _ => return Err(wrong(&"expected http://HOST:PORT or https://HOST:PORT")),
         };
+
         let address = address.trim_end_matches('/');
         let address = if address.starts_with(':') { &format!("0.0.0.0{address}") } else { address };
+
         // Port 0 asks for any free one. The flags of a node need its number.
         let free = address.strip_suffix(":0").and_then(|host| {
             let port = TcpListener::bind("0.0.0.0:0").ok()?.local_addr().ok()?.port();
             Some(format!("{host}:{port}"))
         });
         let address = free.as_deref().filter(|_| flag.contains("client")).unwrap_or(address);
+
         Ok(Self { text: text.into(), is_tls, address: address.parse().map_err(|why| wrong(&why))? })
     }
 
@@ -130,6 +141,31 @@ impl Url {
         let scheme = if self.is_tls { "https" } else { "http" };
         Self::parse("", &format!("{scheme}://localhost:{}", self.address.port()))
     }
+}
+
+/// Returns the peer URL of a member whose flags advertise none: its address in the log if that has
+/// the listener's port, or else the listener's own.
+fn default_peer_url(listener: &Url, stored: &Stored) -> Result<Url, String> {
+    if let Some(identity) = &stored.identity
+        && let Ok(members) = identity.description.parse::<Members>()
+        && let Some(address) = members.address(identity.node_id.get())
+        && address.port() == listener.address.port()
+    {
+        let scheme = if listener.is_tls { "https" } else { "http" };
+        return Url::parse("", &format!("{scheme}://{address}"));
+    }
+
+    listener.reachable()
+}
+
+/// Chooses the one Raft listener of a node: preferably the one that serves the `advertised` URL,
+/// and otherwise one that is not on loopback.
+fn choose_peer_listener<'u>(listeners: &'u [Url], advertised: &Url) -> &'u Url {
+    listeners
+        .iter()
+        .find(|url| is_anywhere(&url.address) || url.bind() == advertised.bind())
+        .or_else(|| listeners.iter().find(|url| !url.bind().starts_with("127.")))
+        .unwrap_or(&listeners[0])
 }
 
 /// In Go, either wildcard covers IPv4 and IPv6. Here `[::]` does, if the kernel agrees.
@@ -166,7 +202,7 @@ fn whole_number(text: &str) -> Option<u64> {
 }
 
 struct Translator<'a> {
-    given: &'a Given,
+    given: &'a EtcdFlags,
     out: Translation,
 }
 
@@ -190,11 +226,15 @@ impl<'a> Translator<'a> {
     /// Returns the URLs to listen on for clients or for peers, as they are written: at least one.
     fn listeners(&self, flag: &str) -> Vec<&'a str> {
         let of = |flag| items(self.given.get(flag).unwrap_or_default());
-        let (mut urls, is_peer): (Vec<_>, _) = (of(flag).collect(), flag.contains("peer"));
+        let is_peer = flag.contains("peer");
+
+        let mut urls: Vec<_> = of(flag).collect();
         if urls.is_empty() {
             urls.push(if is_peer { "http://localhost:2380" } else { "http://localhost:2379" });
         }
-        urls.extend(of("listen-client-http-urls").filter(|_| !is_peer));
+        if !is_peer {
+            urls.extend(of("listen-client-http-urls"));
+        }
         urls
     }
 
@@ -253,14 +293,18 @@ impl<'a> Translator<'a> {
             ports.map(|url| Url::parse(flag, url)).collect::<Result<Vec<_>, _>>()
         };
         let ports = parse("listen-client-urls", &listeners)?;
-        self.bind_all("client-bind", &ports, sharing.into_iter().any(has_tls));
+        // Beside TLS, a plaintext port must be marked as one.
+        let plaintext_prefix = if sharing.into_iter().any(has_tls) { "http://" } else { "" };
+        self.bind_all("client-bind", &ports, plaintext_prefix);
         for socket in listeners.iter().filter(|url| is_socket(url)) {
             self.flag("client-bind", socket);
         }
+
         let default = ports.first().map(Url::reachable).transpose()?;
         let given = self.given.get("advertise-client-urls");
         let advertised = given.or(default.as_ref().map(|url| &*url.text)).unwrap_or(listeners[0]);
         let advertised: Vec<_> = items(advertised).collect();
+
         // A proxy in front of the node may add TLS, so the advertised scheme is free.
         let mut reached = parse("advertise-client-urls", &advertised)?;
         reached.retain(|url| !url.text.ends_with(":0"));
@@ -271,8 +315,8 @@ impl<'a> Translator<'a> {
 
         let metrics = self.urls("listen-metrics-urls")?;
         let (encrypted, plain): (Vec<_>, Vec<_>) = metrics.into_iter().partition(|url| url.is_tls);
-        self.bind_all("metrics-bind", &plain, false);
-        self.bind_all("metrics-tls-bind", &encrypted, false);
+        self.bind_all("metrics-bind", &plain, "");
+        self.bind_all("metrics-tls-bind", &encrypted, "");
 
         let origins = items(self.given.get("cors").unwrap_or_default());
         let (wildcards, origins): (Vec<_>, Vec<_>) = origins.partition(|it| it.contains('*'));
@@ -285,15 +329,17 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// etcd may listen both on all addresses and on one of them, or twice on the same.
-    fn bind_all(&mut self, flag: &str, urls: &[Url], has_tls: bool) {
+    /// Writes `flag` once for each distinct address. etcd may listen both on all addresses and on
+    /// one of them, or twice on the same.
+    fn bind_all(&mut self, flag: &str, urls: &[Url], plaintext_prefix: &str) {
         let is_dual = is_dual_stack();
         let bind = |url: &Url| {
             let port = url.address.port();
             // A wildcard without TLS must not swallow an address that requires it, or the reverse.
             let covers = |other: &Url| {
                 is_anywhere(&other.address)
-                    && (other.address.port(), other.is_tls) == (port, url.is_tls)
+                    && other.address.port() == port
+                    && other.is_tls == url.is_tls
             };
             match (urls.iter().any(covers), is_dual) {
                 (true, true) => format!("[::]:{port}"),
@@ -301,10 +347,12 @@ impl<'a> Translator<'a> {
                 (false, _) => url.bind(),
             }
         };
+
         for (at, address) in urls.iter().map(bind).enumerate() {
             if urls[..at].iter().all(|earlier| bind(earlier) != address) {
-                let is_open = has_tls && urls.iter().any(|url| !url.is_tls && bind(url) == address);
-                self.flag(flag, format!("{}{address}", if is_open { "http://" } else { "" }));
+                let is_plaintext = urls.iter().any(|url| !url.is_tls && bind(url) == address);
+                let prefix = if is_plaintext { plaintext_prefix } else { "" };
+                self.flag(flag, format!("{prefix}{address}"));
             }
         }
     }
@@ -321,40 +369,36 @@ impl<'a> Translator<'a> {
     }
 
     fn peers(&mut self, stored: &Stored) -> Result<(), String> {
-        let (listeners, name) = (self.listeners("listen-peer-urls"), self.given.name());
+        let name = self.given.name();
+        let listeners = self.listeners("listen-peer-urls");
         self.check_certificate("peer-", &listeners)?;
         let listeners = listeners.iter().map(|url| Url::parse("listen-peer-urls", url));
         let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let mut members = self.initial_cluster()?;
+
+        // This member's URLs come from the first source that has any.
         let mut own = self.urls("initial-advertise-peer-urls")?;
         if own.is_empty() {
             own = members.get(name).cloned().unwrap_or_default();
         }
         if own.is_empty() {
-            let known = stored.identity.as_ref().and_then(|it| {
-                it.description.parse::<Members>().ok()?.address(it.node_id.get()).cloned()
-            });
-            let known = known.filter(|known| known.port() == listeners[0].address.port());
-            let scheme = if listeners[0].is_tls { "https" } else { "http" };
-            let known = known.map(|address| Url::parse("", &format!("{scheme}://{address}")));
-            own.push(known.unwrap_or_else(|| listeners[0].reachable())?);
+            own.push(default_peer_url(&listeners[0], stored)?);
         }
         if let Some(other) = listeners.iter().chain(&own).find(|it| it.is_tls != own[0].is_tls) {
-            let (one, other) = (&own[0].text, &other.text);
+            let one = &own[0].text;
+            let other = &other.text;
             return Err(format!("the peer URLs {one} and {other} have different schemes: use one"));
         }
+
         // The others connect to the first URL in the list of members.
         let listed = members.get(name).and_then(|urls| urls.first()).map(|url| &url.address);
         let advertised = own.iter().find(|url| Some(&url.address) == listed).unwrap_or(&own[0]);
-        let is_reached = |url: &&Url| is_anywhere(&url.address) || url.bind() == advertised.bind();
-        let is_remote = |url: &&Url| !url.bind().starts_with("127.");
-        let listener =
-            listeners.iter().find(is_reached).or_else(|| listeners.iter().find(is_remote));
-        let listener = listener.unwrap_or(&listeners[0]);
+        let listener = choose_peer_listener(&listeners, advertised);
         if listeners.len() > 1 {
             self.note("listen-peer-urls", &format!("has several; only {} is used", listener.text));
         }
         self.flag("bind", listener.bind_for(advertised));
+
         let urls = joined(own.iter().map(|url| &url.text));
         // An unchanged flag may be older than a `member update`.
         let last =
@@ -364,21 +408,25 @@ impl<'a> Translator<'a> {
         if self.given.is_on("force-new-cluster") {
             self.switch("force-new-cluster");
         }
+
         // As in etcd, the other flags that begin with `initial` count only at the first start.
         if let Some(stored) = &stored.identity {
             self.flag("node-id", stored.node_id.get());
             self.flag("cluster-id", format!("{:x}", stored.cluster_id));
             // Except that a copy of a cluster must find its own members, and not the original.
-            let others = members.iter().filter(|it| it.0 != name).map(|it| &it.1[0].address);
-            if let Some(others) = Some(joined(others)).filter(|it| !it.is_empty()) {
+            let others = members.iter().filter(|(other, _)| *other != name);
+            let others = joined(others.map(|(_, urls)| &urls[0].address));
+            if !others.is_empty() {
                 self.flag("initial-peers", others);
             }
             return Ok(());
         }
+
         // The takeover finds the members in etcd's files.
         if stored.has_etcd_data {
             return Ok(());
         }
+
         if members.is_empty() {
             members.insert(name.to_owned(), own.clone());
         }
@@ -392,11 +440,12 @@ impl<'a> Translator<'a> {
     ) -> Result<(), String> {
         let name = self.given.name();
         self.position_in(members)?;
-        let address = |(_, urls): (_, &Vec<Url>)| urls[0].address.clone();
+
         match self.given.get("initial-cluster-state").unwrap_or("new") {
             "new" => self.initial_member(members, own),
             "existing" if members.len() > 1 => {
-                self.flag("join", joined(members.iter().filter(|it| it.0 != name).map(address)));
+                let others = members.iter().filter(|(other, _)| *other != name);
+                self.flag("join", joined(others.map(|(_, urls)| &urls[0].address)));
                 Ok(())
             }
             "existing" => Err("--initial-cluster-state is existing, and the data directory is \
@@ -461,9 +510,12 @@ impl<'a> Translator<'a> {
         })
     }
 
+    /// Handles the flags that the [`catalogue`] passes through, ignores or rejects.
     fn by_fate(&mut self) -> Result<(), String> {
         for flag in catalogue::all() {
-            let (name, Some(value)) = (flag.name, self.given.get(flag.name)) else { continue };
+            let name = flag.name;
+            let Some(value) = self.given.get(name) else { continue };
+
             match flag.fate {
                 Fate::Translated => {}
                 Fate::Tls(urls) if self.sharing_certificate(urls).into_iter().any(has_tls) => {
@@ -477,6 +529,7 @@ impl<'a> Translator<'a> {
                 Fate::Rejected(why) => return Err(format!("--{name} cannot be honoured: {why}")),
             }
         }
+
         for name in ["tls-min-version", "tls-max-version", "cipher-suites", "auto-rejoin"] {
             if let Some(value) = self.given.get(name) {
                 self.flag(name, joined(items(value)));
@@ -502,6 +555,7 @@ impl<'a> Translator<'a> {
                  {heartbeat}"
             ));
         }
+
         self.flag("heartbeat-interval", format!("{heartbeat}ms"));
         // etcd chooses each timeout from this range.
         self.flag("election-timeout-min", format!("{election}ms"));
@@ -512,6 +566,7 @@ impl<'a> Translator<'a> {
     fn history(&mut self) -> Result<(), String> {
         const RETENTION: &str = "auto-compaction-retention";
         const QUOTA: &str = "quota-backend-bytes";
+
         let retention = self.given.get(RETENTION).unwrap_or("0");
         match self.given.get("auto-compaction-mode").unwrap_or("periodic") {
             "periodic" => {
@@ -542,6 +597,7 @@ impl<'a> Translator<'a> {
                 ));
             }
         }
+
         // Only the quota limits the history.
         self.flag("keep-size", "unlimited");
         self.flag("keep-memory", "unlimited");
@@ -563,6 +619,7 @@ impl<'a> Translator<'a> {
             let max = HIGHEST_REQUEST_BYTES.into();
             self.limit("max-request-bytes", Setting::MaxRequestBytes, bytes.max(default), max)?;
         }
+
         if let Some(count) = self.number("max-txn-ops")? {
             self.limit("max-txn-ops", Setting::MaxTxnOps, count, HIGHEST_TXN_OPS.into())?;
         }
@@ -600,6 +657,7 @@ impl<'a> Translator<'a> {
         let millis = self.number("auth-token-ttl")?.map(|seconds| seconds.saturating_mul(1000));
         let options: Vec<_> = items(self.given.get("auth-token").unwrap_or("simple")).collect();
         let option = |name| options.iter().find_map(|it| it.strip_prefix(name));
+
         match options.first() {
             Some(&"simple") => {}
             Some(&"jwt") if option("priv-key=").is_some() => {
@@ -618,6 +676,7 @@ impl<'a> Translator<'a> {
                     .into());
             }
         }
+
         millis.map_or(Ok(()), |millis| self.set("auth-token-ttl", Setting::AuthTokenTtl, millis))
     }
 
@@ -629,6 +688,7 @@ impl<'a> Translator<'a> {
             "warn" | "warning" | "error" | "dpanic" | "panic" | "fatal" => self.out.is_quiet = true,
             other => return Err(format!("--log-level is {other:?}: expected debug, info or warn")),
         }
+
         match self.given.get("log-format").unwrap_or("json") {
             "json" => self.flag("log-format", "json"),
             "console" => {}
@@ -646,7 +706,7 @@ mod tests {
     fn with_variables(flags: &str, variables: &[(&str, &str)]) -> Result<Translation, String> {
         let flags: Vec<OsString> = flags.split_whitespace().map(Into::into).collect();
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        translate(&Given::read(&flags, variables)?, &Stored::default())
+        translate(&EtcdFlags::read(&flags, variables)?, &Stored::default())
     }
 
     fn words(flags: &str) -> String {
@@ -753,6 +813,7 @@ mod tests {
     fn no_way_to_write_a_restriction_is_skipped() {
         let anchors = "a: &a {client-cert-auth: true, cert-file: a}\n\
                        b: &b {<<: *a, cert-file: b}\noff: &off {client-cert-auth: false}\n";
+
         for content in [
             "client-transport-security: *b",
             "client-transport-security: {<<: *a, cert-file: b}",
@@ -765,6 +826,7 @@ mod tests {
             let has_all = words.contains("--client-cert-auth=true") && words.contains("file=b");
             assert!(has_all, "{content}: {words}");
         }
+
         for (content, cause) in [
             ("client-transport-security: {<<: *a, allowed-cn: [x]}", "allowed-cn\" is not"),
             ("client-transport-security: {<<: *a, client-cert-auht: true}", "auht\" is not"),

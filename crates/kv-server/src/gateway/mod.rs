@@ -17,7 +17,7 @@ use kv_gateway::{
     Pin, Report, WatchCall,
 };
 use kv_node::admission::Action;
-use kv_node::admission::{Admitted, Operation, admit, inspect};
+use kv_node::admission::{Admitted, Operation, admit};
 use kv_node::audit::Client;
 use kv_node::known_timeline::Founding;
 use kv_node::memory::ResponseMemory;
@@ -34,7 +34,7 @@ use log::debug;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::report_thread::ReportThread;
 pub(crate) use self::sampler::Sampler;
-use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::node_calls::{NodeCalls, inspect};
 use crate::config::Timing;
 use crate::console::Console;
 use crate::system::unix_millis;
@@ -53,7 +53,7 @@ pub(crate) struct GatewayEntrance {
     pub(crate) events: Sender<Event>,
     pub(crate) calls: NodeCalls,
     pub(crate) shared: Shared,
-    pub(crate) parts: Arc<Reporter>,
+    pub(crate) reporter: Arc<Reporter>,
     pub(crate) console: Arc<Console>,
     pub(crate) pins: Pins,
 }
@@ -88,14 +88,9 @@ impl Node for GatewayEntrance {
         if action == Action::Administer && !self.shared.has_complete_state.load(Ordering::Acquire) {
             return Err(RpcError::NoLeader);
         }
-        admit(
-            caller,
-            Operation::Gateway(action),
-            &Limits::default(),
-            &self.shared.auth.get(),
-            &unix_millis,
-        )
-        .map(drop)
+
+        let auth = self.shared.auth.get();
+        admit(caller, Operation::Gateway(action), &Limits::default(), &auth, &unix_millis).map(drop)
     }
 
     fn audit(&self, caller: Caller, operation: Audited<'_>, denial: Option<&RpcError>) {
@@ -118,18 +113,21 @@ impl Node for GatewayEntrance {
     }
 
     fn submit(&self, mut requests: Vec<Request>) {
-        self.parts.clients.arrived(&mut requests, Instant::now());
+        self.reporter.clients.arrived(&mut requests, Instant::now());
+
         let sent = self.events.send(Event::Requests(requests));
         if let Err(SendError(Event::Requests(rejected))) = sent {
             let responses = rejected
                 .iter()
                 .map(|it| Reply::failed(it.waiter, RpcError::ShuttingDown).into_response());
-            self.parts.http.answer(responses, ());
+            self.reporter.http.answer(responses, ());
         }
     }
 
     fn watch(&self, caller: Caller, stream: u64, call: WatchCall) -> Result<(), RpcError> {
-        let (hub, client) = (&self.parts.watches, ClientId::Stream(stream));
+        let hub = &self.reporter.watches;
+        let client = ClientId::Stream(stream);
+
         // The hub keeps the outlet of a client's first call.
         let (id, call, outlet): (_, _, Outlet) = match call {
             WatchCall::Create { id, watch, answers } => {
@@ -144,31 +142,35 @@ impl Node for GatewayEntrance {
                 return Ok(());
             }
         };
+
         let operation = Operation::Rpc(RequestId::GATEWAY, RpcRequest::new(id, 0, call));
         let auth = self.shared.auth.get();
         let call = match admit(caller, operation, &Limits::default(), &auth, &unix_millis)? {
             Admitted::Watch(call) => call,
-            // It is denied. The gateway lets the node catch up by itself, and tries again.
+            // The watch is denied. The gateway lets the node catch up, and tries again.
             Admitted::Request(denied) => {
-                let why = auth.authorize(denied.waiter.principal, Need::Root);
-                return why.and(Err(RpcError::NotPermitted));
+                auth.authorize(denied.waiter.principal, Need::Root)?;
+                return Err(RpcError::NotPermitted);
             }
             Admitted::Forward(_) | Admitted::InPlace => return Err(RpcError::NotPermitted),
         };
+
         hub.call(client, id, call, outlet);
         Ok(())
     }
 
     fn report(&self, caller: Caller, answer: Answer<Report>) {
         // The apply thread must not wait for the file system, so that part is collected here.
-        let partial = self.parts.collect(&self.calls.round_trips);
-        inspect(caller, &self.events, false, self.timeout, move |node| {
+        let partial = self.reporter.collect(&self.calls.round_trips);
+        inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
             answer.send(report::complete(partial.clone(), node));
         });
     }
 
     fn confirm_read(&self, caller: Caller, answer: Answer<()>) {
-        inspect(caller, &self.events, true, self.timeout, move |_| answer.send(()));
+        inspect(caller, &self.events, Consistency::Linearizable, self.timeout, move |_| {
+            answer.send(());
+        });
     }
 
     fn connect(&self, id: u64, client_address: Option<String>, answer: Answer<MemberConnection>) {
@@ -180,6 +182,7 @@ impl Node for GatewayEntrance {
                 welcome: connection.welcome().clone(),
             })
         };
+
         // Connecting blocks, and each thread of the gateway opens one connection at a time.
         let thread = std::thread::Builder::new().name("connect".into());
         let spawned = thread.spawn(move || match connect() {
@@ -192,9 +195,9 @@ impl Node for GatewayEntrance {
     }
 
     fn snapshot(&self, caller: Caller, consistency: Consistency, answer: Answer<OpenSnapshot>) {
-        let (timeout, is_linearizable) = (self.timeout, consistency != Consistency::Stale);
-        inspect(caller, &self.events, is_linearizable, timeout, move |node| {
-            let may_serve = is_linearizable || node.may_serve_stale();
+        let timeout = self.timeout;
+        inspect(caller, &self.events, consistency, timeout, move |node| {
+            let may_serve = consistency != Consistency::Stale || node.may_serve_stale();
             if let Some(snapshots) = node.store.snapshots().filter(|_| may_serve) {
                 answer.send(snapshot::opener(snapshots, timeout));
             }
@@ -202,7 +205,7 @@ impl Node for GatewayEntrance {
     }
 
     fn own_leases(&self, caller: Caller, answer: Answer<Result<Vec<LeaseId>, RpcError>>) {
-        inspect(caller, &self.events, false, self.timeout, move |node| {
+        inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
             let list = || {
                 let mut all: Vec<_> =
                     node.store.browse(caller.principal())?.leases(None)?.collect();
@@ -214,7 +217,7 @@ impl Node for GatewayEntrance {
     }
 
     fn defragment(&self, caller: Caller, answer: Answer<Option<Defragmentation>>) {
-        inspect(caller, &self.events, false, self.timeout, move |node| {
+        inspect(caller, &self.events, Consistency::Stale, self.timeout, move |node| {
             answer.send(node.store.defragment().map(|work| -> Defragmentation {
                 Box::new(move || work.is_done().map_err(|why| format!("cannot defragment: {why}")))
             }));
@@ -236,7 +239,10 @@ impl Node for GatewayEntrance {
     }
 
     fn lease_keys(&self, lease: LeaseId, after: Option<Bytes>, answer: Answer<LeaseKeys>) {
-        inspect(Caller::Local, &self.events, after.is_none(), self.timeout, move |node| {
+        // Only the first page needs a quorum. The later pages see at least the same state.
+        let consistency =
+            if after.is_none() { Consistency::Linearizable } else { Consistency::Stale };
+        inspect(Caller::Local, &self.events, consistency, self.timeout, move |node| {
             answer.send(node.store.lease_keys(lease, after.as_deref().unwrap_or_default()));
         });
     }

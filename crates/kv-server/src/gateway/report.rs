@@ -23,7 +23,7 @@ use crate::clients::{Bounds, ClientCounters};
 use crate::cluster::last_rejoin;
 use crate::cluster::round_trips::RoundTrips;
 use crate::secure;
-use crate::startup::Ports;
+use crate::startup::PortProtection;
 
 /// The parts of a node that have metrics which any thread can read.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Reporter {
     pub(crate) bounds: Bounds,
     pub(crate) http: Connections,
     pub(crate) watches: Watches,
-    pub(crate) ports: Ports,
+    pub(crate) ports: PortProtection,
     pub(crate) capped_flags: Vec<Setting>,
 }
 
@@ -44,6 +44,7 @@ impl Reporter {
     pub(super) fn collect(&self, round_trips: &RoundTrips) -> Report {
         let (peers, peer_connections_refused) = self.peers(round_trips);
         let foreign_nodes = self.meters.network.foreign_nodes().into_iter();
+
         Report {
             version: kv_node::VERSION,
             peers,
@@ -112,18 +113,22 @@ impl Reporter {
 pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
     let Inspection { replica, store, is_complete, commits, history, .. } = node;
     let NodeStatus { raft, counters, leaders_seen, disk, awaited_members, .. } = &replica.status;
+
     report.node_id = raft.id.get();
     report.members = Arc::clone(&replica.members);
+
     for port in &mut report.ports {
         port.is_unprotected |= port.relies_on_login && !store.auth().is_enabled();
     }
     report.authority_expires_at = secure::validity_of(store.auth().keyring()).map(|it| it.end);
     let unrenewed = store.auth().unrenewed_certificates(secure::now());
     report.user_certificate_expires_at = unrenewed.first().map(|it| it.expires_at);
+
     report.backup = node.backup;
     report.operations = node.operations;
     report.profiles = store.member_profiles();
     report.alarms.clone_from(store.alarms());
+
     report.raft = RaftReport {
         is_leader: raft.role == RoleKind::Leader,
         is_learner: !raft.cluster.voters.contains(&raft.id),
@@ -142,14 +147,19 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         dropped_messages: raft.dropped_messages,
         awaited_members: awaited_members.iter().map(|id| id.get()).collect(),
     };
+
     for peer in &mut report.peers {
         peer.is_learner = raft.cluster.learners.contains(&NodeId::new(peer.id));
         let known = raft.peers.iter().find(|known| known.id.get() == peer.id);
         peer.lag_entries = known.map(|it| raft.last.index.get().saturating_sub(it.matched.get()));
     }
+
     report.log.written_bytes = counters.entry_bytes_written;
-    let (stats, in_use_bytes) = (store.stats(), store.size_in_use());
-    let ((puts, deletes), scrub) = (store.change_counts(), store.scrub_progress());
+
+    let stats = store.stats();
+    let in_use_bytes = store.size_in_use();
+    let (puts, deletes) = store.change_counts();
+    let scrub = store.scrub_progress();
     report.store = StoreReport {
         puts,
         deletes,
@@ -161,7 +171,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         memory_limit_node: store.memory_limit_member(),
         history_memory_bytes: store.history_memory_bytes(),
         history_seconds: history.as_secs(),
-        // The files are written in the background, but no client expects them to be the smaller.
+        // The files lag behind the store, but clients expect them to hold at least what is in use.
         size_bytes: store.size_on_disk().max(in_use_bytes),
         in_use_bytes,
         revision: store.revision().get(),
@@ -174,6 +184,7 @@ pub(super) fn complete(mut report: Report, node: Inspection<'_>) -> Report {
         is_incomplete: !is_complete,
         ..report.store
     };
+
     report.commits = durations(commits);
     let LeaseCounts { live, granted, renewed, ended, expired } = store.lease_counts();
     report.leases = LeaseReport { live, granted, renewed, ended, expired };

@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use handoff::Sender;
 use kv_console::{Moment, Replicated, Situation, Totals, Trends};
-use kv_node::admission::inspect;
 use kv_node::replica::{Event, Inspection};
 use kv_node::shared::Shared;
-use kv_proto::Caller;
+use kv_proto::{Caller, Consistency};
 use raft_core::{NodeId, PeerStatus};
 use raft_node::replica::DiskState;
 
 use crate::clients::ClientCounters;
+use crate::cluster::node_calls::inspect;
 use crate::config::Timing;
 use crate::system::unix_millis;
 
-/// It must be long enough for the apply thread to become idle, when it reports what is stored.
+/// Long enough for the apply thread to become idle, which is when it reports what is stored.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -43,22 +43,25 @@ impl Sampler {
 
     /// Has the apply thread take a sample. It does not wait: a node that stalls leaves a gap.
     pub(super) fn sample(self: &Arc<Self>, events: &Sender<Event>) {
-        // The previous one is still pending.
+        // A pending sample holds a second reference.
         if Arc::strong_count(self) > 1 {
             return;
         }
+
         let this = Arc::clone(self);
-        inspect(Caller::Local, events, false, SAMPLE_INTERVAL, move |node| {
+        inspect(Caller::Local, events, Consistency::Stale, SAMPLE_INTERVAL, move |node| {
             let now = Moment { unix_millis: unix_millis(), uptime: this.started_at.elapsed() };
             this.trends.record(now, this.situation(&node), || this.totals(&node));
         });
     }
 
     fn situation(&self, node: &Inspection<'_>) -> Situation {
-        let (raft, store) = (&node.replica.status.raft, node.store);
+        let raft = &node.replica.status.raft;
+        let store = node.store;
         let now = self.shared.clock.now();
         let is_silent = |peer: &&PeerStatus| now > peer.heard_at + self.silence;
         let member = |id: NodeId| (id.get(), !raft.cluster.learners.contains(&id));
+
         Situation {
             id: raft.id.get(),
             term: raft.term.get(),
@@ -78,6 +81,7 @@ impl Sampler {
     }
 
     fn totals(&self, node: &Inspection<'_>) -> Totals {
+        // Adds up the latency histograms of these operations, bucket by bucket.
         let buckets = |operations: &[&str]| {
             let wanted = self.clients.requests().filter(|(name, _)| operations.contains(name));
             let sum = wanted.map(|(_, histogram)| histogram.counts()).reduce(|sum, more| {
@@ -85,6 +89,7 @@ impl Sampler {
             });
             sum.unwrap_or_default()
         };
+
         // A redirect to the leader is no failure for the client.
         let failures = self.clients.failures().filter(|(reason, _)| *reason != "not_leader");
         Totals {

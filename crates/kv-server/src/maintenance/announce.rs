@@ -1,7 +1,7 @@
 //! Tells the cluster what `--name` and `--set` say, once after each start.
 
+use std::io;
 use std::time::{Duration, Instant};
-use std::{io, iter};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use kv_client::ConnectionError;
@@ -11,57 +11,105 @@ use log::{debug, info};
 use crate::cluster::node_calls::NodeCalls;
 use crate::config::Announcement;
 
-/// The pauses between attempts grow from the first to the second.
-const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// The pause between two attempts grows from the minimum to the maximum.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a node that serves already waits for its announcement before it says that it is ready.
 /// While an older release is a member, the cluster accepts none.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts a thread that ends when it is done, or when the sender of `stop` is dropped. With
-/// `keeps_urls`, the peer URLs that the cluster has recorded outrank those in the flags.
-pub(super) fn start(
-    (Announcement { mut profile, settings, .. }, keeps_urls): (Announcement, bool),
-    (id, calls): (u64, NodeCalls),
-    stop: Receiver<()>,
-    await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
-) -> io::Result<()> {
-    let settings = settings.values().next().map(|_| ClusterCommand::Settings(settings.clone()));
-    if profile.is_none() && settings.is_none() {
-        return Ok(());
-    }
-    let run = move || {
-        let goes_on = |pause| stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
-        let mut attempts = iter::from_fn(|| goes_on(PAUSES[0]).then(&await_quorum));
-        let Some(mut known) = attempts.find_map(|known| known) else { return };
-        let recorded = known.0.remove(&id).filter(|it| keeps_urls && !it.peer_urls.is_empty());
-        if let Some((profile, recorded)) = profile.as_mut().zip(recorded) {
-            profile.peer_urls = recorded.peer_urls;
+pub(super) struct Announcer {
+    pub(super) node_id: u64,
+    pub(super) announcement: Announcement,
+    /// The peer URLs that the cluster has recorded outrank those in the flags.
+    pub(super) keeps_urls: bool,
+    pub(super) calls: NodeCalls,
+    /// Disconnected when the node stops.
+    pub(super) stop: Receiver<()>,
+}
+
+impl Announcer {
+    /// Starts a thread that exits when the cluster has the announcement, or the node stops.
+    /// `await_quorum` is a linearizable read of the members' profiles.
+    pub(super) fn start(
+        self,
+        await_quorum: impl Fn() -> Option<MemberProfiles> + Send + 'static,
+    ) -> io::Result<()> {
+        if self.announcement.profile.is_none() && !self.has_settings() {
+            return Ok(());
         }
-        let profile = profile.map(|profile| ClusterCommand::Describe(id, Box::new(profile)));
-        let mut commands: Vec<_> = settings.into_iter().chain(profile).collect();
-        let (mut pause, serves_since, mut is_ready) = (PAUSES[0], Instant::now(), false);
+
+        let run = move || {
+            while self.sleep(MIN_PAUSE) {
+                if let Some(recorded) = await_quorum() {
+                    return self.propose_all(self.commands(recorded), &await_quorum);
+                }
+            }
+        };
+        std::thread::Builder::new().name("announce".into()).spawn(run).map(drop)
+    }
+
+    fn has_settings(&self) -> bool {
+        self.announcement.settings.values().next().is_some()
+    }
+
+    fn commands(&self, mut recorded: MemberProfiles) -> Vec<ClusterCommand> {
+        let mut commands = Vec::new();
+        if self.has_settings() {
+            commands.push(ClusterCommand::Settings(self.announcement.settings.clone()));
+        }
+
+        if let Some(mut profile) = self.announcement.profile.clone() {
+            if self.keeps_urls
+                && let Some(recorded) = recorded.0.remove(&self.node_id)
+                && !recorded.peer_urls.is_empty()
+            {
+                profile.peer_urls = recorded.peer_urls;
+            }
+            commands.push(ClusterCommand::Describe(self.node_id, Box::new(profile)));
+        }
+        commands
+    }
+
+    /// Retries the commands until all are accepted, and logs when the node is ready.
+    fn propose_all(
+        &self,
+        mut commands: Vec<ClusterCommand>,
+        await_quorum: impl Fn() -> Option<MemberProfiles>,
+    ) {
+        let serves_since = Instant::now();
+        let mut pause = MIN_PAUSE;
+        let mut is_ready = false;
+
         loop {
             // A leader of an earlier release may reject either command, and accept the other.
             commands.retain(|command| {
-                propose(command, &calls)
+                propose(command, &self.calls)
                     .inspect_err(|why| debug!("cannot announce a name or settings yet: {why}"))
                     .is_err()
             });
+
+            // After the linearizable read, the node has applied what it has proposed.
             let is_due = commands.is_empty() || serves_since.elapsed() > ANNOUNCE_TIMEOUT;
-            // After this read, the node has applied what it has proposed.
             if !is_ready && is_due && await_quorum().is_some() {
                 // etcd logs this at the same point, and start scripts wait for it.
                 info!("ready to serve client requests");
                 is_ready = true;
             }
-            if is_ready && commands.is_empty() || !goes_on(pause) {
+
+            let is_done = is_ready && commands.is_empty();
+            if is_done || !self.sleep(pause) {
                 return;
             }
-            pause = (pause * 5 / 4).min(PAUSES[1]);
+            pause = (pause * 5 / 4).min(MAX_PAUSE);
         }
-    };
-    std::thread::Builder::new().name("announce".into()).spawn(run).map(drop)
+    }
+
+    /// Returns false if the node stops before the pause is over.
+    fn sleep(&self, pause: Duration) -> bool {
+        self.stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
+    }
 }
 
 fn propose(command: &ClusterCommand, calls: &NodeCalls) -> Result<(), ConnectionError> {

@@ -23,8 +23,6 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::cluster::changed_flags::ChangedFlags;
-use crate::secure::reset;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use kv_client::{Answer, ConnectionError};
 use kv_node::maintenance::{Comparison, compare};
@@ -34,19 +32,22 @@ use kv_node::shared::Shared;
 use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
-    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Difference, DigestsReply, Member,
-    MemberProfiles, Range, Rpc, RpcReply, StatusReply,
+    AdminCall, AdminReply, ClusterCommand, ClusterSettings, Consistency, Difference, DigestsReply,
+    Member, MemberProfiles, Range, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use raft_core::NodeId;
 
+use self::announce::Announcer;
 use self::connections::Connections;
+use crate::cluster::changed_flags::ChangedFlags;
 use crate::cluster::given_urls::GivenUrls;
 use crate::cluster::node_calls::{NodeCalls, inspect_now};
 use crate::cluster::own_address::OwnAddress;
 use crate::config::Announcement;
 use crate::log_messages;
 use crate::output::halt::Halt;
+use crate::secure::reset;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -56,12 +57,12 @@ const MOVED_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
     pub(crate) node_id: u64,
-    /// The way to this node and the others.
+    /// Sends requests to this node and the others.
     pub(crate) calls: NodeCalls,
-    /// The way to its state.
+    /// The queue of the event loop, for inspecting this node's state.
     pub(crate) events: handoff::Sender<Event>,
     pub(crate) shared: Shared,
-    /// The artificial delay of answers to clients.
+    /// The artificial delay of responses to clients.
     pub(crate) client_delay: Duration,
     /// The data directory, which records the flags.
     pub(crate) data_dir: PathBuf,
@@ -106,14 +107,18 @@ impl Maintenance {
     ) -> io::Result<MaintenanceThread> {
         let (until_dropped, stop) = bounded(0);
         let (reloaded_flags, flags) = unbounded();
+
         let keeps_urls = self.news.own_address.as_ref().is_some_and(|own| own.follows_record);
-        announce::start(
-            (self.announcement.clone(), keeps_urls),
-            (self.node_id, self.calls.clone()),
-            stop.clone(),
-            await_quorum,
-        )?;
-        // The thread is not joined, because a stop must not wait for a late answer of another node.
+        let announcer = Announcer {
+            node_id: self.node_id,
+            announcement: self.announcement.clone(),
+            keeps_urls,
+            calls: self.calls.clone(),
+            stop: stop.clone(),
+        };
+        announcer.start(await_quorum)?;
+
+        // The thread is not joined, because a stop must not wait for another node's response.
         std::thread::Builder::new()
             .name("maintenance".into())
             .spawn(move || self.run(&stop, &flags, &on_change))?;
@@ -129,36 +134,42 @@ impl Maintenance {
         let mut known: Option<Difference> = None;
         let mut connections = Connections::new(self.calls.clone(), self.timeout());
 
-        // Member lists are wrong until a move is recorded, and earlier releases cannot connect.
-        let interval = |is_unsure| if is_unsure { MOVED_INTERVAL } else { INTERVAL };
-        while stop.recv_timeout(interval(self.news.own_address.is_some()))
-            == Err(RecvTimeoutError::Timeout)
-        {
+        while stop.recv_timeout(self.interval()) == Err(RecvTimeoutError::Timeout) {
             if let Some(flags) = flags.try_iter().last() {
                 self.news.changed_flags = ChangedFlags::find(&self.data_dir, &flags);
             }
+
             let timeout = self.timeout();
-            let status = match self.calls.call(&Rpc::Status, timeout) {
-                Ok(Answer { header, reply: RpcReply::Status(reply) }) => Answer { header, reply },
-                _ => continue,
+            let Ok(Answer { reply: RpcReply::Status(status), .. }) =
+                self.calls.call(&Rpc::Status, timeout)
+            else {
+                continue;
             };
-            if status.reply.node.leader.is_none() {
-                self.look_for_members(&status.reply.members, timeout);
+
+            if status.node.leader.is_none() {
+                self.look_for_members(&status.members, timeout);
             }
-            self.follow_update(&status.reply.node.member);
-            if let Err(why) = self.record_address(&status.reply) {
+            self.follow_update(&status.node.member);
+            if let Err(why) = self.record_address(&status) {
                 debug!("cannot record this node's address yet: {why}");
             }
+
             self.propose_flags();
             self.announce_memory();
             self.reset_root();
-            let now = self.compare(&mut connections, &status.reply.members).after(known.as_ref());
-            if is_news(known.as_ref(), now.as_ref()) {
-                log_difference(self.node_id, now.as_ref());
-                known.clone_from(&now);
-                on_change(now);
+
+            let current = self.compare(&mut connections, &status.members).after(known.as_ref());
+            if is_news(known.as_ref(), current.as_ref()) {
+                log_difference(self.node_id, current.as_ref());
+                known.clone_from(&current);
+                on_change(current);
             }
         }
+    }
+
+    fn interval(&self) -> Duration {
+        // Until a move is recorded, member lists are wrong, and earlier releases cannot connect.
+        if self.news.own_address.is_some() { MOVED_INTERVAL } else { INTERVAL }
     }
 
     fn timeout(&self) -> Duration {
@@ -171,12 +182,13 @@ impl Maintenance {
         let own = self.node_id;
         for member in known.iter().filter(|member| member.id != own) {
             let Some(membership) = self.membership(member, timeout) else { continue };
-            // The other node has applied this, so it is final. Until the vote is taken away, the
-            // cluster may still need it.
+            // The other node has applied the removal, so it is final. But the cluster may need this
+            // node for as long as it is a voter.
             if membership.records.is_removed(own) && !membership.voters.contains(&own) {
                 let why = log_messages::removed(NodeId::new(own), NodeId::new(member.id));
                 return self.halt.because(&why);
             }
+
             self.news.peers.follow(&membership);
         }
     }
@@ -195,7 +207,8 @@ impl Maintenance {
     }
 
     fn announce_memory(&self) {
-        let due = inspect_now(&self.events, false, |node| node.unannounced_memory_bytes);
+        let due =
+            inspect_now(&self.events, Consistency::Stale, |node| node.unannounced_memory_bytes);
         let Some(bytes) = due.flatten() else { return };
         let command = ClusterCommand::LimitMemory { member: self.node_id, bytes };
         if let Err(why) = self.propose(&command, &[], self.timeout()) {
@@ -207,17 +220,22 @@ impl Maintenance {
     fn reset_root(&self) {
         let request = reset::Request::for_root_password(&self.data_dir);
         let Some(hash) = request.read() else { return };
+
         let command = ClusterCommand::Auth(AuthCommand::ResetRoot { hash: hash.clone() });
-        match self.propose(&command, &[], self.timeout()).map(|()| request.confirm(&hash)) {
-            Ok(Ok(())) => warn!("the password of root was reset through the data directory"),
-            Ok(Err(why)) => error!("cannot remove {}: {why}", request.path().display()),
-            Err(why) => warn!("cannot reset the password of root: {why}"),
+        if let Err(why) = self.propose(&command, &[], self.timeout()) {
+            warn!("cannot reset the password of root: {why}");
+            return;
+        }
+
+        match request.confirm(&hash) {
+            Ok(()) => warn!("the password of root was reset through the data directory"),
+            Err(why) => error!("cannot remove {}: {why}", request.path().display()),
         }
     }
 
     fn membership(&self, of: &Member, timeout: Duration) -> Option<Membership> {
-        let answer = self.calls.call_member(of, Rpc::Admin(AdminCall::Membership), timeout);
-        let RpcReply::Admin(reply) = answer.ok()?.reply else { return None };
+        let response = self.calls.call_member(of, Rpc::Admin(AdminCall::Membership), timeout);
+        let RpcReply::Admin(reply) = response.ok()?.reply else { return None };
         let AdminReply::Membership(membership) = *reply else { return None };
         Some(membership)
     }
@@ -230,15 +248,18 @@ impl Maintenance {
         let Some(own) = self.news.own_address.as_ref().filter(is_due) else {
             return Ok(());
         };
+
         // The state of this node may be far behind. Without a leader it is all there is: members
         // of an earlier release do not reach this node before its address is recorded.
         let leader = members.iter().find(|member| Some(member.id) == node.leader);
         let mut source = leader.unwrap_or(&node.member);
-        // Unchanged flags must not replace a record that this node has missed.
+        // Unchanged flags must not replace a record that this node has missed, so it catches up
+        // with a linearizable read first.
         if own.follows_record {
             self.calls.call(&Rpc::Range(Range::key(*b"\0")), self.timeout())?;
             source = &node.member;
         }
+
         let Some(known) = self.membership(source, self.timeout()) else { return Ok(()) };
         match own.correction(members, &known.records) {
             Some(moved) => {
@@ -248,6 +269,7 @@ impl Maintenance {
             None if leader.is_none() || known.index < node.commit_index => return Ok(()),
             None => {}
         }
+
         if let Some(given) = own.given.as_ref().filter(|_| !own.follows_record) {
             given.write(&self.data_dir);
         }
@@ -282,13 +304,14 @@ impl Maintenance {
         if members.len() < 2 {
             return Comparison::default();
         }
-        let said: BTreeMap<_, _> =
+
+        let digests: BTreeMap<_, _> =
             members.iter().filter_map(|member| request_digests(connections, member)).collect();
 
-        let responses = members.iter().map(|member| (member.id, said.contains_key(&member.id)));
+        let responses = members.iter().map(|member| (member.id, digests.contains_key(&member.id)));
         self.shared.running.observe(self.shared.clock.now(), &responses.collect());
 
-        compare(self.node_id, members.len(), &said)
+        compare(self.node_id, members.len(), &digests)
     }
 }
 
@@ -312,6 +335,7 @@ fn log_difference(node_id: u64, difference: Option<&Difference>) {
     let Some(Difference { index, others, is_outvoted }) = difference else {
         return warn!("the state of node {node_id} matches the other nodes again");
     };
+
     let others: Vec<String> = others.iter().map(u64::to_string).collect();
     let verdict = if *is_outvoted {
         "a majority agrees on another state, so this node no longer serves clients: stop it, move \

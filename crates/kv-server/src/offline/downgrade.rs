@@ -1,4 +1,4 @@
-//! `downgrade`: rewrites the state of a stopped node, so that an earlier release opens it.
+//! `downgrade`: rewrites the state of a stopped node, so that version 0.1.1 or earlier opens it.
 
 use std::io::Write;
 use std::path::Path;
@@ -17,6 +17,7 @@ use super::OfflineError;
 pub fn run(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let meta = dir.join(META_FILE);
     meta.metadata().map_err(|error| OfflineError::io("find a data directory at", dir, error))?;
+
     let _lock = Tree::new(dir).lock_log()?;
     let done = if released::downgrade(dir)? { "now has" } else { "already has" };
     Ok(writeln!(

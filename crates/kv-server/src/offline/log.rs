@@ -26,6 +26,7 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
     let disk = FileDisk::existing(dir)?;
     let Verified { identity, segments, records, recovered } = raft_storage::verify(&disk)?;
     let Recovered { start, last, commit, hard_state, torn, damage, .. } = &recovered;
+
     let (verdict, of_what) = match damage {
         None => ("intact", "it holds"),
         Some(_) => ("DAMAGED", "before the damage it holds"),
@@ -41,6 +42,7 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
         log_messages::counted(segments, "segment", "segments"),
         hard_state.term,
     )?;
+
     if let Some(torn) = torn {
         writeln!(
             out,
@@ -49,9 +51,10 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
             torn.offset_bytes, torn.file
         )?;
     }
-    // This fails while a node runs there, which leaves the damage as the result.
-    if let Some(Ok(Some((_, rest)))) =
-        damage.as_ref().map(|_| after_harmless_damage(&disk, &identity))
+
+    // This check fails while a node runs in the directory. Then only the damage is reported.
+    if damage.is_some()
+        && let Ok(Some((_, rest))) = after_harmless_damage(&disk, &identity)
     {
         writeln!(
             out,
@@ -59,6 +62,7 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
             rest.last
         )?;
     }
+
     check_damage(&recovered)
 }
 
@@ -66,6 +70,6 @@ pub fn verify(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
 fn check_damage(recovered: &Recovered) -> Result<(), OfflineError> {
     match &recovered.damage {
         None => Ok(()),
-        Some(damage) => Err(OfflineError::Refused(damage.to_string())),
+        Some(damage) => Err(OfflineError::Rejected(damage.to_string())),
     }
 }

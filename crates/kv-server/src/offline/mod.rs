@@ -3,7 +3,7 @@
 //! Reading order: [`log`] and [`snapshot`] only read. [`restore`] and [`recover`] are the commands
 //! for the procedures in `new_cluster`. `etcd` converts etcd's files, when a node starts on them.
 //! [`downgrade`] prepares a directory for an earlier release.
-//! [`reset`] has the two commands for a running node.
+//! [`reset`] has the two commands for a running node, and [`resolve`] the one for a waiting node.
 //!
 //! Each returns an error of one sentence, which the program prints before it exits
 //! with code 1.
@@ -18,7 +18,6 @@ pub mod resolve;
 pub mod restore;
 pub mod snapshot;
 
-use std::fmt;
 use std::io;
 use std::path::Path;
 
@@ -31,29 +30,42 @@ use crate::config::SettingsError;
 use crate::data_dir::StageError;
 
 /// The reason why a subcommand has failed: a sentence with the file or value, and the remedy.
-#[derive(Debug)]
+///
+/// The message includes the cause, so there is no separate `source`.
+#[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
+    #[error("{0}")]
     Settings(SettingsError),
     /// Another problem, as a complete sentence.
-    Refused(String),
+    #[error("{0}")]
+    Rejected(String),
+    #[error("cannot {what}: {cause}; check that it exists and is accessible, and try again")]
     Io {
         /// The operation and its file.
         what: String,
-        source: io::Error,
+        cause: io::Error,
     },
     /// An I/O error that names its path.
+    #[error("{0}")]
     Disk(io::Error),
+    #[error("{0}")]
     Open(OpenError),
+    #[error("{0}")]
     Inspect(InspectError),
+    #[error("{0}")]
     Read(ReadError),
+    #[error("{0}")]
     Write(WriteError),
+    #[error("{0}")]
     Store(StoreError),
+    #[error("{}", snapshot::explain(.file, *.offset_bytes, .cause))]
     Snapshot {
         file: String,
         /// The offset of the damaged piece in the file.
         offset_bytes: u64,
-        source: SnapshotError,
+        cause: SnapshotError,
     },
+    #[error("cannot write to standard output: {0}")]
     Output(io::Error),
 }
 
@@ -71,8 +83,8 @@ impl OfflineError {
         matches!(self, Self::Settings(_))
     }
 
-    pub(crate) fn io(what: &str, path: &Path, source: io::Error) -> Self {
-        Self::Io { what: format!("{what} {}", path.display()), source }
+    pub(crate) fn io(what: &str, path: &Path, cause: io::Error) -> Self {
+        Self::Io { what: format!("{what} {}", path.display()), cause }
     }
 }
 
@@ -110,30 +122,3 @@ impl From<TreeError> for OfflineError {
         Self::Disk(error.into())
     }
 }
-
-impl fmt::Display for OfflineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Settings(error) => error.fmt(f),
-            Self::Refused(sentence) => f.write_str(sentence),
-            Self::Io { what, source } => {
-                write!(
-                    f,
-                    "cannot {what}: {source}; check that it exists and is accessible, and try again"
-                )
-            }
-            Self::Disk(error) => error.fmt(f),
-            Self::Open(error) => error.fmt(f),
-            Self::Inspect(error) => error.fmt(f),
-            Self::Read(error) => error.fmt(f),
-            Self::Write(error) => error.fmt(f),
-            Self::Store(error) => error.fmt(f),
-            Self::Snapshot { file, offset_bytes, source } => {
-                snapshot::explain(f, file, *offset_bytes, source)
-            }
-            Self::Output(error) => write!(f, "cannot write to standard output: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for OfflineError {}

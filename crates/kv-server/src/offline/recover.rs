@@ -31,7 +31,7 @@ const JOIN_WITH_TOKENS: &str = "start each with an empty data directory, with th
 /// be read or written.
 pub fn run(
     options: &RecoverOptions,
-    answers: &mut impl BufRead,
+    input: &mut impl BufRead,
     out: &mut impl Write,
 ) -> Result<(), OfflineError> {
     let dir = &options.data_dir;
@@ -39,7 +39,7 @@ pub fn run(
     let approve = |survivor: &Survivor<'_>, losses: &str| {
         describe(survivor, out)?;
         out.write_all(losses.as_bytes())?;
-        if options.yes { Ok(()) } else { confirm(answers, out) }
+        if options.yes { Ok(()) } else { confirm(input, out) }
     };
     let aside = recover::run(&Tree::new(dir), on_damage, options.revision.bump_revision, approve)?;
 
@@ -107,15 +107,16 @@ fn describe(survivor: &Survivor<'_>, out: &mut impl Write) -> Result<(), Offline
     Ok(())
 }
 
-fn confirm(answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), OfflineError> {
+fn confirm(input: &mut impl BufRead, out: &mut impl Write) -> Result<(), OfflineError> {
     writeln!(out, "Type yes to turn it into a single-node cluster:")?;
     out.flush()?;
+
     let mut answer = String::new();
-    answers.read_line(&mut answer)?;
+    input.read_line(&mut answer)?;
     if answer.trim() == "yes" {
         return Ok(());
     }
-    Err(OfflineError::Refused(
+    Err(OfflineError::Rejected(
         "not confirmed, so nothing was changed: type yes, or pass --yes".to_owned(),
     ))
 }

@@ -30,17 +30,19 @@ const AUTHORITY_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// If `dir` is no data directory or cannot be written, or its node does not take the request.
 pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    let _turn = take_turn(dir)?;
-    let password = random_key().map_err(|error| OfflineError::Refused(error.to_string()))?;
-    let hash = hash(&password).map_err(|error| OfflineError::Refused(error.to_string()))?;
-    if !is_done(&Request::for_root_password(dir), &hash, PASSWORD_TIMEOUT)? {
-        return Err(OfflineError::Refused(format!(
+    let _lock = lock_resets(dir)?;
+
+    let password = random_key().map_err(|error| OfflineError::Rejected(error.to_string()))?;
+    let hash = hash(&password).map_err(|error| OfflineError::Rejected(error.to_string()))?;
+    if !submit_and_wait(&Request::for_root_password(dir), &hash, PASSWORD_TIMEOUT)? {
+        return Err(OfflineError::Rejected(format!(
             "the node in {} did not confirm a new password, and the old one may stop working: \
              check that the node is running, that its cluster has a leader, and that the user \
              root exists, and run this command again",
             dir.display()
         )));
     }
+
     Ok(writeln!(out, "{}", password.expose())?)
 }
 
@@ -50,15 +52,17 @@ pub fn root_password(dir: &Path, out: &mut impl Write) -> Result<(), OfflineErro
 ///
 /// If `dir` is not that of a secure node or cannot be written, or the rotation does not finish.
 pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
-    let _turn = take_turn(dir)?;
-    let old = newest_authority(dir).map_err(OfflineError::Refused)?;
-    if !is_done(&Request::for_authority(dir), &old.into(), AUTHORITY_TIMEOUT)? {
-        return Err(OfflineError::Refused(format!(
+    let _lock = lock_resets(dir)?;
+
+    let old = newest_authority(dir).map_err(OfflineError::Rejected)?;
+    if !submit_and_wait(&Request::for_authority(dir), &old.into(), AUTHORITY_TIMEOUT)? {
+        return Err(OfflineError::Rejected(format!(
             "the node in {} did not finish replacing the authorities: check that every member is \
              running, and run this command again",
             dir.display()
         )));
     }
+
     Ok(writeln!(
         out,
         "replaced the authorities; connect with: kv-cli --credentials {}\n\
@@ -69,16 +73,17 @@ pub fn authority(dir: &Path, out: &mut impl Write) -> Result<(), OfflineError> {
 
 /// Excludes other resets until the result is dropped. A request counts as done when its file is
 /// gone, so no other command may replace or withdraw it.
-fn take_turn(dir: &Path) -> Result<File, OfflineError> {
+fn lock_resets(dir: &Path) -> Result<File, OfflineError> {
     let path = dir.join(META_FILE);
     let file = File::options().write(true).open(&path);
     let file = file.map_err(|error| match error.kind() {
         ErrorKind::NotFound => OfflineError::io("find a data directory at", dir, error),
         _ => OfflineError::io("open", &path, error),
     })?;
+
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(OfflineError::Refused(format!(
+        Err(TryLockError::WouldBlock) => Err(OfflineError::Rejected(format!(
             "another reset is waiting for the node in {}: let it finish, or interrupt it",
             dir.display()
         ))),
@@ -86,14 +91,21 @@ fn take_turn(dir: &Path) -> Result<File, OfflineError> {
     }
 }
 
-/// Makes a request, and withdraws it unless the node has executed it in time.
-fn is_done(request: &Request, content: &Secret, timeout: Duration) -> Result<bool, OfflineError> {
+/// Makes a request, and returns true when the node has executed it. After the timeout or a signal,
+/// withdraws the request and returns false.
+fn submit_and_wait(
+    request: &Request,
+    content: &Secret,
+    timeout: Duration,
+) -> Result<bool, OfflineError> {
     // After a rollback, release 0.1.2 would execute a request that was left behind.
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGQUIT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
     }
-    let _lock = request.write(content).map_err(|error| OfflineError::Refused(error.to_string()))?;
+
+    let _lock =
+        request.write(content).map_err(|error| OfflineError::Rejected(error.to_string()))?;
     let started = Instant::now();
     while request.path().exists() {
         let is_over = started.elapsed() > timeout || is_interrupted.load(Ordering::Relaxed);

@@ -19,26 +19,29 @@ pub fn run(options: &ResolveOptions, out: &mut impl Write) -> Result<(), Offline
     } else {
         (Resolution::Separate, "will stay separate from the other cluster")
     };
-    // Its own authority is not that of its cluster.
+
+    // An emptied secure node has only a CA of its own, which its cluster does not trust.
     if options.rejoin && !dir.join(META_FILE).exists() && secure::has_only_own_authority(dir) {
-        return Err(OfflineError::Refused(format!(
+        return Err(OfflineError::Rejected(format!(
             "the node in {} has no certificate of its cluster: start it with --join and a \
              --join-token from 'kv-cli join-token'",
             dir.display()
         )));
     }
+
     // The node still belongs to its leader's cluster, whose next snapshot replaces its data.
     if resolution == Resolution::Separate && was_contradicted(dir) {
         let copy = set_aside::copy_node(&Tree::new(dir))?;
         writeln!(out, "a copy of its data is in {}", copy.display())?;
     }
+
     raft_node::resolve(dir, resolution).map_err(|error| {
-        OfflineError::Refused(format!("cannot resolve {}: {error}", dir.display()))
+        OfflineError::Rejected(format!("cannot resolve {}: {error}", dir.display()))
     })?;
     Ok(writeln!(out, "the node in {} {effect}", dir.display())?)
 }
 
 /// Returns true if the node is suspended, and knows of no other cluster that would be the reason.
 pub(crate) fn was_contradicted(dir: &Path) -> bool {
-    Superseded::find(dir).is_ok_and(|it| it.is_some_and(|it| it.contact.is_none()))
+    matches!(Superseded::find(dir), Ok(Some(superseded)) if superseded.contact.is_none())
 }

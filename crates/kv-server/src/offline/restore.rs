@@ -71,9 +71,9 @@ pub fn run(options: RestoreOptions, out: &mut impl Write) -> Result<(), OfflineE
         None if summary.authorities.is_empty() => (None, ""),
         None if plaintext => (None, PLAINTEXT),
         None if is_alone => (Some(FirstKeyring::create()), NEW_AUTHORITIES),
-        None => return Err(OfflineError::Refused(NEEDS_KEYRING.into())),
+        None => return Err(OfflineError::Rejected(NEEDS_KEYRING.into())),
     };
-    let first_keyring = first_keyring.transpose().map_err(OfflineError::Refused)?;
+    let first_keyring = first_keyring.transpose().map_err(OfflineError::Rejected)?;
 
     let record = record_for_first_start(summary.timeline, &summary.profiles).to_string();
     let records_if_alone = [(RESTORED_ALONE, record.as_bytes())];
@@ -141,7 +141,7 @@ fn reject_incomplete_list(
     if !was_member || count >= old_list.len() {
         return Ok(());
     }
-    Err(OfflineError::Refused(format!(
+    Err(OfflineError::Rejected(format!(
         "the snapshot's cluster had {} members, but --initial-cluster lists {count}, and members \
          with different lists become separate clusters: restore each with --initial-cluster={} \
          instead. For a smaller cluster, restore with only --data-dir and --node-id={node_id} \

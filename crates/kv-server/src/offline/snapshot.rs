@@ -1,6 +1,5 @@
 //! `snapshot verify`: checks a whole backup file.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::Path;
@@ -46,6 +45,7 @@ pub(crate) fn for_each_piece(
     let mut from = BufReader::new(opened);
     // A read error is reported below.
     reject_other_formats(file, from.fill_buf().unwrap_or_default())?;
+
     let mut offset_bytes = 0;
     loop {
         let read = read_piece(&mut from).map_err(SnapshotError::Source);
@@ -66,62 +66,55 @@ fn reject_other_formats(file: &Path, start: &[u8]) -> Result<(), OfflineError> {
     } else {
         return Ok(());
     };
+
     let file = file.display();
-    Err(OfflineError::Refused(format!(
+    Err(OfflineError::Rejected(format!(
         "{file} is {what}, not a backup from 'kv-cli snapshot save'; start a new cluster and load \
          it with: {command} {file}"
     )))
 }
 
-pub(crate) fn at(file: &Path, offset_bytes: u64, source: SnapshotError) -> OfflineError {
-    OfflineError::Snapshot { file: file.display().to_string(), offset_bytes, source }
+/// Returns the error for a problem at this offset of a snapshot file.
+pub(crate) fn at(file: &Path, offset_bytes: u64, cause: SnapshotError) -> OfflineError {
+    OfflineError::Snapshot { file: file.display().to_string(), offset_bytes, cause }
 }
 
-/// Writes the problem with a snapshot file. Unlike a node, a file cannot send a damaged piece
+/// Describes the problem with a snapshot file. Unlike a node, a file cannot send a damaged piece
 /// again, so the remedy is another backup.
-pub(crate) fn explain(
-    f: &mut fmt::Formatter<'_>,
-    file: &str,
-    offset_bytes: u64,
-    error: &SnapshotError,
-) -> fmt::Result {
+pub(crate) fn explain(file: &str, offset_bytes: u64, error: &SnapshotError) -> String {
     match error {
         SnapshotError::Damaged { due: 0, what } => {
-            write!(f, "{file} is not a snapshot, or is damaged at its beginning: {what}; {OTHER}")
+            format!("{file} is not a snapshot, or is damaged at its beginning: {what}; {OTHER}")
         }
         SnapshotError::Damaged { due, what } => {
-            write!(f, "{file} is damaged at byte {offset_bytes}, in piece {due}: {what}; {OTHER}")
+            format!("{file} is damaged at byte {offset_bytes}, in piece {due}: {what}; {OTHER}")
         }
-        SnapshotError::OutOfOrder { due, came } => write!(
-            f,
+        SnapshotError::OutOfOrder { due, came } => format!(
             "{file} is damaged at byte {offset_bytes}: expected piece {due} but found piece \
              {came}; {OTHER}"
         ),
-        SnapshotError::Unfinished { due } => write!(
-            f,
+        SnapshotError::Unfinished { due } => format!(
             "{file} ends at byte {offset_bytes}, before piece {due}: it is truncated; {OTHER}"
         ),
         SnapshotError::Source(error) => match error.kind() {
             // The data is malformed. At offset 0, the file is probably no snapshot.
             ErrorKind::InvalidData if offset_bytes == 0 => {
-                write!(
-                    f,
+                format!(
                     "{file} is not a snapshot, or is damaged at its beginning: {error}; {OTHER}"
                 )
             }
             ErrorKind::InvalidData => {
-                write!(f, "{file} is damaged at byte {offset_bytes}: {error}; {OTHER}")
+                format!("{file} is damaged at byte {offset_bytes}: {error}; {OTHER}")
             }
-            ErrorKind::UnexpectedEof => write!(
-                f,
+            ErrorKind::UnexpectedEof => format!(
                 "{file} ends within the piece at byte {offset_bytes}: it is truncated; {OTHER}"
             ),
-            _ => write!(f, "{file} cannot be read at byte {offset_bytes}: {error}; {OTHER}"),
+            _ => format!("{file} cannot be read at byte {offset_bytes}: {error}; {OTHER}"),
         },
         SnapshotError::TooNew { .. }
         | SnapshotError::NeedsLevel(_)
         | SnapshotError::NoRoom { .. }
-        | SnapshotError::Store(_) => write!(f, "{file}: {error}"),
+        | SnapshotError::Store(_) => format!("{file}: {error}"),
     }
 }
 

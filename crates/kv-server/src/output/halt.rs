@@ -10,8 +10,8 @@ use log::error;
 
 use crate::output::stdio;
 
-/// By default, it ends the process. A node inside another program tells its host instead, which
-/// stops only that node.
+/// Stops a node after a fatal problem. By default, the process exits. A node inside another program
+/// tells that program, its *host*, which stops only the node.
 #[derive(Clone, Debug, Default)]
 pub struct Halt {
     host: Option<Sender<Option<String>>>,
@@ -54,7 +54,7 @@ impl Halt {
         self.because(&format_args!("{effect}: {error}"));
     }
 
-    /// Restarts the process, whose start repairs the state. Returns only if it does not.
+    /// Restarts the process if the state is damaged, because a start repairs it. Otherwise returns.
     pub(crate) fn restart_if_damaged(&self, error: &StoreError) {
         if self.may_restart && error.is_damage() {
             error!("{error}: restarting to verify and repair the state");
@@ -67,12 +67,14 @@ impl Halt {
 /// Replaces the process with a new run of itself. Like a crash, this leaves no thread that could
 /// still respond to a client or a peer.
 pub(crate) fn restart() -> io::Error {
-    // A package may have replaced the binary. Only this link still leads to it then.
+    // If a package has replaced the binary, only /proc/self/exe still leads to it.
     let program = std::env::current_exe().ok().filter(|it| it.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
+
     stdio::finish();
+
     let mut arguments = std::env::args_os();
-    // The name decides how the flags are read.
+    // The name is kept, because a binary that is called `etcd` takes etcd's flags.
     let name = arguments.next().unwrap_or_default();
     std::process::Command::new(program).arg0(name).args(arguments).exec()
 }

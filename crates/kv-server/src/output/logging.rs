@@ -21,24 +21,27 @@ pub enum LogFormat {
     Json,
 }
 
-/// Whether lines are objects. The reason why a process ends must have the format too.
+/// Whether the log is JSON. Lines that bypass the logger must have the same format.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Starts the log, which is written to `target`. `RUST_LOG`, if set, overrides `is_verbose`.
 pub fn start(format: LogFormat, is_verbose: bool, target: Target) {
     IS_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
+
     // The logger detects a terminal only if it writes to standard error itself, not through a pipe.
     let style = match AutoStream::choice(&stderr()) {
         ColorChoice::Never => "never",
         _ => "always",
     };
-    // `set_verbose` can only leave out what the logger takes.
+
+    // The logger accepts debug lines, so that `set_verbose` can turn them on later.
     let environment = Env::default().default_filter_or("debug").default_write_style_or(style);
     let mut builder = Builder::from_env(environment);
     builder.format_target(false).format_timestamp_millis().target(target);
     if format == LogFormat::Json {
         builder.format(|out, record| out.write_all(&object(record.level(), record.args())));
     }
+
     builder.init();
     set_verbose(is_verbose);
 }

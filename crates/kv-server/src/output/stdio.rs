@@ -23,7 +23,7 @@ use log::Level;
 
 use crate::output::logging;
 
-/// The most text in the queue of one stream, in bytes.
+/// The maximum size of the queue of one stream.
 const MAX_QUEUE_BYTES: usize = 1 << 20;
 
 /// How long a process that ends waits for the readers of both streams.
@@ -122,10 +122,10 @@ enum Priority {
 
 /// A stream with its queue and its thread.
 #[derive(Clone, Debug, Default)]
-struct Background(Arc<Shared>);
+struct Background(Arc<SyncedQueue>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SyncedQueue {
     queue: Mutex<Queue>,
     added: Condvar,
     /// The queue has become empty, and its last line is written.
@@ -190,10 +190,13 @@ impl Background {
                 queue = self.0.added.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
+
+            // The lock is released during the write, which may block.
             queue.is_writing = true;
             drop(queue);
             // If the reader is gone, there is no other place to report that.
             let _ = stream.write_all(&line).and_then(|()| stream.flush());
+
             queue = self.lock();
             queue.is_writing = false;
             if queue.is_done() {
@@ -212,6 +215,7 @@ impl Background {
             return;
         }
         queue.is_closed = priority == Priority::Last;
+
         // After lines were dropped, half of the queue must be free before it takes more. Otherwise
         // every other line would be the number of dropped ones.
         let max_bytes = if queue.dropped > 0 { MAX_QUEUE_BYTES / 2 } else { MAX_QUEUE_BYTES };
@@ -221,6 +225,7 @@ impl Background {
             queue.note_dropped();
             queue.push(line);
         }
+
         drop(queue);
         self.0.added.notify_one();
     }

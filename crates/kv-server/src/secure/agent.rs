@@ -14,35 +14,36 @@ use std::{io, thread};
 use addresses::Address;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use kv_client::{Answer, ConnectionError};
-use kv_node::admission::inspect;
 use kv_node::auth::hash;
 use kv_node::replica::Event;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
 use kv_proto::certificates::IssuedCertificate;
-use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
-use kv_proto::{Caller, ClusterCommand, Member, Rpc, RpcReply};
+use kv_proto::keyring::{Authority, Keyring, KeyringCommand, Stage};
+use kv_proto::{Caller, ClusterCommand, Consistency, Member, Rpc, RpcReply};
 use kv_store::{Auth, SharedAuth};
 use log::{debug, info, warn};
 use raft_net_tcp::Security;
 use wire_tls::{ServerTls, Step};
 
-use super::enrol::{self, Failure, GREETING, Holder};
-use super::files::{Facts, Files, has_credentials};
-use super::saved::{Saved, keyring_file};
+use super::enrol::{self, EnrolError, GREETING, Holder};
+use super::files::{CertificateFacts, CertificateFiles, has_credentials};
+use super::saved::{SavedKeyring, keyring_file};
 use super::{expiry, issue, join_token, reset};
-use crate::cluster::node_calls::NodeCalls;
+use crate::cluster::node_calls::{NodeCalls, inspect};
 use crate::config::{Automatic, ClientPortTls, Settings, is_anywhere};
 use crate::system::random_key;
 
-/// The pause between two looks at the keyring, and the one while a founder waits for its cluster.
+/// The pause between two checks of the keyring.
 const PAUSE: Duration = Duration::from_millis(200);
-const FOUNDING_PAUSE: Duration = Duration::from_millis(10);
+
+/// The shorter pause while the start of the node waits for the bootstrap.
+const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(10);
 
 /// The longest time between two rounds. The members' addresses change without the keyring.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long a start waits for the founding. Without a leader by then, the log says why.
-const FOUNDING_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long a start waits for the bootstrap. Without a leader by then, the log says why.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long rounds must fail before a warning, and the time between two warnings.
 const WARNING_PAUSE: Duration = Duration::from_secs(30);
@@ -57,22 +58,25 @@ const MAX_ADDRESSES: usize = 32;
 pub(crate) struct Agent {
     node_id: u64,
     data_dir: PathBuf,
+    /// How far the move from plaintext to TLS has come.
     step: Step,
-    founds: bool,
+    /// This node makes its CA that of the cluster.
+    bootstraps: bool,
     /// The hosts that follow from the flags.
     hosts: BTreeSet<String>,
     /// Clients may use any address of this machine.
     listens_everywhere: bool,
     /// The certificates that clients have presented, and the cluster has no record of.
-    unrecorded: (Sender<IssuedCertificate>, Receiver<IssuedCertificate>),
-    saved: Saved,
-    facts: Facts,
-    files: Files,
-    /// The users of the files.
+    unrecorded_sender: Sender<IssuedCertificate>,
+    unrecorded: Receiver<IssuedCertificate>,
+    saved: SavedKeyring,
+    facts: CertificateFacts,
+    files: CertificateFiles,
+    /// The ports that must reload the files after a change.
     ports: Vec<ServerTls>,
     /// The TLS for nodes that have no certificate yet.
     enrolment_tls: ServerTls,
-    /// The network is started before the node, and the node owns the network.
+    /// Set late, because the network starts before the node. Weak, because the node owns it.
     node: Arc<OnceLock<Weak<Node>>>,
 }
 
@@ -82,6 +86,7 @@ pub(crate) struct AgentThread {
     _until_dropped: Sender<()>,
 }
 
+/// The agent's access to the running node.
 #[derive(Debug)]
 struct Node {
     calls: NodeCalls,
@@ -104,28 +109,26 @@ impl Agent {
                 keyring_file(&settings.data_dir).display()
             ));
         }
-        let Some(Automatic { founds, hosts, enrolment_tls }) = settings.tls.automatic()? else {
+
+        let Some(Automatic { bootstraps, hosts, enrolment_tls }) = settings.tls.automatic()? else {
             return Ok(None);
         };
-        let binds = settings.client_ports();
-        let addresses = binds.map(|it| Address::from(*it)).chain([settings.client_address.clone()]);
-        let hosts: BTreeSet<_> = (addresses.filter_map(|it| host_of(&it)))
-            .chain(["localhost", "127.0.0.1", "::1"].map(String::from))
-            .chain(Some(platform::host_name()).filter(|name| name.is_ascii() && !name.is_empty()))
-            .chain(hosts.iter().cloned())
-            .collect();
+
+        let hosts = configured_hosts(settings, hosts);
+        let (unrecorded_sender, unrecorded) = bounded(MAX_UNRECORDED);
         let peers = settings.tls.peers.iter().map(|it| it.server().clone());
         let mut agent = Self {
             node_id: settings.node_id,
             data_dir: settings.data_dir.clone(),
             step: settings.tls.step,
-            founds: *founds,
-            saved: Saved::read(&settings.data_dir)?,
-            facts: Facts::default(),
+            bootstraps: *bootstraps,
+            saved: SavedKeyring::read(&settings.data_dir)?,
+            facts: CertificateFacts::default(),
             hosts,
             listens_everywhere: settings.client_ports().any(|it| it.ip().is_unspecified()),
-            unrecorded: bounded(MAX_UNRECORDED),
-            files: Files::new(&settings.data_dir),
+            unrecorded_sender,
+            unrecorded,
+            files: CertificateFiles::new(&settings.data_dir),
             ports: peers.chain([enrolment_tls.clone()]).collect(),
             enrolment_tls: enrolment_tls.clone(),
             node: Arc::default(),
@@ -148,15 +151,16 @@ impl Agent {
         Ok(Some(agent))
     }
 
-    /// Adds the client port to the users of the files.
+    /// Lets the agent reload the client port's certificate, and record those of its clients.
     pub(crate) fn manage(&mut self, port: &mut ClientPortTls) {
         self.ports.push(port.server.clone());
-        port.unrecorded = Some(self.unrecorded.0.clone());
+        port.unrecorded = Some(self.unrecorded_sender.clone());
     }
 
     /// Lets the Raft port serve nodes that bring a join token.
     pub(crate) fn enrolling(&self, security: Security) -> Security {
-        let (node, tls) = (Arc::clone(&self.node), self.enrolment_tls.clone());
+        let node = Arc::clone(&self.node);
+        let tls = self.enrolment_tls.clone();
         security.diverting([GREETING[0], GREETING[1]], move |socket| {
             // If the node is not running yet, the caller tries again.
             if let Some(node) = node.get().and_then(Weak::upgrade) {
@@ -165,7 +169,7 @@ impl Agent {
         })
     }
 
-    /// Starts the thread. A node that founds a cluster returns when root's credentials work.
+    /// Starts the thread. During a bootstrap, returns only when root's credentials work.
     pub(crate) fn start(
         self,
         calls: NodeCalls,
@@ -174,30 +178,39 @@ impl Agent {
     ) -> io::Result<AgentThread> {
         let node = Arc::new(Node { calls, events: events.clone(), auth });
         self.node.get_or_init(|| Arc::downgrade(&node));
-        let ((until_dropped, stop), (founding, founded)) = (bounded(0), bounded::<()>(0));
-        let founding = self.founds.then_some(founding);
+
+        let (until_dropped, stop) = bounded(0);
+        let (bootstrapping, bootstrapped) = bounded::<()>(0);
+        let bootstrapping = self.bootstraps.then_some(bootstrapping);
+
         // The thread is not joined, because a stop must not wait for a response.
-        let run = move || self.run(&node, &stop, founding);
+        let run = move || self.run(&node, &stop, bootstrapping);
         thread::Builder::new().name("certificates".into()).spawn(run)?;
+
         // The sender is dropped when there is nothing to wait for.
-        let _ = founded.recv_timeout(FOUNDING_TIMEOUT);
+        let _ = bootstrapped.recv_timeout(BOOTSTRAP_TIMEOUT);
         Ok(AgentThread { _until_dropped: until_dropped })
     }
 
-    fn run(mut self, node: &Node, stop: &Receiver<()>, mut founding: Option<Sender<()>>) {
+    fn run(mut self, node: &Node, stop: &Receiver<()>, mut bootstrapping: Option<Sender<()>>) {
         // The state that the last round has completely dealt with, and when.
         let mut done: Option<(Arc<Auth>, Instant)> = None;
-        let (mut warn_at, mut was_open) = (Instant::now() + WARNING_PAUSE, false);
+        let mut warn_at = Instant::now() + WARNING_PAUSE;
+        let mut was_open = false;
         let mut warnings = expiry::Warnings::default();
+
         loop {
-            let is_current = |(auth, at): &(Arc<Auth>, Instant)| {
+            let is_current = done.as_ref().is_some_and(|(auth, at)| {
                 Arc::ptr_eq(auth, &node.auth.get()) && at.elapsed() < MAX_PAUSE
-            };
-            if !done.as_ref().is_some_and(is_current) {
+            });
+            if !is_current {
                 match self.round(node) {
                     Ok(auth) => {
                         warn_at = Instant::now() + WARNING_PAUSE;
-                        founding.take_if(|_| self.saved.is_founded() && auth.token_key().is_some());
+                        if self.saved.has_cluster_ca() && auth.token_key().is_some() {
+                            // Dropping the sender lets `start` return.
+                            bootstrapping = None;
+                        }
                         was_open = self.warn_if_open(&auth, was_open);
                         warnings.log(&auth, &self.data_dir, issue::now());
                         done = Some((auth, Instant::now()));
@@ -209,7 +222,8 @@ impl Agent {
                     }
                 }
             }
-            let pause = if founding.is_some() { FOUNDING_PAUSE } else { PAUSE };
+
+            let pause = if bootstrapping.is_some() { BOOTSTRAP_PAUSE } else { PAUSE };
             if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
@@ -218,7 +232,8 @@ impl Agent {
 
     /// Returns whether the client port serves anyone, and says so when that begins.
     fn warn_if_open(&self, auth: &Auth, was_open: bool) -> bool {
-        let is_open = self.step == Step::Require && self.saved.is_founded() && !auth.is_enabled();
+        let is_open =
+            self.step == Step::Require && self.saved.has_cluster_ca() && !auth.is_enabled();
         if is_open && !was_open {
             warn!(
                 "authentication is disabled, so any client has full access: 'kv-cli auth enable'"
@@ -227,28 +242,21 @@ impl Agent {
         is_open
     }
 
-    /// Returns the state that it has dealt with.
+    /// Follows the current keyring, and proposes what is due. Returns the state that it has read.
     fn round(&mut self, node: &Node) -> Result<Arc<Auth>, String> {
-        // First, because an expired certificate may be the reason why the rest fails.
+        // Renewal comes first, because an expired certificate may be why the rest fails.
         self.update_files()?;
-        let (auth, members) = (node.read()?, node.members()?);
+
+        let auth = node.read()?;
+        let members = node.members()?;
         let keyring = auth.keyring();
-        // Before the keyring is saved, which fails on a full disk.
+
+        // The facts are updated before the keyring is saved, because saving fails on a full disk.
         self.facts = self.facts(&auth, &members);
-        // A keyring from before a restore is not replaced by an empty one: it founds the cluster.
-        if !keyring.authorities.is_empty() || !self.saved.is_founded() {
-            let own = self.saved.own.clone().filter(|_| keyring.authorities.is_empty());
-            let knows_everyone = members.iter().all(|it| keyring.provisional.contains_key(&it.id));
-            let saved = Saved { keyring: keyring.clone(), own, knows_everyone };
-            if saved != self.saved {
-                saved.write(&self.data_dir)?;
-                if keyring.authority_ids() != self.saved.keyring.authority_ids() {
-                    info!("certificate authorities: {}", keyring.authority_ids().join(", "));
-                }
-                self.saved = saved;
-            }
-        }
+
+        self.save(keyring, &members)?;
         self.update_files()?;
+
         if let Some(command) = self.due_command(keyring, &members)? {
             node.propose(command).map_err(|why| why.to_string())?;
         } else if let Some(command) = auth.restoration_of_root() {
@@ -262,11 +270,34 @@ impl Agent {
         Ok(auth)
     }
 
-    /// Records certificates that an earlier release has issued, so that they too are listed.
+    /// Updates the node's copy of the keyring.
+    fn save(&mut self, keyring: &Keyring, members: &[Member]) -> Result<(), String> {
+        // A restored cluster begins with an empty keyring, and gets its CA from the saved one.
+        if keyring.authorities.is_empty() && self.saved.has_cluster_ca() {
+            return Ok(());
+        }
+
+        let own = self.saved.own.clone().filter(|_| keyring.authorities.is_empty());
+        let knows_everyone = members.iter().all(|it| keyring.provisional.contains_key(&it.id));
+        let saved = SavedKeyring { keyring: keyring.clone(), own, knows_everyone };
+        if saved == self.saved {
+            return Ok(());
+        }
+
+        saved.write(&self.data_dir)?;
+        if keyring.authority_ids() != self.saved.keyring.authority_ids() {
+            info!("certificate authorities: {}", keyring.authority_ids().join(", "));
+        }
+        self.saved = saved;
+        Ok(())
+    }
+
+    /// Records certificates that version 0.1.2 has issued, so that they too are listed.
     fn record_presented(&self, node: &Node) {
-        let all: Vec<_> = self.unrecorded.1.try_iter().collect();
+        let all: Vec<_> = self.unrecorded.try_iter().collect();
         let mut new = all.into_iter().filter(|it| !node.auth.get().has_record_of(it.id.serial));
-        // It fails while such a release is a member. The client's next connection tries again.
+
+        // This fails while a member runs such a release. The client's next connection retries.
         if let Err(why) = new.try_for_each(|it| node.propose(KeyringCommand::Record(it))) {
             debug!("cannot record a certificate: {why}");
         }
@@ -274,13 +305,16 @@ impl Agent {
 
     /// Returns the hosts that this node knows without the others.
     fn own_hosts(&self) -> impl Iterator<Item = String> {
-        let interfaces = self.listens_everywhere.then(if_addrs::get_if_addrs);
-        let interfaces = interfaces.into_iter().flatten().flatten();
-        let usable = interfaces.filter(|it| it.is_oper_up() && !it.is_link_local());
+        let interfaces = if self.listens_everywhere {
+            if_addrs::get_if_addrs().unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+        let usable = interfaces.into_iter().filter(|it| it.is_oper_up() && !it.is_link_local());
         self.hosts.iter().cloned().chain(usable.take(MAX_ADDRESSES).map(|it| it.ip().to_string()))
     }
 
-    fn facts(&self, auth: &Auth, members: &[Member]) -> Facts {
+    fn facts(&self, auth: &Auth, members: &[Member]) -> CertificateFacts {
         let address = |it: &Member| it.client_address.as_ref()?.parse::<Address>().ok();
         // A node that listens everywhere learns its address from the others.
         let own = members.iter().filter(|it| it.id == self.node_id).filter_map(address);
@@ -288,7 +322,8 @@ impl Agent {
             Some(_) => it.to_string(),
             None => format!("localhost:{}", it.port()),
         };
-        Facts {
+
+        CertificateFacts {
             hosts: self.own_hosts().chain(own.filter_map(|it| host_of(&it))).collect(),
             root: issue::Holder::of(auth, ROOT),
             endpoints: members.iter().filter_map(address).map(reachable).collect(),
@@ -308,23 +343,20 @@ impl Agent {
         keyring: &Keyring,
         members: &[Member],
     ) -> Result<Option<KeyringCommand>, String> {
-        let (node, epoch) = (self.node_id, keyring.epoch);
+        let node = self.node_id;
+        let epoch = keyring.epoch;
         let Some(signer) = self.saved.signer() else { return Ok(None) };
-        let found = |enables_auth| -> Result<_, String> {
-            // Nobody learns this password. Without one, root could never be given another.
-            let password = random_key().map_err(|why| why.to_string())?;
-            let root_hash = hash(&password).map_err(|why| why.to_string())?;
-            Ok(KeyringCommand::Found { authority: signer.clone().into(), root_hash, enables_auth })
-        };
+
         if keyring.authorities.is_empty() {
-            if self.founds || self.saved.is_founded() {
-                return found(true).map(Some);
+            if self.bootstraps || self.saved.has_cluster_ca() {
+                return bootstrap_command(signer, Authentication::Enable).map(Some);
             }
             if keyring.provisional.get(&node) != Some(&signer.nodes.0) {
                 let certificate = signer.nodes.0.clone();
                 return Ok(Some(KeyringCommand::Publish { node, certificate }));
             }
         }
+
         let have_all_confirmed = members.iter().all(|it| keyring.confirmed.contains(&it.id));
         Ok(Some(match keyring.stage {
             Stage::Unused => return Ok(None),
@@ -335,7 +367,7 @@ impl Agent {
             _ if !keyring.confirmed.contains(&node) => KeyringCommand::Confirm { node, epoch },
             _ if !have_all_confirmed => return Ok(None),
             // Clients of a running cluster have no credentials yet.
-            Stage::Collected => found(false)?,
+            Stage::Collected => bootstrap_command(signer, Authentication::Leave)?,
             Stage::Collecting | Stage::Trusting | Stage::Issuing => {
                 KeyringCommand::Advance { epoch }
             }
@@ -345,11 +377,32 @@ impl Agent {
     }
 }
 
+/// What happens to authentication when a cluster gets its first CA.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Authentication {
+    Enable,
+    Leave,
+}
+
+/// Returns the command that makes `signer` the first CA of the cluster.
+fn bootstrap_command(
+    signer: &Authority,
+    authentication: Authentication,
+) -> Result<KeyringCommand, String> {
+    // Nobody learns this password. Without one, root could never be given another.
+    let password = random_key().map_err(|why| why.to_string())?;
+    let root_hash = hash(&password).map_err(|why| why.to_string())?;
+
+    let enables_auth = authentication == Authentication::Enable;
+    Ok(KeyringCommand::Found { authority: signer.clone().into(), root_hash, enables_auth })
+}
+
 impl Node {
     /// Returns the users and the keyring, once this node has caught up with the leader.
     fn read(&self) -> Result<Arc<Auth>, String> {
         let (sender, auth) = bounded(1);
-        inspect(Caller::Local, &self.events, true, self.calls.timeout, move |node| {
+        let timeout = self.calls.timeout;
+        inspect(Caller::Local, &self.events, Consistency::Linearizable, timeout, move |node| {
             _ = sender.try_send(Arc::clone(node.store.auth()));
         });
         auth.recv().map_err(|_| "this node is not in contact with a leader".into())
@@ -367,46 +420,65 @@ impl Node {
     }
 
     fn change_auth(&self, command: AuthCommand) -> Result<(), ConnectionError> {
-        let (command, mut bytes) = (ClusterCommand::Auth(command), Vec::new());
-        command.encode(&mut bytes).map_err(ConnectionError::Refused)?;
+        let mut bytes = Vec::new();
+        ClusterCommand::Auth(command).encode(&mut bytes).map_err(ConnectionError::Refused)?;
         self.calls.call(&Rpc::Write(&bytes), self.calls.timeout).map(drop)
     }
 
     /// Serves a node that brings a join token.
     fn enrol(&self, socket: Arc<TcpStream>, tls: &ServerTls) {
         let auth = self.auth.get();
-        let (Ok(caller), Some(signer)) = (socket.peer_addr(), auth.keyring().signer_of_nodes())
-        else {
-            return;
-        };
+        let Ok(caller) = socket.peer_addr() else { return };
+        let Some(signer) = auth.keyring().signer_of_nodes() else { return };
+
         let admit = |secret: &Secret, holder| {
             let admitted = self.admit(secret, holder);
             admitted.inspect(|_| info!("the node at {} has used a join token", caller.ip()))
         };
-        // Anyone can cause this, and the other side reports it too.
+        // A failure is no warning: anyone can cause one, and the other side reports it too.
         if let Err(why) = enrol::serve(socket, tls, &signer.nodes.0, admit) {
             debug!("{caller} did not present a join token: {why}");
         }
     }
 
-    fn admit(&self, secret: &Secret, holder: Holder) -> Result<Keyring, Failure> {
-        let (hash, invalid) = (join_token::hash(secret), AuthError::InvalidJoinToken);
-        // Checked here first, so that a guess costs no log entry.
-        let token = self.read().map_err(Failure::Temporary)?.keyring().join_token(&hash);
+    /// Marks a join token as used by `holder`, and returns the keyring.
+    fn admit(&self, secret: &Secret, holder: Holder) -> Result<Keyring, EnrolError> {
+        let hash = join_token::hash(secret);
+        let invalid = AuthError::InvalidJoinToken;
+
+        // The token is checked locally first, so that a guess costs no log entry.
+        let token = self.read().map_err(EnrolError::Temporary)?.keyring().join_token(&hash);
         if token.is_none_or(|token| token.expires_at <= issue::now()) {
-            return Err(Failure::Final(invalid.to_string()));
+            return Err(EnrolError::Final(invalid.to_string()));
         }
+
         let proposed = self.propose(KeyringCommand::UseJoinToken { hash, holder });
-        // The state tells whether the token is this holder's, also if the response was lost.
-        let keyring = self.read().map_err(Failure::Temporary)?.keyring().clone();
+
+        // The response may have been lost. The token is this holder's if repeating the command
+        // would change nothing.
+        let keyring = self.read().map_err(EnrolError::Temporary)?.keyring().clone();
         match keyring.after(&KeyringCommand::UseJoinToken { hash, holder }) {
             Ok(after) if after == keyring => Ok(keyring),
-            Ok(_) => Err(Failure::Temporary(
+            Ok(_) => Err(EnrolError::Temporary(
                 proposed.err().map_or_else(String::new, |it| it.to_string()),
             )),
-            Err(_) => Err(Failure::Final(invalid.to_string())),
+            Err(_) => Err(EnrolError::Final(invalid.to_string())),
         }
     }
+}
+
+/// Returns the hosts for the client port's certificate that follow from the flags.
+fn configured_hosts(settings: &Settings, cert_hosts: &[String]) -> BTreeSet<String> {
+    let mut hosts = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(String::from));
+    hosts.extend(settings.client_ports().filter_map(|bind| host_of(&Address::from(*bind))));
+    hosts.extend(host_of(&settings.client_address));
+    hosts.extend(cert_hosts.iter().cloned());
+
+    let host_name = platform::host_name();
+    if host_name.is_ascii() && !host_name.is_empty() {
+        hosts.insert(host_name);
+    }
+    hosts
 }
 
 /// Returns the host of an address as a certificate names it, unless it stands for all interfaces.

@@ -47,12 +47,12 @@ pub(super) type Holder = [u8; 16];
 
 /// Why a node did not get the keyring.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum EnrolError {
     Temporary(String),
     Final(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for EnrolError {
     fn from(error: io::Error) -> Self {
         Self::Temporary(error.to_string())
     }
@@ -66,36 +66,44 @@ pub(super) fn request(
     contact: &Address,
     token: &JoinToken,
     data_dir: &Path,
-) -> Result<Keyring, Failure> {
+) -> Result<Keyring, EnrolError> {
     let address = contact.to_string();
     let socket = Arc::new(connect(&addresses::resolve(&address, TIMEOUT)?)?);
+
+    // In plaintext: get the CA certificate, and verify it with the hash in the token.
     (&*socket).write_all(&GREETING)?;
     let authority =
         receive(&*socket, MAX_UNTRUSTED_BYTES, |it| codec::decode_all::<String>(it).ok());
     let authority = authority.map_err(|why| {
-        Failure::Temporary(format!("{why}; is this the Raft port of a node with --secure?"))
+        EnrolError::Temporary(format!("{why}; is this the Raft port of a node with --secure?"))
     })?;
     if !token.names(&authority) {
-        return Err(Failure::Final(
+        return Err(EnrolError::Final(
             "the join token is not for the authority of that cluster: check the address, or create \
              a new token"
                 .into(),
         ));
     }
+
+    // Begin TLS, and trust only that CA.
     let trusted = data_dir.join(TLS).join(automatic_files::NODE_CA);
-    write_derived(&trusted, authority.as_bytes()).map_err(Failure::Final)?;
+    write_derived(&trusted, authority.as_bytes()).map_err(EnrolError::Final)?;
     let mut options = Options::default();
-    (options.trusted_ca_file, options.server_name) = (Some(trusted), Some(NODE_HOST.into()));
+    options.trusted_ca_file = Some(trusted);
+    options.server_name = Some(NODE_HOST.into());
     options.ignores_authority_dates = true;
-    let stream = ClientTls::load(options).map_err(io::Error::from)?;
-    let stream = stream.connect(socket, &address, TIMEOUT)?;
-    let (mut frame, holder) = (Vec::new(), holder(data_dir).map_err(Failure::Final)?);
+    let tls = ClientTls::load(options).map_err(io::Error::from)?;
+    let stream = tls.connect(socket, &address, TIMEOUT)?;
+
+    // Exchange the secret for the keyring.
+    let holder = holder(data_dir).map_err(EnrolError::Final)?;
+    let mut frame = Vec::new();
     write_frame(&mut frame, &(&token.secret, holder), &[]).map_err(io::Error::other)?;
     send(&*stream, &frame)?;
     match receive(&*stream, MAX_KEYRING_BYTES, |it| codec::decode_all::<Response>(it).ok())? {
         Ok(keyring) => Ok(keyring),
-        Err((true, why)) => Err(Failure::Final(why)),
-        Err((false, why)) => Err(Failure::Temporary(why)),
+        Err((true, why)) => Err(EnrolError::Final(why)),
+        Err((false, why)) => Err(EnrolError::Temporary(why)),
     }
 }
 
@@ -104,22 +112,26 @@ pub(super) fn serve(
     socket: Arc<TcpStream>,
     tls: &ServerTls,
     authority: &str,
-    admit: impl FnOnce(&Secret, Holder) -> Result<Keyring, Failure>,
+    admit: impl FnOnce(&Secret, Holder) -> Result<Keyring, EnrolError>,
 ) -> io::Result<()> {
-    let (mut greeting, mut frame) = ([0; GREETING.len()], Vec::new());
+    let mut greeting = [0; GREETING.len()];
     socket.set_read_timeout(Some(TIMEOUT))?;
     (&*socket).read_exact(&mut greeting)?;
     if greeting != GREETING {
         return Err(ErrorKind::InvalidData.into());
     }
+
+    let mut frame = Vec::new();
     write_frame(&mut frame, &authority, &[]).map_err(io::Error::other)?;
     send(&*socket, &frame)?;
+
     let stream = tls.accept(socket)?.complete(TIMEOUT)?;
     let (secret, holder) = receive(&*stream, MAX_UNTRUSTED_BYTES, |it| codec::decode_all(it).ok())?;
     let response: Response = admit(&secret, holder).map_err(|failure| match failure {
-        Failure::Temporary(why) => (false, why),
-        Failure::Final(why) => (true, why),
+        EnrolError::Temporary(why) => (false, why),
+        EnrolError::Final(why) => (true, why),
     });
+
     frame.clear();
     write_frame(&mut frame, &response, &[]).map_err(io::Error::other)?;
     send(&*stream, &frame)
@@ -132,9 +144,11 @@ fn holder(data_dir: &Path) -> Result<Holder, String> {
     if let Some(holder) = optional::read(&path).and_then(|bytes| bytes.try_into().ok()) {
         return Ok(holder);
     }
+
     let mut holder = Holder::default();
     getrandom::fill(&mut holder).map_err(|why| why.to_string())?;
-    write_private(&path, &holder).map(|()| holder)
+    write_private(&path, &holder)?;
+    Ok(holder)
 }
 
 fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
@@ -157,11 +171,14 @@ fn receive<T>(
     decode: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<T> {
     let unexpected = || io::Error::other("unexpected response");
-    let (mut frames, deadline) = (FrameReader::new(max_bytes), Instant::now() + TIMEOUT);
+    let mut frames = FrameReader::new(max_bytes);
+    let deadline = Instant::now() + TIMEOUT;
+
     loop {
         if let Some(body) = frames.next_frame().map_err(|_| unexpected())? {
             return decode(body).ok_or_else(unexpected);
         }
+
         let left = deadline.checked_duration_since(Instant::now()).filter(|it| !it.is_zero());
         stream.socket().set_read_timeout(Some(left.ok_or(ErrorKind::TimedOut)?))?;
         if frames.fill(&mut stream)? == 0 {

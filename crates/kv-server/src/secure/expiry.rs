@@ -10,7 +10,7 @@ use super::issue::{DAY, validity_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
-    /// The day of the last look.
+    /// The day of the last check, counted from 1970.
     day: Option<u64>,
 }
 
@@ -21,6 +21,7 @@ impl Warnings {
         if self.day.replace(now / DAY) == Some(now / DAY) {
             return;
         }
+
         if !validity.contains(&now) {
             warn!(
                 "clients reject the cluster's certificate authority, which is valid only from {} \
@@ -33,6 +34,7 @@ impl Warnings {
             let end = flags::time_text(validity.end);
             warn!("the cluster's certificate authority expires at {end}: run 'kv-cli cert rotate'");
         }
+
         let mut due = auth.unrenewed_certificates(now);
         due.retain(|it| it.expires_at - now < RENEWAL_WARNING_SECONDS);
         if let Some(first) = due.first() {

@@ -1,4 +1,4 @@
-//! [`Files`]: writes the certificates of a node, and root's credentials, into its data directory.
+//! [`CertificateFiles`]: writes the certificates of a node, and the credentials of root.
 //!
 //! All of them follow from the keyring, and are recreated at each start. So none is ever read back,
 //! and none needs to survive a crash.
@@ -10,7 +10,7 @@ use kv_proto::auth::ROOT;
 use kv_proto::keyring::Authority;
 
 use super::issue;
-use super::saved::{Saved, write_derived};
+use super::saved::{SavedKeyring, write_derived};
 use crate::config::automatic_files as names;
 use crate::data_dir::names::{CREDENTIALS, TLS};
 
@@ -18,7 +18,7 @@ const IDENTITY_FILE: &str = "client.pem";
 
 /// What the files depend on besides the keyring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CertificateFacts {
     /// The names under which clients reach this node.
     pub(super) hosts: BTreeSet<String>,
     pub(super) root: Option<issue::Holder>,
@@ -26,13 +26,13 @@ pub(super) struct Facts {
 }
 
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct CertificateFiles {
     data_dir: PathBuf,
-    /// What they were made from, and when.
-    written: Option<(Saved, Facts, u64)>,
+    /// What the files were last made from, and when.
+    written: Option<(SavedKeyring, CertificateFacts, u64)>,
 }
 
-impl Files {
+impl CertificateFiles {
     pub(super) fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.into(), written: None }
     }
@@ -40,16 +40,18 @@ impl Files {
     /// Writes the files unless they are up to date. Returns true if it did.
     pub(super) fn update(
         &mut self,
-        saved: &Saved,
-        facts: &Facts,
+        saved: &SavedKeyring,
+        facts: &CertificateFacts,
         now: u64,
     ) -> Result<bool, String> {
         if let Some((before, known, at)) = &self.written
-            && (gist(before), known) == (gist(saved), facts)
+            && gist(before) == gist(saved)
+            && known == facts
             && !issue::is_due(*at, now)
         {
             return Ok(false);
         }
+
         for (path, text) in contents(saved, facts, now).map_err(|why| why.to_string())? {
             write_derived(&self.data_dir.join(path), text.as_bytes())?;
         }
@@ -63,16 +65,16 @@ pub(crate) fn has_credentials(data_dir: &Path) -> bool {
     data_dir.join(CREDENTIALS).join(IDENTITY_FILE).exists()
 }
 
-/// Returns the parts of a keyring that the files show. Join tokens and confirmations are not.
-fn gist(saved: &Saved) -> impl PartialEq + '_ {
+/// Returns the parts of a keyring on which the files depend: not its tokens or confirmations.
+fn gist(saved: &SavedKeyring) -> impl PartialEq + '_ {
     let keyring = &saved.keyring;
     (&keyring.authorities, &keyring.provisional, saved.signer(), keyring.signer_of_users())
 }
 
 /// Returns the files in the order for writing them: trust comes before what needs it.
 fn contents(
-    saved: &Saved,
-    facts: &Facts,
+    saved: &SavedKeyring,
+    facts: &CertificateFacts,
     now: u64,
 ) -> Result<Vec<(PathBuf, String)>, wire_tls::Error> {
     let Some(signer) = saved.signer() else { return Ok(Vec::new()) };
@@ -80,6 +82,7 @@ fn contents(
     let of_nodes = all.iter().map(|it| &it.nodes.0).chain(saved.keyring.provisional.values());
     let lists = all.iter().map(|it| issue::revocation_list(it));
     let hosts: Vec<_> = facts.hosts.iter().cloned().collect();
+
     let tls = Path::new(TLS);
     let credentials = Path::new(CREDENTIALS);
     let mut files = vec![
@@ -88,10 +91,12 @@ fn contents(
         (tls.join(names::CLIENT_CRL), lists.collect::<Result<_, _>>()?),
         (tls.join(names::NODE), issue::for_raft_port(signer, now)?),
     ];
+
     // Early in a start, the node does not know its addresses yet.
     if !hosts.is_empty() {
         files.push((tls.join(names::SERVER), issue::for_client_port(signer, &hosts, now)?));
     }
+
     if let Some(holder) = facts.root
         && let Some((root, _)) = issue::for_user(&saved.keyring, ROOT, holder, now)?
     {
@@ -115,10 +120,12 @@ mod tests {
         // 2030-01-01.
         const START: u64 = 1_893_456_000;
         let dir = tempfile::tempdir().unwrap();
-        let saved = Saved { own: Some(issue::authority(START).unwrap()), ..Saved::default() };
-        let mut files = Files::new(dir.path());
+        let saved =
+            SavedKeyring { own: Some(issue::authority(START).unwrap()), ..SavedKeyring::default() };
+        let mut files = CertificateFiles::new(dir.path());
         let mut update = |host: &str, now| {
-            let facts = Facts { hosts: [host.into()].into(), ..Facts::default() };
+            let facts =
+                CertificateFacts { hosts: [host.into()].into(), ..CertificateFacts::default() };
             let is_new = files.update(&saved, &facts, now).unwrap();
             let server = dir.path().join(TLS).join(names::SERVER);
             let found = wire_tls::inspect(&server, None, None, None).unwrap();

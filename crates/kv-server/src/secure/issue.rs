@@ -48,6 +48,7 @@ pub(super) fn authority(now: u64) -> Result<Authority, String> {
         let (certificate, key) = created.map_err(|why| why.to_string())?.to_pem();
         Ok::<_, String>((certificate, Secret::from(key)))
     };
+
     Ok(Authority { nodes: create("nodes")?, clients: create("clients")?, revoked: [].into(), id })
 }
 
@@ -57,9 +58,14 @@ fn open((certificate, key): &(String, Secret)) -> Result<wire_tls::Authority, Er
 
 /// Issues the certificate and the key for a Raft port.
 pub(super) fn for_raft_port(signer: &Authority, now: u64) -> Result<String, Error> {
-    let (mut subject, hosts) = (Subject::default(), [NODE_HOST.to_owned()]);
-    (subject.name, subject.hosts, subject.is_client) = ("Quorate node", &hosts, true);
-    Ok(open(&signer.nodes)?.issue(subject, validity(now, NODE_SECONDS))?.1)
+    let hosts = [NODE_HOST.to_owned()];
+    let mut subject = Subject::default();
+    subject.name = "Quorate node";
+    subject.hosts = &hosts;
+    subject.is_client = true;
+
+    let (_serial, identity) = open(&signer.nodes)?.issue(subject, validity(now, NODE_SECONDS))?;
+    Ok(identity)
 }
 
 /// Issues the certificate and the key for a client port.
@@ -69,8 +75,11 @@ pub(super) fn for_client_port(
     now: u64,
 ) -> Result<String, Error> {
     let mut subject = Subject::default();
-    (subject.name, subject.hosts) = ("Quorate server", hosts);
-    Ok(open(&signer.clients)?.issue(subject, validity(now, NODE_SECONDS))?.1)
+    subject.name = "Quorate server";
+    subject.hosts = hosts;
+
+    let (_serial, identity) = open(&signer.clients)?.issue(subject, validity(now, NODE_SECONDS))?;
+    Ok(identity)
 }
 
 /// What a certificate says of its user besides the name, in its Organizational Unit.
@@ -112,9 +121,14 @@ pub(super) fn for_user(
     now: u64,
 ) -> Result<Option<(UserCertificate, IssuedCertificate)>, Error> {
     let Some(signer) = keyring.signer_of_users() else { return Ok(None) };
-    let (mut subject, unit) = (Subject::default(), holder.to_text());
-    (subject.name, subject.unit, subject.is_client) = (name, Some(&*unit), true);
+
+    let unit = holder.to_text();
+    let mut subject = Subject::default();
+    subject.name = name;
+    subject.unit = Some(&*unit);
+    subject.is_client = true;
     let (serial, identity) = open(&signer.clients)?.issue(subject, validity(now, USER_SECONDS))?;
+
     let authorities = keyring.authorities.iter().map(|it| &*it.clients.0).collect();
     let record = holder.record(signer.number().unwrap_or(0), serial, now + USER_SECONDS);
     Ok(Some((UserCertificate { identity: identity.into(), authorities, serial }, record)))
@@ -123,6 +137,7 @@ pub(super) fn for_user(
 /// Reads the certificate that [`for_user`] has issued to the other side of a connection.
 pub(crate) fn presented(stream: &Stream) -> Option<IssuedCertificate> {
     let found = stream.peer_certificate()?;
+    // The name of a CA ends with its id.
     let authority = u32::from_str_radix(found.issuer?.rsplit(' ').next()?, 16).ok()?;
     let serial = u64::from_be_bytes(found.serial.try_into().ok()?);
     let holder = Holder::parse(&stream.peer_unit()?)?;

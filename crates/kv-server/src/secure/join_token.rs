@@ -48,7 +48,7 @@ impl FromStr for JoinToken {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match *text.trim().split('.').collect::<Vec<_>>() {
-            [PREFIX, hash, secret] if [hash.len(), secret.len()] == [PART_BYTES; 2] => {
+            [PREFIX, hash, secret] if hash.len() == PART_BYTES && secret.len() == PART_BYTES => {
                 Ok(Self { authority_hash: hash.into(), secret: secret.into() })
             }
             // It may be a valid secret with a typing error, so it is not quoted.

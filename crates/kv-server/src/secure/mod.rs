@@ -1,6 +1,6 @@
 //! `--secure`: a cluster that issues its own certificates.
 //!
-//! The authorities, with their private keys, are in the replicated
+//! The certificate authorities (CAs), with their private keys, are in the replicated
 //! [`Keyring`](kv_proto::keyring::Keyring). So every node issues its own certificates, and needs no
 //! other node to renew them. It keeps a copy of the keyring in a file, because it must connect to
 //! the others before its state is up to date.

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | the cluster's keyring in its data directory | that |
 //! | `--join-token` | the keyring that a member sends |
-//! | no other members | a new authority, with which it founds the cluster |
+//! | no other members | a new authority, with which it bootstraps the cluster |
 //! | `--tls accept` | a provisional authority, for a move from plaintext |
 
 use std::io::Read;
@@ -20,11 +20,11 @@ use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, META_FILE};
 use wire_tls::Step;
 
-use super::enrol::{self, Failure};
-use super::files::{Facts, Files};
+use super::enrol::{self, EnrolError};
+use super::files::{CertificateFacts, CertificateFiles};
 use super::issue;
 use super::join_token::JoinToken;
-use super::saved::{Saved, keyring_file};
+use super::saved::{SavedKeyring, keyring_file};
 use crate::config::{NODE_HOST, NodeOptions, Settings};
 use crate::data_dir::names::TLS;
 
@@ -32,8 +32,8 @@ use crate::data_dir::names::TLS;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Completes the TLS options of a node that is secure, or is to become so. With a join token, it
-/// waits until a member responds, and tells `wait` why. Returns true if the node is to found the
-/// cluster's authority.
+/// waits until a member responds, and tells `wait` why. Returns true if the node is to bootstrap
+/// the cluster's CA.
 pub(crate) fn prepare(
     options: &mut NodeOptions,
     wait: &mut dyn FnMut(&str),
@@ -53,13 +53,15 @@ pub(crate) fn prepare(
             dir.display()
         ));
     }
+
     options.tls.set_secure();
-    // The error is reported with the other flags.
+    // Invalid TLS flags are reported later, with the other flags.
     let Ok(flags) = options.tls.load() else { return Ok(false) };
-    let before = Saved::read(&dir)?;
-    let (mut saved, mut step) = (before.clone(), flags.step);
-    if let Some(token) = options.tls.join_token().filter(|_| !saved.is_founded()) {
-        // It would resume its own cluster, and give that the keys of another.
+
+    let before = SavedKeyring::read(&dir)?;
+    let mut saved = before.clone();
+    if let Some(token) = options.tls.join_token().filter(|_| !saved.has_cluster_ca()) {
+        // With a log, the node would resume its own cluster, and give that the keys of another.
         if dir.join(META_FILE).exists() {
             return Err(format!(
                 "{} has data already, so this node cannot join with a token: use an empty data \
@@ -67,31 +69,39 @@ pub(crate) fn prepare(
                 dir.display()
             ));
         }
-        saved =
-            Saved { keyring: fetch(options, &token.expose().parse()?, wait)?, ..Saved::default() };
+        let keyring = fetch(options, &token.expose().parse()?, wait)?;
+        saved = SavedKeyring { keyring, ..SavedKeyring::default() };
     }
-    let founds = !saved.is_founded()
+
+    let mut step = flags.step;
+    let bootstraps = !saved.has_cluster_ca()
         && step == Step::Require
         && saved.keyring.provisional.is_empty()
         && !has_others(options);
-    if saved.is_founded() {
-        // The log holds private keys by now.
-        step = if step == Step::Accept { Step::Dial } else { step };
-    } else if !founds {
+    if saved.has_cluster_ca() {
+        // The log holds private keys by now, so the node must not send it in plaintext.
+        if step == Step::Accept {
+            step = Step::Dial;
+        }
+    } else if !bootstraps {
         check_step(&saved, step, dir.join(META_FILE).exists())?;
     }
+
     if saved.signer().is_none() {
         saved.own = Some(issue::authority(issue::now())?);
     }
     if saved != before {
         saved.write(&dir)?;
     }
+
     // A node must start on a full disk too, with the files of its last run.
-    if let Err(why) = Files::new(&dir).update(&saved, &Facts::default(), issue::now()) {
+    if let Err(why) =
+        CertificateFiles::new(&dir).update(&saved, &CertificateFacts::default(), issue::now())
+    {
         warn!("{why}");
     }
-    options.tls.use_automatic(&dir, step, founds)?;
-    Ok(founds)
+    options.tls.use_automatic(&dir, step, bootstraps)?;
+    Ok(bootstraps)
 }
 
 /// Returns true if the node has, or had, other members.
@@ -102,6 +112,7 @@ fn has_others(options: &NodeOptions) -> bool {
         identity.description.parse::<Members>().ok()
     };
     let mut lists = options.member.cluster.clone().into_iter().chain(stored());
+
     !options.contacts().is_empty()
         || Markers::new(dir).has_met_others()
         || lists.any(|members| members.iter().count() > 1)
@@ -109,7 +120,7 @@ fn has_others(options: &NodeOptions) -> bool {
 
 /// Rejects a step of the move from plaintext for which the cluster is not ready. The node would
 /// otherwise be cut off from the others.
-fn check_step(saved: &Saved, step: Step, has_log: bool) -> Result<(), String> {
+fn check_step(saved: &SavedKeyring, step: Step, has_log: bool) -> Result<(), String> {
     let until = |step| format!("start it with --secure --tls {step}, and see 'kv-cli cert status'");
     Err(match step {
         Step::Accept => return Ok(()),
@@ -139,23 +150,25 @@ fn fetch(
     if contacts.is_empty() {
         return Err("--join-token needs the Raft address of a member: add --join".into());
     }
+
     loop {
         let mut obstacles = Vec::new();
         for contact in &contacts {
             match enrol::request(contact, token, &options.member.data_dir) {
                 Ok(keyring) => return Ok(keyring),
-                Err(Failure::Temporary(why)) => obstacles.push(format!("{contact}: {why}")),
-                Err(Failure::Final(why)) => {
+                Err(EnrolError::Temporary(why)) => obstacles.push(format!("{contact}: {why}")),
+                Err(EnrolError::Final(why)) => {
                     return Err(format!("this node cannot join the cluster at {contact}: {why}"));
                 }
             }
         }
+
         wait(&format!("waiting to join the cluster: {}", obstacles.join("; ")));
         thread::sleep(PAUSE);
     }
 }
 
-/// Listens for a member of a secure cluster that is calling this node's address. A founder that has
+/// Listens for a member of a secure cluster that is calling this node's address. A node that has
 /// lost its data directory has lost its certificate too, so all it can see of the caller is the
 /// host name in the TLS handshake.
 pub(crate) fn await_member(settings: &Settings) -> Result<Option<IpAddr>, String> {
@@ -163,13 +176,16 @@ pub(crate) fn await_member(settings: &Settings) -> Result<Option<IpAddr>, String
     // A port that is in use is reported when the node starts.
     let Ok(listener) = TcpListener::bind(settings.raft_bind) else { return Ok(None) };
     listener.set_nonblocking(true).map_err(|why| why.to_string())?;
+
     let end = Instant::now() + 3 * redial;
     while Instant::now() < end {
         let Ok((mut socket, caller)) = listener.accept() else {
             thread::sleep(Duration::from_millis(10));
             continue;
         };
-        let (mut hello, mut buffer) = (Vec::<u8>::new(), [0; 4096]);
+
+        let mut hello = Vec::<u8>::new();
+        let mut buffer = [0; 4096];
         let _ = socket.set_nonblocking(false).and_then(|()| socket.set_read_timeout(Some(redial)));
         while Instant::now() < end
             && hello.len() < buffer.len()

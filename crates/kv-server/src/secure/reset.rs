@@ -47,10 +47,17 @@ impl Request {
 
     /// Returns the content, if there is a request.
     pub(crate) fn read(&self) -> Option<Secret> {
-        let (mut file, mut content) = (File::open(&self.0).ok()?, String::new());
-        // Otherwise its command was interrupted: nobody expects the effect, or learns the password.
-        let is_awaited = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-        (is_awaited && file.read_to_string(&mut content).is_ok()).then(|| content.into())
+        let mut file = File::open(&self.0).ok()?;
+
+        // An unlocked file is left from an interrupted command: nobody expects its effect, or
+        // would learn the password.
+        if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return None;
+        }
+
+        let mut content = String::new();
+        file.read_to_string(&mut content).ok()?;
+        Some(content.into())
     }
 
     /// Reports success to the command that has written `content`. A later one may have taken its

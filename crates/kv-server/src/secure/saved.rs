@@ -1,4 +1,4 @@
-//! [`Saved`]: the node's copy of the keyring, in the file `tls/keyring`.
+//! [`SavedKeyring`]: the node's copy of the keyring, in the file `tls/keyring`.
 
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -19,7 +19,7 @@ const MAGIC: &[u8] = b"KVKEYS01";
 
 /// What a node knows of the authorities before it has connected to another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Saved {
+pub(super) struct SavedKeyring {
     pub(super) keyring: Keyring,
     /// The node's provisional authority, until the cluster has one.
     pub(super) own: Option<Authority>,
@@ -34,27 +34,32 @@ pub(crate) fn keyring_file(data_dir: &Path) -> PathBuf {
 
 /// Returns the id of the last authority that the node in a data directory knows of.
 pub(crate) fn newest_authority(data_dir: &Path) -> Result<String, String> {
-    let newest = Saved::read(data_dir)?.keyring.authority_ids().pop();
+    let newest = SavedKeyring::read(data_dir)?.keyring.authority_ids().pop();
     newest.ok_or_else(|| format!("the node in {} is not in a secure cluster", data_dir.display()))
 }
 
-/// The keyring with which a restored node starts, and founds the authority of its cluster.
+/// The keyring with which a restored node starts, and from which its cluster gets its CA.
 #[derive(Debug)]
-pub(crate) struct FirstKeyring(Saved);
+pub(crate) struct FirstKeyring(SavedKeyring);
 
 impl FirstKeyring {
-    /// Creates new authorities. They do for a cluster of one node only.
+    /// Creates new CAs. No other node trusts them, so they suit only a cluster of one node.
     pub(crate) fn create() -> Result<Self, String> {
-        Ok(Self(Saved { own: Some(issue::authority(issue::now())?), ..Saved::default() }))
+        Ok(Self(SavedKeyring {
+            own: Some(issue::authority(issue::now())?),
+            ..SavedKeyring::default()
+        }))
     }
 
     /// Reads a copy of another node's file. It must have the last of the `expected` authorities.
     pub(crate) fn read(file: &Path, expected: &[String]) -> Result<Self, String> {
         let shown = file.display();
         let bytes = fs::read(file).map_err(|why| format!("cannot read {shown}: {why}"))?;
-        let mut saved = Saved::decode(&bytes).filter(Saved::is_founded).ok_or_else(|| {
-            format!("{shown} is not the file tls/keyring of a member of a secure cluster")
-        })?;
+        let mut saved =
+            SavedKeyring::decode(&bytes).filter(SavedKeyring::has_cluster_ca).ok_or_else(|| {
+                format!("{shown} is not the file tls/keyring of a member of a secure cluster")
+            })?;
+
         // A new cluster has one authority, so a rotation in progress is finished here.
         let replaced = saved.keyring.authorities.len() - 1;
         if replaced > 0 {
@@ -65,7 +70,8 @@ impl FirstKeyring {
                  clients that have not renewed their credentials since then need new ones"
             );
         }
-        // An earlier one would bring back every certificate that a rotation has ended.
+
+        // An older keyring would bring back every certificate that a rotation has invalidated.
         let found = saved.keyring.authority_ids();
         if let Some(newest) = expected.last().filter(|newest| !found.contains(newest)) {
             return Err(format!(
@@ -75,6 +81,7 @@ impl FirstKeyring {
                 found.join(" and "),
             ));
         }
+
         Ok(Self(saved))
     }
 
@@ -84,13 +91,13 @@ impl FirstKeyring {
     }
 }
 
-impl Saved {
+impl SavedKeyring {
     /// Returns the authority that signs the certificates of this node.
     pub(super) fn signer(&self) -> Option<&Authority> {
         self.keyring.signer_of_nodes().or(self.own.as_ref())
     }
 
-    pub(super) fn is_founded(&self) -> bool {
+    pub(super) fn has_cluster_ca(&self) -> bool {
         !self.keyring.authorities.is_empty()
     }
 
@@ -111,9 +118,12 @@ impl Saved {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut rest, mut frames) = (bytes.strip_prefix(MAGIC)?, FrameReader::new(bytes.len()));
+        let mut rest = bytes.strip_prefix(MAGIC)?;
+        let mut frames = FrameReader::new(bytes.len());
         while frames.fill(&mut rest).ok()? > 0 {}
-        let (keyring, own, knows_everyone) = codec::decode_all(frames.next_frame().ok()??).ok()?;
+
+        let body = frames.next_frame().ok().flatten()?;
+        let (keyring, own, knows_everyone) = codec::decode_all(body).ok()?;
         Some(Self { keyring, own, knows_everyone })
     }
 
@@ -166,5 +176,5 @@ fn create_private_directory(dir: &Path) -> io::Result<()> {
 
 /// Returns true for a secure node that has not received the keyring of a cluster.
 pub(crate) fn has_only_own_authority(dir: &Path) -> bool {
-    keyring_file(dir).exists() && Saved::read(dir).is_ok_and(|saved| !saved.is_founded())
+    keyring_file(dir).exists() && SavedKeyring::read(dir).is_ok_and(|saved| !saved.has_cluster_ca())
 }

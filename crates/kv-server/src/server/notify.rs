@@ -16,6 +16,7 @@ use std::{env, io, thread};
 
 use handoff::Sender;
 use kv_node::replica::{Event, Inspection};
+use kv_proto::Consistency;
 use log::warn;
 
 use crate::cluster::node_calls::inspect_now;
@@ -31,9 +32,9 @@ const QUIET_TIME: Duration = Duration::from_secs(3);
 /// A node that cannot write root's credentials, as on a full disk, is ready after this time.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(10);
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Starts a thread that ends when the node is ready. Does nothing without a service manager.
+/// Starts a thread that exits when the node is ready. Does nothing without a service manager.
 pub(super) fn when_ready(events: Sender<Event>, settings: &Settings) -> io::Result<()> {
     let Some(socket) = env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let keeps_credentials = settings.credentials().is_some();
@@ -41,14 +42,12 @@ pub(super) fn when_ready(events: Sender<Event>, settings: &Settings) -> io::Resu
 
     let run = move || {
         let mut explain_at = Some(Instant::now() + QUIET_TIME);
-        // A read that cannot succeed would count as a failed request, so it is tried last.
-        let is_ready = |is_linearizable| inspect_now(&events, is_linearizable, has_caught_up);
-        while is_ready(false) != Some(true) || is_ready(true) != Some(true) {
+        while !is_ready(&events) {
             if explain_at.take_if(|at| *at <= Instant::now()).is_some() {
                 // If this fails, so does the next message, which reports it.
                 let _ = send(&socket, WAITING);
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
 
         if keeps_credentials {
@@ -62,6 +61,12 @@ pub(super) fn when_ready(events: Sender<Event>, settings: &Settings) -> io::Resu
     thread::Builder::new().name("notify".into()).spawn(run).map(drop)
 }
 
+fn is_ready(events: &Sender<Event>) -> bool {
+    // A linearizable read that cannot succeed counts as a failed request, so it is tried last.
+    inspect_now(events, Consistency::Stale, has_caught_up) == Some(true)
+        && inspect_now(events, Consistency::Linearizable, has_caught_up) == Some(true)
+}
+
 fn has_caught_up(node: &Inspection<'_>) -> bool {
     let raft = &node.replica.status.raft;
     node.is_complete && !raft.recovering && raft.leader.is_some()
@@ -70,7 +75,7 @@ fn has_caught_up(node: &Inspection<'_>) -> bool {
 fn await_credentials(data_dir: &Path) {
     let deadline = Instant::now() + CREDENTIALS_TIMEOUT;
     while !has_credentials(data_dir) && Instant::now() < deadline {
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -1,5 +1,7 @@
-//! Runs a node whose state is damaged, until another member has sent it a new one. The lobby has
-//! its ports meanwhile, so no client reaches the state. [`kv_node::repair`] has the rules.
+//! Runs a node whose state is damaged, until another member has sent it a snapshot.
+//!
+//! The node takes part in Raft, but applies nothing. [`EarlyPorts`] responds to clients meanwhile,
+//! so none of them reaches the state. [`kv_node::repair`] has the rules.
 
 use std::time::Duration;
 
@@ -14,43 +16,67 @@ use raft_core::{Entries, Index, SendSnapshot, Snapshot, Time};
 use raft_node::{Backend, Clock, ClusterVersion, Engine, LoopTiming, Parts, Problem};
 use raft_storage::FileDisk;
 
-use super::{peer_settings, problem_handler};
+use super::wiring::{peer_settings, problem_handler};
 use crate::config::Settings;
 use crate::incomplete;
 use crate::secure::Agent;
 use crate::snapshots::{Pieces, StateFile};
 use crate::startup::{
-    Lobby, OpenedLog, RaftPort, StartError, Waiting, discovery, has_peers, open_log, raft_config,
+    EarlyPorts, OpenedLog, RaftPort, StartError, Waiting, discovery, has_peers, open_log,
+    raft_config,
 };
 
 /// How often the reason for the wait is renewed.
 const NOTE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns true when the state is replaced, and false at once if there is no other member.
-pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, StartError> {
-    let lobby = Lobby::open(&settings.metrics_bind)?;
+pub(super) enum RepairOutcome {
+    Repaired,
+    /// Nobody could send a snapshot, so no repair was attempted.
+    NoOtherMember,
+}
+
+/// Replaces the state with a snapshot of another member. Waits without a time limit.
+pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<RepairOutcome, StartError> {
+    let own_id = settings.node_id;
+    let early_ports = EarlyPorts::open(&settings.metrics_bind)?;
+
+    // Build a replica from the log, and from the part of the state that is still readable.
     let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
     let disk = FileDisk::existing(&settings.data_dir)?;
     let remains = damaged::remains(disk, recovered.start.index.get());
-    let (own, file) = (settings.node_id, StateFile::of(settings)?);
+    let file = StateFile::of(settings)?;
     let addresses =
-        MemberAddresses::new(&settings.members, own, settings.client_address.to_string());
-    let (config, founders) = (raft_config(settings), &file.bootstrap_members);
-    let replica =
-        kv_node::repair::replica(&config, &recovered, &remains, founders, addresses, Time::ZERO);
-    let replica = replica.map_err(StartError::Members)?;
+        MemberAddresses::new(&settings.members, own_id, settings.client_address.to_string());
+    let config = raft_config(settings);
+    let initial_members = &file.bootstrap_members;
+    let replica = kv_node::repair::replica(
+        &config,
+        &recovered,
+        &remains,
+        initial_members,
+        addresses,
+        Time::ZERO,
+    )
+    .map_err(StartError::Members)?;
+
+    // If the log has lost its end, the lost entries may have added members.
     let members = replica.raft().cluster();
-    // The end that a log has lost may have added members.
-    let are_unknown = members.voters.is_empty() || recovered.hard_state.recovering;
-    if !(members.members().any(|id| id != config.id) || are_unknown && has_peers(settings)) {
-        return Ok(false);
+    let are_members_unknown = members.voters.is_empty() || recovered.hard_state.recovering;
+    let has_other_member =
+        members.members().any(|id| id != config.id) || (are_members_unknown && has_peers(settings));
+    if !has_other_member {
+        return Ok(RepairOutcome::NoOtherMember);
     }
-    // It renews the node's certificates, and keeps a secure node from starting in plaintext.
+
+    // Creating the agent renews the certificates, and keeps a secure node from using plaintext.
     Agent::new(settings, remains.auth().keyring()).map_err(StartError::Certificate)?;
+
     let (senders, inbox) = raft_node::queues(LoopTiming::default());
-    if let Ok(membership) = membership(&remains, founders) {
-        Peers::new(own, settings.members.clone(), senders.inside.clone()).follow(&membership);
+    if let Ok(membership) = membership(&remains, initial_members) {
+        Peers::new(own_id, settings.members.clone(), senders.inside.clone()).follow(&membership);
     }
+
+    // Run Raft with a backend that only waits for the snapshot.
     let RaftPort { listener, inquirer } = RaftPort::open(settings)?;
     let parts = Parts {
         replica,
@@ -63,7 +89,7 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
         problems: problem_handler(settings),
     };
     let (installed, outcome) = bounded(1);
-    let backend = |_, _| Ok(NoState { file, version: version(&remains), installed });
+    let backend = |_, _| Ok(RepairBackend { file, version: version(&remains), installed });
     let discovery = discovery(settings, &remains, None)?;
     drop(inquirer);
     let engine = Engine::start_discovering(parts, discovery, senders, inbox, backend)?;
@@ -76,30 +102,43 @@ pub(super) fn run(settings: &Settings, damage: &StoreError) -> Result<bool, Star
         settings.data_dir.display()
     );
     warn!("{why}");
-    let mut waiting = Waiting::after_logging(&lobby, &why);
+
+    let mut waiting = Waiting::after_logging(&early_ports, &why);
     let outcome = loop {
         match outcome.recv_timeout(NOTE_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => waiting.because(&why, Some(settings)),
             outcome => break outcome,
         }
     };
-    // An error means that the loop has stopped already.
+
+    // Sending fails only if the event loop has stopped already.
     let _ = engine.events().send(Event::Stop);
     engine.wait(|| {}, drop);
+
     let index = outcome.map_err(|_| "the repair of the state has failed".to_owned())?;
     warn!("repaired the state with a snapshot up to index {index}; no log entry was lost");
-    Ok(true)
+    Ok(RepairOutcome::Repaired)
 }
 
 /// The backend of a node that only installs a snapshot.
 #[derive(Debug)]
-struct NoState {
+struct RepairBackend {
     file: StateFile,
     version: ClusterVersion,
+    /// Receives the index of the installed snapshot.
     installed: Sender<Index>,
 }
 
-impl Backend for NoState {
+impl RepairBackend {
+    fn replace_state(&self, received: Received) -> Result<(), StoreError> {
+        if let Some(members) = received.put_in_place()? {
+            Store::open(&self.file.dir, &self.file.options)?.adopt_members(&members)?;
+        }
+        Ok(())
+    }
+}
+
+impl Backend for RepairBackend {
     type Application = KvApplication;
     type SnapshotFiles = StateFile;
     type Pieces = Pieces;
@@ -130,13 +169,10 @@ impl Backend for NoState {
 
     fn install(&mut self, received: Received) -> Result<(), Problem> {
         let index = received.position().index;
-        let adopt = |members: Vec<u8>| {
-            Store::open(&self.file.dir, &self.file.options)?.adopt_members(&members)
-        };
         incomplete::mark(&self.file.dir);
-        let installed = received.put_in_place().and_then(|members| members.map(adopt).transpose());
-        installed.map_err(|error| Problem::StateFailed(error.to_string()))?;
-        // Only the first one is awaited.
+        self.replace_state(received).map_err(|error| Problem::StateFailed(error.to_string()))?;
+
+        // Only the first snapshot is awaited.
         let _ = self.installed.try_send(index);
         Ok(())
     }

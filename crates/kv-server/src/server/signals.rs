@@ -28,44 +28,57 @@ use crate::server::{Server, Stopper};
 /// block the stop for ever.
 const STOP_LIMIT: Duration = Duration::from_millis(2_800);
 
-/// The exit code of a node that ends before its requests have answers.
+/// The exit code of a node that exits with requests in flight.
 const FAILURE: i32 = 1;
 
 /// The options that can change while the node runs, besides the settings of the cluster.
 const CHANGEABLE: [&str; 1] = ["verbose"];
 
+/// The thread that handles signals. It starts before the node, whose start may take a long time.
 #[derive(Debug)]
 pub struct SignalThread {
     handle: Handle,
     thread: JoinHandle<()>,
-    node: Arc<OnceLock<(Stopper, ReloadedFlags)>>,
+    node: Arc<OnceLock<RunningNode>>,
+}
+
+/// The handles through which signals reach a node that has started.
+#[derive(Debug)]
+struct RunningNode {
+    stopper: Stopper,
+    reloaded_flags: ReloadedFlags,
 }
 
 impl SignalThread {
     /// Starts the thread. `configuration` is the one with which the node starts.
     pub fn start(configuration: Configuration) -> io::Result<Self> {
-        // Both are asked before the first signal is caught, which would change the answers.
+        // This check comes first, because installing a handler for SIGHUP changes its result.
         let stops_without_terminal = has_terminal() && !platform::ignores_hangup();
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
-        let (handle, node) = (signals.handle(), Arc::new(OnceLock::new()));
-        let watcher = Watcher {
+        let handle = signals.handle();
+
+        let node = Arc::new(OnceLock::new());
+        let handler = SignalHandler {
             configuration,
             stops_without_terminal,
             node: Arc::clone(&node),
             is_stopping: false,
         };
-        let thread = thread::Builder::new().name("signals".into());
-        let thread = thread.spawn(move || watcher.run(signals))?;
+        let thread =
+            thread::Builder::new().name("signals".into()).spawn(move || handler.run(signals))?;
+
         Ok(Self { handle, thread, node })
     }
 
-    /// Lets signals reach the node. Until then, those that stop it end the process at once.
+    /// Lets signals reach the node. Until then, a stop signal exits the process immediately.
     pub fn control(&self, server: &Server) {
-        // Only the first one counts, and there is only one.
-        let _ = self.node.set((server.stopper(), server.reloaded_flags()));
+        let node =
+            RunningNode { stopper: server.stopper(), reloaded_flags: server.reloaded_flags() };
+        // A process has only one server, so the cell is empty.
+        let _ = self.node.set(node);
     }
 
-    /// Ends the thread, after the node has stopped.
+    /// Stops the thread, after the node has stopped.
     pub fn finish(self) {
         self.handle.close();
         if self.thread.join().is_err() {
@@ -74,14 +87,15 @@ impl SignalThread {
     }
 }
 
-struct Watcher {
+struct SignalHandler {
+    /// The configuration that was loaded last.
     configuration: Configuration,
     stops_without_terminal: bool,
-    node: Arc<OnceLock<(Stopper, ReloadedFlags)>>,
+    node: Arc<OnceLock<RunningNode>>,
     is_stopping: bool,
 }
 
-impl Watcher {
+impl SignalHandler {
     fn run(mut self, mut signals: Signals) {
         for signal in signals.forever() {
             match signal {
@@ -97,16 +111,16 @@ impl Watcher {
     }
 
     /// Stops the node on the first signal. A second signal, or one that arrives before the node has
-    /// started, ends the process at once; acknowledged writes are durable by then.
+    /// started, exits the process immediately; acknowledged writes are durable by then.
     fn stop(&mut self, name: &str, advice: &str) {
         match self.node.get() {
-            Some((stopper, _)) if !self.is_stopping => {
+            Some(node) if !self.is_stopping => {
                 let (draining, drained) = bounded(0);
-                limit_stop(drained);
+                start_shutdown_timer(drained);
                 print_note(&format_args!(
                     "{name}: shutting down after in-flight requests complete{advice}"
                 ));
-                stopper.stop_and_report(move || drop(draining));
+                node.stopper.stop_and_report(move || drop(draining));
             }
             Some(_) => {
                 let why = format_args!(
@@ -120,12 +134,13 @@ impl Watcher {
                 stdio::exit(0, &why);
             }
         }
+
         self.is_stopping = true;
     }
 
-    /// Reads the configuration again. What cannot change while the node runs is named.
+    /// Reloads the configuration, and tells the operator when each change takes effect.
     fn reload(&mut self) {
-        let (options, later) = match Options::load(env::args_os(), env::vars_os()) {
+        let (options, reloaded) = match Options::load(env::args_os(), env::vars_os()) {
             Ok(found) => found,
             Err(error) => {
                 let why = match error {
@@ -135,30 +150,50 @@ impl Watcher {
                 return print_error(&format_args!("SIGHUP: configuration not reloaded: {why}"));
             }
         };
+
         logging::set_verbose(options.node.verbose);
         let flags = options.node.cluster_settings();
-        let is_sent = self.node.get().is_some_and(|(_, node)| node.send(flags.clone()).is_ok());
-        let (mut now, mut proposed, mut at_start) = (Vec::new(), Vec::new(), Vec::new());
-        for name in self.configuration.changes(&later) {
+        let is_sent =
+            self.node.get().is_some_and(|node| node.reloaded_flags.send(flags.clone()).is_ok());
+
+        let mut changes = ChangedOptions::default();
+        for name in self.configuration.changes(&reloaded) {
             if CHANGEABLE.contains(&name.as_str()) {
-                now.push(name);
+                changes.in_effect.push(name);
             } else if is_sent && name.parse().is_ok_and(|setting| flags.get(setting).is_some()) {
-                proposed.push(name);
+                changes.proposed.push(name);
             } else {
-                at_start.push(name);
+                changes.after_restart.push(name);
             }
         }
-        let effects = [
-            ("now in effect", now),
-            ("proposed to the cluster", proposed),
-            ("restart required", at_start),
+
+        print_note(&format_args!("SIGHUP: configuration reloaded: {}", changes.summary()));
+        self.configuration = reloaded;
+    }
+}
+
+/// The names of the options that a reload has changed, by when they take effect.
+#[derive(Default)]
+struct ChangedOptions {
+    in_effect: Vec<String>,
+    proposed: Vec<String>,
+    after_restart: Vec<String>,
+}
+
+impl ChangedOptions {
+    fn summary(&self) -> String {
+        let groups = [
+            ("now in effect", &self.in_effect),
+            ("proposed to the cluster", &self.proposed),
+            ("restart required", &self.after_restart),
         ];
-        let effects = effects.iter().filter(|(_, names)| !names.is_empty());
-        let said: Vec<_> =
-            effects.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect();
-        let said = if said.is_empty() { "no changes".to_owned() } else { said.join("; ") };
-        print_note(&format_args!("SIGHUP: configuration reloaded: {said}"));
-        self.configuration = later;
+        let parts: Vec<_> = groups
+            .iter()
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(effect, names)| format!("{effect}: {}", names.join(", ")))
+            .collect();
+
+        if parts.is_empty() { "no changes".to_owned() } else { parts.join("; ") }
     }
 }
 
@@ -166,12 +201,13 @@ fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
-/// Ends the process when an orderly stop takes too long. As after a crash, acknowledged writes are
-/// durable. `drained` is disconnected when the drain is over.
-fn limit_stop(drained: Receiver<()>) {
+/// Exits the process if the graceful shutdown takes too long. As after a crash, acknowledged writes
+/// are durable. `drained` is disconnected when the drain is over.
+fn start_shutdown_timer(drained: Receiver<()>) {
     let limit = move || {
         let _ = drained.recv_timeout(FIRST_BYTES_TIMEOUT + DRAIN_TIMEOUT);
         thread::sleep(STOP_LIMIT);
+
         print_error(&format_args!(
             "graceful shutdown timed out after {STOP_LIMIT:?}: in-flight requests get no response, \
              but acknowledged writes are not lost"
@@ -180,6 +216,7 @@ fn limit_stop(drained: Receiver<()>) {
         thread::sleep(Duration::from_millis(50));
         std::process::exit(0);
     };
+
     if let Err(error) = thread::Builder::new().name("stop-limit".into()).spawn(limit) {
         warn!("cannot start the shutdown timer thread, so shutdown has no timeout: {error}");
     }

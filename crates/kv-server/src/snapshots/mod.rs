@@ -28,9 +28,10 @@ pub(crate) struct StateFile {
 
 impl StateFile {
     pub(crate) fn of(settings: &Settings) -> Result<Self, OpenError> {
-        // A node that runs must not end for lack of a descriptor.
+        // A running node must not halt for lack of a file descriptor.
         let disk = FileDisk::existing(&settings.data_dir)?;
         disk.wait_for_descriptors();
+
         Ok(Self {
             dir: settings.data_dir.clone(),
             disk,
@@ -45,11 +46,11 @@ impl SnapshotFiles for StateFile {
     type Complete = Received;
 
     fn begin(&self) -> Result<Box<Restore>, SnapshotError> {
-        Ok(Box::new(Restore::begin_on(self.disk.clone()).map_err(why)?))
+        Ok(Box::new(Restore::begin_on(self.disk.clone()).map_err(convert_error)?))
     }
 
     fn take(&self, partial: &mut Box<Restore>, piece: &[u8]) -> Result<u64, SnapshotError> {
-        partial.take(piece).map_err(why)?;
+        partial.take(piece).map_err(convert_error)?;
         Ok(partial.next_piece())
     }
 
@@ -58,7 +59,7 @@ impl SnapshotFiles for StateFile {
         partial: Box<Restore>,
         announced: &Snapshot,
     ) -> Result<Received, SnapshotError> {
-        let restored = partial.finish().map_err(why)?;
+        let restored = partial.finish().map_err(convert_error)?;
         Received::verify(restored, announced, &self.bootstrap_members)
             .map_err(SnapshotError::Refused)
     }
@@ -68,7 +69,7 @@ impl SnapshotFiles for StateFile {
     }
 }
 
-fn why(error: snapshot::SnapshotError) -> SnapshotError {
+fn convert_error(error: snapshot::SnapshotError) -> SnapshotError {
     match error {
         snapshot::SnapshotError::NoRoom { file, source } => SnapshotError::NoRoom { file, source },
         other => SnapshotError::Refused(other.to_string()),

@@ -29,7 +29,7 @@ impl OutboundSnapshots {
         Self { sender, transfers: BTreeMap::new() }
     }
 
-    /// Sets the most bytes per second for each snapshot; `None` for no limit.
+    /// Sets the maximum rate of each snapshot; `None` for no limit.
     pub(crate) fn limit_rate(&self, max_bytes_per_second: Option<NonZeroU64>) {
         self.sender.limit_rate(max_bytes_per_second);
     }
@@ -46,13 +46,14 @@ impl OutboundSnapshots {
     pub(crate) fn sending(&mut self) -> Vec<Sending> {
         let Self { sender, transfers } = self;
         transfers.retain(|to, _| sender.progress(*to).is_some());
-        let under_way = transfers.iter().filter_map(|(to, read)| {
+
+        let in_progress = transfers.iter().filter_map(|(to, read)| {
             let sent = sender.progress(*to)?;
             let total = read.total.load(Ordering::Relaxed);
             let done = read.done.load(Ordering::Relaxed).min(total);
             Some(Sending { to: to.get(), pieces: sent.pieces, bytes: sent.bytes, done, total })
         });
-        under_way.collect()
+        in_progress.collect()
     }
 }
 
@@ -77,6 +78,7 @@ impl SnapshotSource for Pieces {
         if self.content.next_number() != number {
             return Err(format!("snapshot chunk {number} was requested out of order"));
         }
+
         let piece = self.content.next_piece().map_err(|error| error.to_string());
         self.read.update(&self.content);
         piece

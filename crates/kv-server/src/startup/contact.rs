@@ -1,7 +1,7 @@
-//! [`View`]: a cluster as a node sees it that is no member yet, or has lost its data directory.
+//! [`ClusterView`]: what a node that joins or rejoins learns from its *contact*, a running member.
 //!
 //! Such a node talks to the Raft ports of the members. It uses a client port only if the member
-//! runs an earlier release, or if the operator has given a client address.
+//! runs version 0.1.1 or earlier, or if the operator has given a client address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,21 +28,22 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MEMBERSHIP_SINCE_VERSION: u16 = 5;
 
 /// The members of a cluster, as one of them knows them, and the connection to that one.
-pub(super) struct View {
+pub(super) struct ClusterView {
     pub(super) cluster_id: u64,
     pub(super) members: Vec<Member>,
     pub(super) records: BTreeMap<u64, MemberRecord>,
-    /// The member that has responded, and its leader.
+    /// The member that has responded.
     pub(super) node: Member,
+    /// The leader, according to that member.
     leader: Option<u64>,
     /// Why the leader has not responded instead, if a connection to it has failed.
     leader_error: Option<String>,
-    /// The roster of the contact, unless it was asked at its client port.
+    /// The contact's description of its cluster and peers. A client port does not provide it.
     pub(super) roster: Option<Roster>,
     connection: Connection,
 }
 
-impl View {
+impl ClusterView {
     /// Returns the view of the leader of `contact`, or that of `contact` if it reaches no leader.
     /// `offset` is the distance of a client port from its Raft port.
     pub(super) fn of(
@@ -52,10 +53,12 @@ impl View {
     ) -> Result<Self, ConnectionError> {
         let (view, roster) = Self::of_contact(contact, offset, security)?;
         let view = Self { roster: roster.clone(), ..view };
+
         let leader = view.members.iter().find(|it| Some(it.id) == view.leader);
         let Some(leader) = leader.filter(|leader| leader.id != view.node.id) else {
             return Ok(view);
         };
+
         // The contact knows best where it reaches its leader.
         let mut peers = roster.iter().flat_map(|roster| &roster.peers);
         let reached = peers.find(|it| it.id.get() == leader.id).and_then(|it| it.addresses.first());
@@ -71,7 +74,8 @@ impl View {
             }
             connected => Self::at_raft_port(connected, address),
         };
-        let is_leader = |it: &Self| (it.cluster_id, it.node.id) == (view.cluster_id, leader.id);
+
+        let is_leader = |it: &Self| it.cluster_id == view.cluster_id && it.node.id == leader.id;
         let why = match of_leader {
             Ok(of_leader) if is_leader(&of_leader) => return Ok(Self { roster, ..of_leader }),
             Ok(_) => "another node responds there".to_owned(),
@@ -85,6 +89,7 @@ impl View {
         self.roster.as_ref().and_then(|it| it.timeline).or(self.connection.timeline())
     }
 
+    /// Asks `contact` at its Raft port, or else at its client port.
     fn of_contact(
         contact: &Address,
         offset: u16,
@@ -105,10 +110,12 @@ impl View {
             Err(why) if security.dials_tls() || matches!(why, RequestsError::Tls(_)) => {
                 return Err(ConnectionError::Unreachable(why.to_string()));
             }
+            // Before version 0.1.2, a node takes requests only at its client port.
             Err(RequestsError::Unsupported) => {
-                let beside = contact.with_offset(offset).map(|it| it.to_string());
-                Self::at_client_port(&beside.unwrap_or_default())?
+                let client_address = contact.with_offset(offset).map(|it| it.to_string());
+                Self::at_client_port(&client_address.unwrap_or_default())?
             }
+            // The operator may have given a client address.
             Err(_) => Self::at_client_port(&address)?,
         };
         Ok((view, None))
@@ -123,7 +130,8 @@ impl View {
     }
 
     fn at_client_port(address: &str) -> Result<Self, ConnectionError> {
-        match Self::ask(Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?, address) {
+        let connection = Connection::open(address, &Deadline::after(CONNECT_TIMEOUT))?;
+        match Self::ask(connection, address) {
             Err(ConnectionError::Refused(why)) if RpcError::from(why.clone()).is_denial() => {
                 let why =
                     "this is a client port, which requires a login: give --join a Raft address";
@@ -137,6 +145,7 @@ impl View {
     fn ask(mut connection: Connection, address: &str) -> Result<Self, ConnectionError> {
         let deadline = Deadline::after(TIMEOUT);
         let unexpected = || ConnectionError::Foreign("unexpected response type".to_owned());
+
         // The records come first: the status then has every member that they have.
         let mut records = BTreeMap::new();
         if connection.welcome().version >= MEMBERSHIP_SINCE_VERSION {
@@ -145,21 +154,25 @@ impl View {
             let AdminReply::Membership(membership) = *reply else { return Err(unexpected()) };
             records = membership.records.0;
         }
+
         let reply = connection.call(Rpc::Status, &deadline)?.reply;
         let RpcReply::Status(StatusReply { node, mut members }) = reply else {
             return Err(unexpected());
         };
-        // One that is leaving cannot return, so its address and its host are free.
+
+        // A member that is leaving cannot return, so its address and its host are free.
         members.retain(|it| records.get(&it.id).is_none_or(|it| it.wanted != Wanted::Removed));
+
         // A node that listens everywhere learns its own address only from its first peer.
         for member in members.iter_mut().filter(|member| member.id == node.member.id) {
-            if let (Ok(own), Ok(reached)) =
-                (member.raft_address.parse(), address.parse::<Address>())
+            if let Ok(own) = member.raft_address.parse::<Address>()
+                && let Ok(reached) = address.parse::<Address>()
                 && is_anywhere(&own)
             {
                 member.raft_address = reached.with_port(own.port()).to_string();
             }
         }
+
         let cluster_id = connection.welcome().cluster_id;
         Ok(Self {
             cluster_id,
@@ -173,13 +186,13 @@ impl View {
         })
     }
 
-    /// Returns true if the log names the members. As long as the founders are all of them, it does
-    /// not.
-    pub(super) fn has_changed(&self) -> bool {
+    /// Returns true if the members have changed since the bootstrap. Only then does the log name
+    /// them.
+    pub(super) fn have_members_changed(&self) -> bool {
         self.records.values().any(|record| record.wanted != Wanted::Unchanged)
     }
 
-    /// Fails if the member that has responded is not the leader, and says why that one has not.
+    /// Fails unless the leader has responded, and says why it has not.
     pub(super) fn check_is_of_leader(&self) -> Result<(), String> {
         if self.leader == Some(self.node.id) {
             return Ok(());

@@ -24,7 +24,7 @@ const RESERVED: usize = 176;
 /// The number of threads for clients that `RESERVED` includes.
 const INCLUDED_THREADS: usize = 4;
 
-/// Reserved for each further one: its event queues, and connections that forward requests.
+/// Reserved for each further thread: its event queues, and connections that forward requests.
 const RESERVED_PER_THREAD: usize = 12;
 
 /// Up to this limit, clients come first: a closed segment is only a little slower to read.
@@ -39,6 +39,7 @@ const HEADROOM: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Shares {
+    /// The maximum number of client connections.
     pub(crate) clients: usize,
     /// The number of the state's segments that may stay open.
     segments: usize,

@@ -1,42 +1,66 @@
-//! The start of a node: from its data directory to its earlier state.
+//! Everything before a node runs: it determines its cluster, and loads its data directory.
 //!
-//! Reading order: `sequence` inspects, decides and executes, with the rules of `raft-lifecycle`.
-//! `placement` validates the flags. The plans are executed by `join`, `rejoin`, `twin` and
-//! `takeover`, and `contact` asks the cluster for them. `waiting` says why a node waits, and
-//! `lobby` responds to probes and clients meanwhile. `recovery` opens the log and the store, and
-//! creates the replica. `peers` has the network settings, and `start_error` the reasons why a node
-//! does not start. `descriptors` limits the number of clients, and `ports` says how well they are
-//! protected. `forced` and `successor` keep a recovery from leaving two clusters.
-//! `restored_alone` checks the first start after a restore of a single node.
+//! An empty directory is ambiguous. The node may be new, or it may be a member that has lost its
+//! data, and with it the votes and entries that it has acknowledged. So a node asks its peers
+//! before it creates a log, and waits while the evidence is incomplete.
+//!
+//! # Reading order
+//!
+//! 1. `placement` derives the settings from the flags and from the identity in the log.
+//! 2. `sequence` inspects the directory and the peers, and executes a plan:
+//!    * `join` adds a new member, and `rejoin` returns one that has lost its data. Both query the
+//!      cluster through `contact`.
+//!    * `takeover` converts the data directory of a stopped etcd.
+//!    * `superseded` empties a directory that the node must not use any more.
+//! 3. `force_flag`, `successor` and `restored_alone` keep a recovery or a restore from leaving two
+//!    clusters.
+//! 4. `waiting` says why a node waits, and `early_ports` tells probes and clients meanwhile.
+//! 5. `load` opens the log and the store, if necessary with the help of `damaged_log`.
+//!
+//! `peers` has the network settings, `descriptors` divides the open file limit, and `protection`
+//! assesses the ports. `start_error` lists the reasons why a node does not start.
+//!
+//! # Terms of `raft-lifecycle`
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | place | A node's id, its cluster's id, and the addresses of its peers. |
+//! | intent | What the flags say about the node's place. |
+//! | markers | Small files beside the log, with what the node has learned about its cluster. |
+//! | roster | A running node's description of its cluster, as it gives it on its Raft port. |
+//! | lineage | Where a cluster comes from, such as the cluster that a restore has replaced. |
+//! | claim | Evidence that a cluster misses a member at this node's address. |
+//!
+//! This module does not choose the plan. [`raft_lifecycle::decide`] does, without I/O.
 
 mod contact;
 #[cfg(test)]
 mod crash_tests;
 mod damaged_log;
 pub(crate) mod descriptors;
-mod forced;
+mod early_ports;
+mod force_flag;
 mod join;
-mod lobby;
+mod load;
 mod peers;
 mod placement;
-mod ports;
-mod recovery;
+mod protection;
 mod rejoin;
 mod restored_alone;
 mod sequence;
 mod start_error;
 mod successor;
+mod superseded;
 mod takeover;
-mod twin;
 mod waiting;
 
-pub use lobby::Lobby;
-pub(crate) use peers::{directory, discovery, follow_records, network_config};
-pub(crate) use ports::Ports;
-pub(crate) use recovery::{
-    OpenedLog, Recovery, has_peers, open_log, raft_config, recover, store_options,
+pub use early_ports::EarlyPorts;
+pub(crate) use load::{
+    LoadedNode, OpenedLog, has_peers, load, open_log, raft_config, store_options,
 };
-pub use sequence::{Arrived, arrive};
+pub(crate) use peers::{directory, discovery, follow_records, network_config};
+pub(crate) use protection::PortProtection;
+pub use sequence::{PreparedStart, prepare_start};
 pub(crate) use sequence::{RaftPort, restart_if_superseded};
 pub use start_error::StartError;
 pub(crate) use takeover::layout;

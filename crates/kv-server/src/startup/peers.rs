@@ -17,8 +17,7 @@ use crate::secure::Agent;
 /// Returns the identity of the data directory for the other nodes. It is that of the log, because
 /// the log holds the entries and votes that this node has acknowledged.
 pub(crate) fn directory(settings: &Settings, log: &Log<FileDisk>) -> Directory {
-    let (id, path) = (DirectoryId::new(log.id()), settings.data_dir.clone());
-    Directory { id, path, rejoins: false }
+    Directory { id: DirectoryId::new(log.id()), path: settings.data_dir.clone(), rejoins: false }
 }
 
 /// Returns limits that fit the largest request. Admission keeps such a request out of the log
@@ -43,6 +42,7 @@ pub(crate) fn network_config(
 ) -> raft_net_tcp::Config {
     let own = NodeId::new(settings.node_id);
     let peers = settings.members.others(settings.node_id).collect();
+
     let mut config = raft_net_tcp::Config::new(own, cluster_id, settings.raft_bind, peers);
     config.client_address = settings.client_address.to_string();
     config.directory = directory;
@@ -75,28 +75,36 @@ pub(crate) fn discovery(
     store: &Store,
     agent: Option<&Agent>,
 ) -> Result<Discovery, StartError> {
-    let (own, markers) = (settings.node_id, Markers::new(&settings.data_dir));
+    let own = settings.node_id;
+    let markers = Markers::new(&settings.data_dir);
     let identity = raft_storage::identity(&FileDisk::existing(&settings.data_dir)?)?;
     let cluster_id = identity.as_ref().map_or(0, |identity| identity.cluster_id);
-    let first = identity.and_then(|identity| identity.description.parse::<Members>().ok());
+    let initial = identity.and_then(|identity| identity.description.parse::<Members>().ok());
+
     let mut discovery = Discovery::default();
     discovery.address = settings.own_address().to_string();
     discovery.security = settings.tls.security();
     if let Some(agent) = agent {
         discovery.security = agent.enrolling(discovery.security);
     }
+
+    // Where to look for peers. The flags list a host that has joined again under its old id, so
+    // this node's own address is left out.
     let hints = settings.listed.iter().flat_map(|listed| listed.others(own));
-    // A host that has joined again is listed under the id that it had.
     discovery.hints = hints.filter(|(_, address)| *address != discovery.address).collect();
-    discovery.first_hints = first.iter().flat_map(|first| first.others(own)).collect();
-    let founded = first.iter().flat_map(Members::iter).map(|(id, at)| (id, at.to_string()));
-    let moved = store.member_records().0.iter().map(|(id, it)| (*id, it.raft_address.clone()));
-    let records = founded.chain(moved.filter(|(_, address)| !address.is_empty()));
-    discovery.records = records.map(|(id, address)| (NodeId::new(id), address)).collect();
+    discovery.first_hints = initial.iter().flat_map(|members| members.others(own)).collect();
     discovery.contacts = settings.contacts.iter().map(ToString::to_string).collect();
     discovery.initial_peers = settings.initial_peers.iter().map(ToString::to_string).collect();
+
+    // What the cluster has recorded: the addresses at the bootstrap, and then the later ones.
+    let original = initial.iter().flat_map(Members::iter).map(|(id, at)| (id, at.to_string()));
+    let moved = store.member_records().0.iter().map(|(id, it)| (*id, it.raft_address.clone()));
+    let records = original.chain(moved.filter(|(_, address)| !address.is_empty()));
+    discovery.records = records.map(|(id, address)| (NodeId::new(id), address)).collect();
     discovery.applied = position(store.position());
     discovery.names = member_names(store);
+
+    // Where the node and its cluster come from.
     discovery.has_joined = markers.has_joined();
     // An upgraded cluster looks like a restored one, and has as much right to stay.
     discovery.is_restored =
@@ -104,16 +112,20 @@ pub(crate) fn discovery(
     discovery.marks = markers.marks()?;
     discovery.recovered_from = markers.recovered_from(cluster_id)?;
     discovery.dismissed_recoveries = markers.dismissed_recoveries()?;
-    // The emptied members of the cluster in its flags take their places in this one.
-    let of_flags = settings.listed.as_ref().map(Members::cluster_id);
-    let is_successor = |id: &u64| discovery.is_restored && *id != settings.members.cluster_id();
-    if let Some(id) = of_flags.filter(is_successor) {
+
+    // A restored cluster succeeds the cluster in the flags, whose emptied members may enter it.
+    if let Some(id) = settings.listed.as_ref().map(Members::cluster_id)
+        && discovery.is_restored
+        && id != settings.members.cluster_id()
+    {
         discovery.marks.lineage.succeed(id);
     }
+
+    // `--rejoin` has no meaning for a node that has its log.
     let mut intent = settings.intent();
-    // The flag says nothing about a node that has its log.
     intent.rejoins = false;
     discovery.intent = Some(intent);
+
     Ok(discovery)
 }
 

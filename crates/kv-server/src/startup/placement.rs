@@ -1,6 +1,6 @@
-//! Validates the flags of a node, together with what its log says about its place.
+//! Validates the flags of a node, together with its *place*: its id and its cluster's members.
 //!
-//! A log has the ids of the node, its cluster and the founders. The flags then only supply
+//! A log has the ids of the node, its cluster and the initial members. The flags then only supply
 //! addresses, so one command line serves for the whole life of a node.
 
 use std::net::{SocketAddr, UdpSocket};
@@ -24,13 +24,15 @@ const DEFAULT_PORT: u16 = 8080;
 /// The pause between two attempts to find a route to the contacts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the settings of a node. One that joins waits until it knows its own address.
+/// Returns the settings of a node. A joining node waits until it knows its own address.
 pub(super) fn settings(
     options: &NodeOptions,
     waiting: &mut Waiting<'_>,
 ) -> Result<Settings, StartError> {
-    let (dir, contacts) = (&options.member.data_dir, options.contacts());
+    let dir = &options.member.data_dir;
+    let contacts = options.contacts();
     let markers = Markers::new(dir);
+
     let place = if markers.has_usable_log() {
         // Opening the log explains in more detail what is wrong with it.
         let identity = FileDisk::create(dir).and_then(|disk| raft_storage::identity(&disk));
@@ -38,12 +40,13 @@ pub(super) fn settings(
     } else if contacts.is_empty() {
         None
     } else {
+        // A joining node knows only itself until a contact responds.
         let id = options.member.node_id.id;
         Some((id, Members::single(id, await_own_address(options, &contacts, waiting))))
     };
 
     let settings = Settings::new(options.clone(), place).map_err(StartError::Flags)?;
-    // Before the node waits for the others, which may never reach it.
+    // This warning precedes the wait for the other nodes, which may never reach this one.
     if let Some(problem) = &settings.loopback_name {
         warn!("{problem}");
     }
@@ -57,37 +60,44 @@ fn place_of_log(
     identity: &LogIdentity,
     markers: &Markers,
 ) -> Option<(u64, Members)> {
-    let (id, named) = (identity.node_id.get(), options.member.node_id);
+    let id = identity.node_id.get();
     let stored: Members = identity.description.parse().ok()?;
+
+    let flag = options.member.node_id;
     let listed = options.member.cluster.as_ref();
-    let at_name = listed.and_then(|listed| listed.address(named.id));
-    // A host that was removed has joined again, and has another id than its name says.
-    let has_returned = named.is_of_host
-        && named.id != id
-        && (named.is_of_same_host(id) || at_name == stored.address(id));
+    let listed_address = listed.and_then(|listed| listed.address(flag.id));
+
+    // A host that was removed and has joined again has another id than its name says.
+    let has_returned = flag.is_of_host
+        && flag.id != id
+        && (flag.is_of_same_host(id) || listed_address == stored.address(id));
     let has_joined = has_returned || markers.has_joined() || !options.contacts().is_empty();
     let is_alone = !has_joined && stored.iter().count() == 1;
+
     let own = match listed {
-        Some(_) if has_returned && at_name.is_some() => at_name.cloned(),
+        Some(_) if has_returned && listed_address.is_some() => listed_address.cloned(),
         Some(listed) if !options.is_beyond_list() => {
             // A restored node stands in for the cluster of its flags. Any other that has never met
             // a peer cannot have missed a change of the members.
             let is_restored = identity.cluster_id != stored.cluster_id();
             let is_mistake = is_alone && !is_restored && !markers.has_met_others();
-            if named.id != id || is_mistake {
+            if flag.id != id || is_mistake {
                 return None;
             }
             Some(listed.address(id)?.clone())
         }
-        _ if is_alone || named.id != id && !has_joined => return None,
+        _ if is_alone || (flag.id != id && !has_joined) => return None,
         _ => own_address(options, id, &stored),
     };
-    let address = |(member, stored): (u64, &Address)| {
+
+    // The ids come from the log. An address in the flags overrides the stored one.
+    let with_current_address = |(member, stored): (u64, &Address)| {
         let given =
             if member == id { own.as_ref() } else { listed.and_then(|it| it.address(member)) };
         (member, given.unwrap_or(stored).clone())
     };
-    Some((id, stored.iter().map(address).collect::<Members>().with_cluster_id(identity.cluster_id)))
+    let members: Members = stored.iter().map(with_current_address).collect();
+    Some((id, members.with_cluster_id(identity.cluster_id)))
 }
 
 /// Returns where a node that `--cluster` does not list is now.
@@ -96,14 +106,19 @@ fn own_address(options: &NodeOptions, id: u64, stored: &Members) -> Option<Addre
     if let Some(address) = given.filter(|address| !is_anywhere(address)) {
         return Some(address.clone());
     }
+
     let before = stored.address(id)?;
     let port = given.unwrap_or(before).port();
+
     // The node has found its address by itself, and the machine may have another one now.
     let is_gone = before.to_socket_addr().is_some_and(|it| UdpSocket::bind((it.ip(), 0)).is_err());
     let others = stored.iter().filter(|(other, _)| *other != id).map(|(_, at)| at.clone());
     let others = options.contacts().into_iter().chain(others).map(|at| at.to_string());
-    let moved = is_gone.then(|| local_ip(others)).flatten();
-    Some(moved.map_or_else(|| before.with_port(port), |ip| SocketAddr::new(ip, port).into()))
+    if is_gone && let Some(ip) = local_ip(others) {
+        return Some(SocketAddr::new(ip, port).into());
+    }
+
+    Some(before.with_port(port))
 }
 
 /// Returns the address at which the `contacts` reach a node that joins.
@@ -116,11 +131,13 @@ fn await_own_address(
     if let Some(address) = given.filter(|address| !is_anywhere(address)) {
         return address.clone();
     }
+
     let contacts: Vec<_> = contacts.iter().map(Address::to_string).collect();
     loop {
         if let Some(ip) = local_ip(contacts.clone()) {
             return SocketAddr::new(ip, given.map_or(DEFAULT_PORT, Address::port)).into();
         }
+
         let why = format!("waiting to join the cluster: {}: no route to host", contacts.join(", "));
         waiting.because(&why, None);
         thread::sleep(PAUSE);

@@ -16,22 +16,22 @@ use raft_node::{Rejoin, RejoinError};
 use raft_storage::Tree;
 
 use super::StartError;
-use super::contact::View;
+use super::contact::ClusterView;
+use super::load::log_options;
 use super::peers::network_config;
-use super::recovery::log_options;
 use crate::cluster::last_rejoin;
 use crate::config::Settings;
 
 /// How many of the longest election timeouts the other members have to respond.
-const ANSWER_TIMEOUTS: u32 = 20;
+const RESPONSE_TIMEOUTS: u32 = 20;
 
 /// Returns how long the other members have to respond.
-pub(super) fn answer_timeout(settings: &Settings) -> Duration {
-    ANSWER_TIMEOUTS * settings.timing.election_timeout_max
+pub(super) fn response_timeout(settings: &Settings) -> Duration {
+    RESPONSE_TIMEOUTS * settings.timing.election_timeout_max
 }
 
-/// Creates the log of a member that has lost it, with the highest term of the `witnesses`. Returns
-/// the settings of that member.
+/// Creates the log of a member that has lost it, with the highest term of the `witnesses`: the
+/// members that must respond. Returns the settings of that member.
 pub(super) fn run(
     settings: &Settings,
     place: Place,
@@ -40,18 +40,21 @@ pub(super) fn run(
     let mut settings = settings.clone();
     settings.move_to(&place)?;
     settings.rejoins = true;
-    let (dir, security) = (&settings.data_dir, settings.tls.security());
+
+    let dir = &settings.data_dir;
+    let security = settings.tls.security();
     let markers = Markers::new(dir);
+
+    // If the members have changed since the bootstrap, the node must learn them from the log.
     if let Some(source) = &place.source {
         let contact = source.parse::<Address>().map_err(|error| error.to_string())?;
-        let view = View::of(&contact, settings.client_port_offset, &security);
-        let view =
-            view.map_err(|why| StartError::NoMemberList { contact, why: why.to_string() })?;
-        if view.has_changed() {
+        let view = ClusterView::of(&contact, settings.client_port_offset, &security)
+            .map_err(|why| StartError::NoMemberList { contact, why: why.to_string() })?;
+        if view.have_members_changed() {
             markers.set_joined(Some(settings.node_id))?;
         }
     }
-    let is_current = place.source.is_some() || security.dials_tls();
+    let are_witnesses_current = place.source.is_some() || security.dials_tls();
     markers.store_keeping_former(place.marks)?;
 
     if markers.has_usable_log() || markers.is_superseded() {
@@ -63,19 +66,24 @@ pub(super) fn run(
     let options = log_options(&settings, rejoin.disk())?;
     let mut network = network_config(&settings, options.cluster_id, None);
     network.peers = witnesses.into_iter().collect();
-    let timeout = answer_timeout(&settings);
+    let timeout = response_timeout(&settings);
+
     // The flags name the members of long ago. One that has joined since may have the highest term,
-    // and one that was removed never responds. Earlier releases name them at their client ports.
+    // and one that was removed never responds. Before 0.1.2, only a client port names them.
     let mut known_index = 0;
     let later_peers = |address: &str| {
-        let membership =
-            (!is_current).then(|| ask_members(address, options.cluster_id, timeout))?;
+        if are_witnesses_current {
+            return None;
+        }
+        let membership = ask_members(address, options.cluster_id, timeout);
         let membership = membership.filter(|it| it.index > known_index)?;
         known_index = membership.index;
         Some(peers::addresses(settings.node_id, &settings.members, &membership))
     };
+
     let rejoin = rejoin.reached_at(settings.own_address().to_string()).secured(security.clone());
     rejoin.finish(&options, network, FEATURE_LEVEL, timeout, later_peers)?;
+
     last_rejoin::record(&settings.data_dir);
     Ok(settings)
 }
@@ -92,7 +100,7 @@ impl From<RejoinError> for StartError {
     }
 }
 
-/// Asks the node of an earlier release at this client address for the members of the cluster.
+/// Asks the node before version 0.1.2 at this client address for the members of the cluster.
 fn ask_members(address: &str, cluster_id: u64, timeout: Duration) -> Option<Membership> {
     let response = Client::new([address], Options { timeout }).and_then(|mut it| it.membership());
     let response =

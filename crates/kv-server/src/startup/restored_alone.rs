@@ -38,6 +38,7 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node that will not join, with its address.
 enum Rival {
+    /// The node serves a cluster of its own, or did so at an earlier attempt.
     Serving(String),
     /// The node is opening its data, or has another CA.
     Possible(String),
@@ -111,6 +112,7 @@ fn other_nodes(settings: &Settings, record: &RestoredAlone) -> BTreeSet<String> 
     nodes
 }
 
+/// Asks the `others`, and retries those whose response is inconclusive.
 fn find_rival(
     settings: &Settings,
     mut others: BTreeSet<String>,

@@ -1,7 +1,10 @@
-//! [`arrive`]: inspects the data directory and the other nodes, lets [`raft_lifecycle::decide`]
-//! choose a plan, and executes it. A plan that does not start the node leads to the next decision.
+//! [`prepare_start`]: determines which cluster a node belongs to, and as which member.
+//!
+//! The sequence is a loop. It inspects the data directory and the other nodes, lets
+//! [`raft_lifecycle::decide`] choose a [`Plan`], and executes the plan. A plan that does not start
+//! the node leads to the next decision.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,11 +17,12 @@ use raft_node::life_cycle::{Inquirer, Markers};
 use raft_node::{Problem, Rejoin};
 use raft_storage::{FileDisk, META_FILE};
 
-use super::join::{self, Joined};
+use super::join::{self, JoinOutcome};
 use super::successor::Successor;
-use super::twin::{self, is_of_client};
+use super::superseded::{self, OldData, is_of_client};
+use super::takeover::{self, TakeoverOutcome};
 use super::waiting::{Waiting, explain, explain_recovery};
-use super::{Lobby, StartError, forced, placement, rejoin, restored_alone, takeover};
+use super::{EarlyPorts, StartError, force_flag, placement, rejoin, restored_alone};
 use crate::config::{NodeOptions, RecoverOptions, RevisionOptions, Settings};
 use crate::data_dir::{self, Unfinished};
 use crate::offline::{new_cluster, recover};
@@ -31,12 +35,12 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two reports of a node into whose directory files were copied.
 const COPY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A node that has its place in a cluster, and the ports that it has opened so far.
+/// A node that knows its cluster and its id, with the ports that it has opened so far.
 #[derive(Debug)]
-pub struct Arrived {
-    /// The settings of the node in that place.
+pub struct PreparedStart {
+    /// The node's id and members in these settings may differ from those of its flags.
     pub settings: Settings,
-    pub(crate) lobby: Lobby,
+    pub(crate) early_ports: EarlyPorts,
     pub(crate) raft_port: RaftPort,
 }
 
@@ -44,6 +48,7 @@ pub struct Arrived {
 #[derive(Debug)]
 pub(crate) struct RaftPort {
     pub(crate) listener: TcpListener,
+    /// Asks other nodes about their clusters, and responds to their inquiries.
     pub(crate) inquirer: Inquirer,
 }
 
@@ -52,87 +57,106 @@ impl RaftPort {
         let address = settings.raft_bind;
         let in_use = |source| raft_net_tcp::StartError::Listen { address, source };
         let listener = TcpListener::bind(address).map_err(in_use)?;
-        let (security, timing) = (settings.tls.security(), &settings.timing);
-        let inquirer = Inquirer::start(Some(&listener), &security, timing.heartbeat_interval)?;
+
+        let security = settings.tls.security();
+        let heartbeat_interval = settings.timing.heartbeat_interval;
+        let inquirer = Inquirer::start(Some(&listener), &security, heartbeat_interval)?;
         Ok(Self { listener, inquirer })
     }
 }
 
-/// Returns when the node may open its log, or create one. It may wait for other nodes or for the
-/// operator without a time limit, and says why. The process must be this node alone.
+/// Returns when the node may open its log, or create one.
+///
+/// The node may wait for its peers or for the operator without a time limit, and says why. It may
+/// also restart the process, so the process must run nothing but this node.
 ///
 /// # Errors
 ///
 /// If the flags contradict each other, a port is taken, the data directory must not be used, or
 /// the cluster rejects the node.
-pub fn arrive(mut options: NodeOptions) -> Result<Arrived, StartError> {
-    // An address that cannot be resolved is reported with the other flags.
-    let resolve = |it| addresses::resolve(&format!("{it}"), LOOK_UP_TIMEOUT).ok().map(|it| it[0]);
-    let lobby = Lobby::open(&options.metrics_bind.iter().filter_map(resolve).collect::<Vec<_>>())?;
-    let mut waiting = Waiting::new(&lobby);
+pub fn prepare_start(mut options: NodeOptions) -> Result<PreparedStart, StartError> {
+    // Liveness probes must succeed during every wait that follows.
+    let early_ports = EarlyPorts::open(&probe_addresses(&options))?;
+    let mut waiting = Waiting::new(&early_ports);
+
+    // Both steps may change the files from which the settings are derived.
     takeover::layout::prepare(&options.member.data_dir, options.etcd)?;
-    let founds_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
+    let bootstraps_secure = secure::prepare(&mut options, &mut |why| waiting.because(why, None))?;
+
     let mut settings = placement::settings(&options, &mut waiting)?;
     settings.halt = Halt::restarting();
-    let markers = Markers::new(&settings.data_dir);
-    let start = Start {
+
+    let sequence = Sequence {
+        markers: Markers::new(&settings.data_dir),
         intent: settings.intent(),
         settings,
-        markers,
         waiting,
+        bootstraps_secure,
         began_at: SystemTime::now(),
         successor: None,
     };
-    let (settings, raft_port) = start.run(founds_secure)?;
+    let (settings, raft_port) = sequence.run()?;
+
     restored_alone::check(&settings)?;
-    Ok(Arrived { settings, lobby, raft_port })
+    Ok(PreparedStart { settings, early_ports, raft_port })
 }
 
-struct Start<'a> {
+/// Resolves `--metrics-bind`. An address that fails is reported later, with the other flags.
+fn probe_addresses(options: &NodeOptions) -> Vec<SocketAddr> {
+    options
+        .metrics_bind
+        .iter()
+        .filter_map(|address| addresses::resolve(&address.to_string(), LOOK_UP_TIMEOUT).ok())
+        .map(|resolved| resolved[0])
+        .collect()
+}
+
+struct Sequence<'a> {
     settings: Settings,
+    /// What the flags say about the node's id and cluster.
     intent: Intent,
     markers: Markers,
     waiting: Waiting<'a>,
+    /// If its directory is empty, the node would bootstrap a secure cluster.
+    bootstraps_secure: bool,
     began_at: SystemTime,
     /// Set while a recovery suspends the node.
     successor: Option<Successor>,
 }
 
-impl Start<'_> {
-    fn run(mut self, founds_secure: bool) -> Result<(Settings, RaftPort), StartError> {
+/// Whether the reason for a wait can go away without the operator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    Temporary,
+    Permanent,
+}
+
+impl Sequence<'_> {
+    /// Executes plans until one lets the node start.
+    fn run(mut self) -> Result<(Settings, RaftPort), StartError> {
         let mut contents = self.inspect()?;
-        let secure_caller = match contents {
-            Contents::Empty if founds_secure => secure::await_member(&self.settings)?,
-            _ => None,
-        };
-        let mut port = RaftPort::open(&self.settings)?;
-        if let Some(ip) = secure_caller {
-            port.inquirer.note_caller(Caller::new(ip.to_string(), Some(self.intent.id), true));
-        }
+        let mut port = self.open_raft_port(contents)?;
         if contents == Contents::Empty {
             self.check_client_ports()?;
         }
+
         loop {
             self.check_unchanged(contents, &mut port)?;
-            // After a takeover, the node is added, and etcd's files are its own.
-            if contents == Contents::Empty
-                && !self.intent.is_added
-                && takeover::is_due(&self.settings)
-            {
-                let dir = self.settings.data_dir.display();
-                return Err(format!("etcd's files have appeared in {dir}: start again").into());
-            }
+            self.check_no_new_etcd_files(contents)?;
+
             let Decision { mut plan, claims, .. } =
                 self.decide(&mut port, &self.intent, contents)?;
+
+            // An attempt to join may show that the node is or was a member, and needs another plan.
             if let Plan::Join(contact) = &plan {
                 plan = match join::join(&self.settings, contact.as_deref(), &claims)? {
-                    Joined::Added(id, members) => {
+                    JoinOutcome::Added(id, members) => {
                         self.settings.place(id, members);
                         break;
                     }
-                    Joined::Member(intent) => self.decide(&mut port, &intent, contents)?.plan,
-                    Joined::Removed(peer) => Plan::Wait(Reason::NoMember { peer }),
-                    Joined::NotYet(why) => {
+                    JoinOutcome::Member(intent) => self.decide(&mut port, &intent, contents)?.plan,
+                    JoinOutcome::Removed(peer) => Plan::Wait(Reason::NoMember { peer }),
+                    JoinOutcome::NotYet(why) => {
                         let why = format!("waiting to join the cluster: {why}");
                         self.waiting.because(&why, Some(&self.settings));
                         continue;
@@ -144,18 +168,30 @@ impl Start<'_> {
             match plan {
                 Plan::Resume => break,
                 Plan::ResumeDespiteFlag => {
-                    forced::warn_of_leftover(&self.settings.data_dir);
+                    force_flag::warn_of_leftover(&self.settings.data_dir);
                     break;
                 }
-                Plan::Found(place) => break self.take(&place, false)?,
-                Plan::Enter(place) => break self.take(&place, true)?,
+                Plan::Found(place) => {
+                    self.record_place(&place, None)?;
+                    break;
+                }
+                // The cluster has a member for this node already, which has never started.
+                Plan::Enter(place) => {
+                    self.record_place(&place, Some(place.id.get()))?;
+                    self.settings.move_to(&place)?;
+                    break;
+                }
                 Plan::Rejoin(place, witnesses) => {
-                    // The network that asks for the terms needs the port.
+                    // A rejoin starts a network of its own, which needs the port.
                     drop(port);
                     let outcome = rejoin::run(&self.settings, place, witnesses);
                     port = RaftPort::open(&self.settings)?;
+
                     match outcome {
-                        Ok(settings) => break self.settings = settings,
+                        Ok(settings) => {
+                            self.settings = settings;
+                            break;
+                        }
                         Err(error) if self.settings.rejoins || !error.is_temporary() => {
                             return Err(error);
                         }
@@ -165,41 +201,71 @@ impl Start<'_> {
                     }
                 }
                 Plan::TakeOver => {
+                    // A takeover listens on the port itself, to exchange offers.
                     drop(port);
-                    let is_placed = takeover::run(&mut self.settings, &mut self.waiting)?;
+                    let outcome = takeover::run(&mut self.settings, &mut self.waiting)?;
                     port = RaftPort::open(&self.settings)?;
-                    if is_placed {
+                    if outcome == TakeoverOutcome::Ready {
                         break;
                     }
+
                     self.intent = self.settings.intent_as_member();
                     contents = self.markers.contents(|_| true)?;
                 }
-                Plan::Recover => break self.recover()?,
-                Plan::Discard | Plan::SetAside => {
-                    twin::give_up(&self.settings, &self.intent, plan == Plan::SetAside)?;
+                Plan::Recover => {
+                    self.recover()?;
+                    break;
+                }
+                Plan::Discard => {
+                    superseded::clear(&self.settings, &self.intent, OldData::Discard)?;
+                    contents = self.inspect()?;
+                }
+                Plan::SetAside => {
+                    superseded::clear(&self.settings, &self.intent, OldData::SetAside)?;
                     contents = self.inspect()?;
                 }
                 Plan::Forget => self.markers.forget_cluster()?,
                 Plan::Join(_) | Plan::Wait(Reason::Asking) => {}
-                Plan::Wait(reason) => self.wait(&reason, false, contents)?,
-                Plan::Reject(reason) => self.wait(&reason, true, contents)?,
+                Plan::Wait(reason) => self.wait(&reason, Obstacle::Temporary, contents)?,
+                Plan::Reject(reason) => self.wait(&reason, Obstacle::Permanent, contents)?,
             }
         }
 
         self.markers.remove_former_members()?;
-        forced::record(&self.settings);
+        force_flag::record(&self.settings);
         Ok((self.settings, port))
     }
 
+    /// Opens the Raft port. Before it bootstraps a secure cluster, a node listens for a member of
+    /// an existing one, whose call is evidence for the first decision.
+    fn open_raft_port(&self, contents: Contents) -> Result<RaftPort, StartError> {
+        let secure_caller = match contents {
+            Contents::Empty if self.bootstraps_secure => secure::await_member(&self.settings)?,
+            _ => None,
+        };
+
+        let mut port = RaftPort::open(&self.settings)?;
+        if let Some(ip) = secure_caller {
+            let has_entries = true;
+            let caller = Caller::new(ip.to_string(), Some(self.intent.id), has_entries);
+            port.inquirer.note_caller(caller);
+        }
+        Ok(port)
+    }
+
+    /// Classifies what the data directory holds.
     fn inspect(&mut self) -> Result<Contents, StartError> {
-        let (settings, dir) = (&self.settings, &self.settings.data_dir);
-        // Opening the directory reports these two, unless the node finishes the recovery itself.
+        let settings = &self.settings;
+        let dir = &settings.data_dir;
+
+        // An interrupted recovery or restore counts as a log. Loading the directory reports the
+        // interruption, unless the node finishes the recovery itself.
         let unfinished = data_dir::unfinished(dir);
         if let Some(procedure @ (Unfinished::Recovery | Unfinished::Restore)) = unfinished {
             return Ok(Contents::Log { has_peers: procedure == Unfinished::Recovery });
         }
 
-        self.intent.previous_start = forced::previous_start(dir);
+        self.intent.previous_start = force_flag::previous_start(dir);
         self.successor = Successor::find(settings)?;
         if self.successor.is_some() {
             return Ok(Contents::SupersededByRecovery);
@@ -209,7 +275,7 @@ impl Start<'_> {
             Contents::Log { has_peers } => {
                 let has_peers = has_peers
                     || settings.members.iter().count() > 1
-                    || self.intent.recovers && new_cluster::recover::has_announced_member(dir);
+                    || (self.intent.recovers && new_cluster::recover::has_announced_member(dir));
                 Contents::Log { has_peers }
             }
             Contents::Empty if takeover::is_due(settings) => Contents::Convertible,
@@ -230,6 +296,7 @@ impl Start<'_> {
         })
     }
 
+    /// Asks the other nodes, and chooses a plan. The evidence is stored before the plan is used.
     fn decide(
         &self,
         port: &mut RaftPort,
@@ -242,22 +309,22 @@ impl Start<'_> {
         Ok(decision)
     }
 
-    /// Takes a place that needs no terms. `has_joined` says that the log will name the members.
-    fn take(&mut self, place: &Place, has_joined: bool) -> Result<(), StartError> {
-        // The cluster that it was rejoining has been replaced.
+    /// Stores the place of a node that has never voted in that cluster. `joined_as` is `None` for
+    /// an initial member, which learns the members from its flags instead of the log.
+    fn record_place(&self, place: &Place, joined_as: Option<u64>) -> Result<(), StartError> {
+        // An interrupted rejoin concerned a cluster that has been replaced since.
         Rejoin::abandon(&self.settings.data_dir)?;
-        self.markers.set_joined(has_joined.then_some(place.id.get()))?;
+
+        self.markers.set_joined(joined_as)?;
         self.markers.store(&place.marks)?;
-        if has_joined {
-            self.settings.move_to(place)?;
-        }
         Ok(())
     }
 
+    /// Reports why the node waits. With `--rejoin`, a long wait becomes an error.
     fn wait(
         &mut self,
         reason: &Reason,
-        is_final: bool,
+        obstacle: Obstacle,
         contents: Contents,
     ) -> Result<(), StartError> {
         let why = match &self.successor {
@@ -267,18 +334,19 @@ impl Start<'_> {
 
         // An operator who has typed --rejoin is waiting for the outcome.
         if self.settings.rejoins && contents == Contents::Empty {
-            let is_late = self.waiting.elapsed() >= rejoin::answer_timeout(&self.settings);
-            if is_late || is_final && self.waiting.is_long() {
+            let is_late = self.waiting.elapsed() >= rejoin::response_timeout(&self.settings);
+            if is_late || (obstacle == Obstacle::Permanent && self.waiting.is_long()) {
                 return Err(StartError::CannotRejoin(reason.clone()));
             }
         }
+
         self.markers.note_waiting(reason);
         self.waiting.because(&why, Some(&self.settings));
         Ok(())
     }
 
-    /// Restarts if a volume was mounted meanwhile, or the operator has ended a suspension. The
-    /// settings follow from the log.
+    /// Restarts the process if a volume was mounted meanwhile, or the operator has ended a
+    /// suspension, because the settings depend on the log. Never returns if files were copied in.
     fn check_unchanged(&mut self, contents: Contents, port: &mut RaftPort) -> io::Result<()> {
         let was_superseded =
             matches!(contents, Contents::Superseded { .. } | Contents::SupersededByRecovery);
@@ -287,19 +355,15 @@ impl Start<'_> {
         if matches!(contents, Contents::Log { .. }) || !has_changed {
             return Ok(());
         }
-        let dir = &self.settings.data_dir;
+
         // A mount or a rename is atomic, and leaves the change times of the files alone.
-        let is_old = |file: fs::Metadata| {
-            let changed = Duration::new(
-                file.ctime().unsigned_abs(),
-                file.ctime_nsec().try_into().unwrap_or(0),
-            );
-            UNIX_EPOCH + changed < self.began_at
-        };
-        if was_superseded || fs::metadata(dir.join(META_FILE)).is_ok_and(is_old) {
+        let dir = &self.settings.data_dir;
+        if was_superseded || is_unchanged_since(&dir.join(META_FILE), self.began_at) {
             warn!("{} has changed: restarting", dir.display());
             return Err(restart());
         }
+
+        // A copy is not atomic, and only the operator knows when it is complete.
         let why = format!(
             "files were copied into {}, and may be incomplete: restart this node afterwards",
             dir.display()
@@ -316,6 +380,17 @@ impl Start<'_> {
         }
     }
 
+    /// Fails if etcd's files have appeared in a directory that was empty.
+    fn check_no_new_etcd_files(&self, contents: Contents) -> Result<(), StartError> {
+        // After a takeover, the node counts as added, and etcd's files are its own.
+        if contents == Contents::Empty && !self.intent.is_added && takeover::is_due(&self.settings)
+        {
+            let dir = self.settings.data_dir.display();
+            return Err(format!("etcd's files have appeared in {dir}: start again").into());
+        }
+        Ok(())
+    }
+
     /// Makes this node the only member of a new cluster, as etcd's `--force-new-cluster` does.
     fn recover(&mut self) -> Result<(), StartError> {
         let data_dir = self.settings.data_dir.clone();
@@ -323,6 +398,8 @@ impl Start<'_> {
         let options = RecoverOptions { data_dir, yes: true, skip_damaged: false, revision };
         recover::run(&options, &mut io::empty(), &mut io::stderr())
             .map_err(|why| format!("--force-new-cluster: {why}"))?;
+
+        // The recovery has given the log a new cluster id.
         let identity = raft_storage::identity(&FileDisk::existing(&options.data_dir)?)?;
         if let Some(identity) = identity {
             let id = identity.node_id.get();
@@ -332,13 +409,22 @@ impl Start<'_> {
         Ok(())
     }
 
-    /// A member that is recorded and cannot start would have to be removed by hand.
+    /// Fails early if a client port is in use. A member that the cluster has recorded, and that
+    /// cannot start, would have to be removed by hand.
     fn check_client_ports(&self) -> Result<(), StartError> {
         self.settings.client_ports().try_for_each(|address| {
             let taken = |source| StartError::ClientPort { address: address.to_string(), source };
             TcpListener::bind(address).map(drop).map_err(taken)
         })
     }
+}
+
+/// Returns true if `file` exists, and its inode was last changed before `time`.
+fn is_unchanged_since(file: &Path, time: SystemTime) -> bool {
+    let Ok(metadata) = fs::metadata(file) else { return false };
+    let seconds = metadata.ctime().unsigned_abs();
+    let nanos = metadata.ctime_nsec().try_into().unwrap_or(0);
+    UNIX_EPOCH + Duration::new(seconds, nanos) < time
 }
 
 /// Replaces the process with a new run of itself if its data directory has just been superseded.

@@ -20,8 +20,11 @@ const REPLACE: &str = "Nothing was changed. Put the right file back or, if all o
                        running, move the data directory aside and start this node with --rejoin";
 
 /// The reason why a server did not start.
+///
+/// The message includes the cause and the remedy, so there is no separate `source`.
 #[derive(Debug)]
 pub enum StartError {
+    /// The options are invalid, or contradict each other.
     Flags(SettingsError),
     /// The port for clients cannot be opened.
     ClientPort {
@@ -36,7 +39,9 @@ pub enum StartError {
     },
     /// A certificate of `--auto-tls` or `--secure` cannot be used, for this reason.
     Certificate(String),
+    /// The log cannot be opened.
     Open(OpenError),
+    /// The log is damaged, and no other voter has a copy.
     Damaged {
         damage: Damage,
         dir: String,
@@ -51,6 +56,7 @@ pub enum StartError {
     },
     /// The damaged log could not be repaired.
     Repair(RepairError),
+    /// The state cannot be opened.
     Store(StoreError),
     /// The state is damaged or missing, and the log no longer has the entries to create it again.
     StateLost {
@@ -75,6 +81,7 @@ pub enum StartError {
     Other(String),
     /// The members of the cluster in the state cannot be decoded.
     Members(String),
+    /// Raft cannot be restored from the log and the state.
     Boot(BootError),
     /// The network for the other nodes cannot be started.
     Network(NetworkError),
@@ -149,8 +156,10 @@ impl fmt::Display for StartError {
                 f,
                 "cannot listen for probes on {address}: {source}; choose another --metrics-bind"
             ),
+
             Self::Flags(error) => error.fmt(f),
             Self::Certificate(why) | Self::Other(why) => f.write_str(why),
+
             Self::Open(OpenError::DamagedMeta { file, rule }) => write!(
                 f,
                 "{file} is damaged ({rule}), so the owner of this log is unknown. {REPLACE}"
@@ -173,6 +182,7 @@ impl fmt::Display for StartError {
                  Examine the log with 'kv-server log inspect {dir}'. Then restore a backup, or \
                  keep what precedes the damage with 'kv-server recover --data-dir {dir}'"
             ),
+
             Self::UnfinishedRecovery { dir } => write!(
                 f,
                 "the recovery of {dir} was interrupted, so the node cannot start: finish it with \
@@ -189,6 +199,7 @@ impl fmt::Display for StartError {
                  whom it voted for. {REPLACE}"
             ),
             Self::Repair(error) => error.fmt(f),
+
             Self::Store(error) if error.is_damage() => write!(f, "{error}. {REPLACE}"),
             Self::Store(error) => error.fmt(f),
             Self::StateLost { damage, log_start } => write!(
@@ -204,6 +215,7 @@ impl fmt::Display for StartError {
                 file.with_file_name(raft_storage::META_FILE).display(),
                 file.display()
             ),
+
             Self::CannotRejoin(reason) => {
                 let remedy = match reason {
                     Reason::Alone => {
@@ -222,6 +234,7 @@ impl fmt::Display for StartError {
             Self::NoMemberList { contact, why } => {
                 write!(f, "this node cannot rejoin yet: {contact} did not list the members: {why}")
             }
+
             Self::Members(why) => {
                 write!(f, "{why}; move all files state.* aside, or use the release that wrote it")
             }

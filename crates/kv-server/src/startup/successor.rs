@@ -10,12 +10,14 @@ use raft_lifecycle::RecoveryPoint;
 use raft_node::life_cycle::Markers;
 use raft_storage::{FileDisk, Log, Options};
 
-use super::twin::is_of_client;
+use super::superseded::is_of_client;
 use crate::config::Settings;
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
 
+/// A member on which a recovery has created a new cluster, while this node kept the old one.
+///
 /// It displays as the facts that the operator needs to choose between the two clusters.
 #[derive(Debug)]
 pub(super) struct Successor {
@@ -48,7 +50,8 @@ impl Successor {
     }
 }
 
-/// Reads the log. Its end alone says nothing, because every election appends an entry.
+/// Searches the log for client writes after `point`. The last index alone would not show them,
+/// because every election appends an entry.
 fn later_writes(
     dir: &Path,
     point: &RecoveryPoint,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 use raft_lifecycle::Reason;
 
-use super::Lobby;
+use super::EarlyPorts;
 use super::successor::Successor;
 use crate::config::Settings;
 use crate::offline::resolve::was_contradicted;
@@ -16,22 +16,24 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The time between two lines with the same reason.
 const REMINDER_PAUSE: Duration = Duration::from_secs(30);
 
+/// The wait of a starting node. A short wait is normal, so only probes learn of it.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
-    lobby: &'a Lobby,
+    early_ports: &'a EarlyPorts,
+    /// When the first reason was noted.
     since: Option<Instant>,
-    /// The last line in the log.
+    /// The reason that was logged last, and when.
     logged: Option<(String, Instant)>,
 }
 
 impl<'a> Waiting<'a> {
-    pub(super) fn new(lobby: &'a Lobby) -> Self {
-        Self { lobby, since: None, logged: None }
+    pub(super) fn new(early_ports: &'a EarlyPorts) -> Self {
+        Self { early_ports, since: None, logged: None }
     }
 
     /// Begins a wait for a reason that the log has already.
-    pub(crate) fn after_logging(lobby: &'a Lobby, why: &str) -> Self {
-        Self { lobby, since: None, logged: Some((why.to_owned(), Instant::now())) }
+    pub(crate) fn after_logging(early_ports: &'a EarlyPorts, why: &str) -> Self {
+        Self { early_ports, since: None, logged: Some((why.to_owned(), Instant::now())) }
     }
 
     /// Returns how long the node has been waiting.
@@ -46,7 +48,7 @@ impl<'a> Waiting<'a> {
 
     /// Notes the current reason. With `settings`, clients are told as well.
     pub(crate) fn because(&mut self, why: &str, settings: Option<&Settings>) {
-        // A waiting node has no metrics from which `doctor` could learn of this.
+        // A waiting node has no metrics from which `doctor` could learn of a loopback host name.
         let why = &match settings.and_then(|settings| settings.loopback_name.as_ref()) {
             Some(problem) => format!("{why}. Also, {problem}"),
             None => why.to_owned(),
@@ -56,10 +58,11 @@ impl<'a> Waiting<'a> {
 
         // The clock is read once, so that the client ports are open when the log has the reason.
         let is_long = self.is_long();
-        self.lobby.wait_for(why, settings.filter(|_| is_long));
+        self.early_ports.wait_for(why, settings.filter(|_| is_long));
 
         let is_due = self.logged.as_ref().is_none_or(|(line, at)| {
-            at.elapsed() >= if line == why { REMINDER_PAUSE } else { QUIET_TIME }
+            let pause = if line == why { REMINDER_PAUSE } else { QUIET_TIME };
+            at.elapsed() >= pause
         });
         if is_due && is_long {
             warn!("{why}");
@@ -89,6 +92,7 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         format!("run {}", resolve("rejoin"))
     };
     let separate = resolve("separate");
+
     let state = match reason {
         Reason::Suspended => "is suspended",
         Reason::MembersSilent(_)
@@ -97,6 +101,7 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         | Reason::WasMember { .. } => "has lost its data directory and is waiting to rejoin",
         _ => "has an empty data directory and is waiting",
     };
+
     let remedy = match reason {
         Reason::FoundersSilent(_) => "Start all founders with the same list of members. Version \
             0.1.1 and earlier cannot respond: to rejoin their cluster, add --rejoin"
@@ -153,6 +158,7 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         ),
         _ => return format!("this node {state}: {reason}"),
     };
+
     format!("this node {state}: {reason}. {remedy}")
 }
 
@@ -170,8 +176,8 @@ mod tests {
         let address = kv_testkit::free_address();
         let options = Options::parse_from(["kv-server", "--client-bind", &address]);
         let settings = Settings::try_from(options.node).unwrap();
-        let lobby = Lobby::open(&[]).unwrap();
-        let mut waiting = Waiting::new(&lobby);
+        let early_ports = EarlyPorts::open(&[]).unwrap();
+        let mut waiting = Waiting::new(&early_ports);
 
         // Without a pause between the calls, the quiet time ends in the middle of a call.
         let reason = "a long reason ".repeat(100);

@@ -36,9 +36,12 @@ impl AuditThread {
     ) -> io::Result<Self> {
         let files = Files::new(data_dir.join(AUDIT), node);
         let writer = AuditWriter::new(shared.audit.clone(), files, node);
-        let (clock, (sender, searches)) = (Arc::clone(&shared.clock), bounded(MAX_SEARCHES));
+
+        let clock = Arc::clone(&shared.clock);
+        let (sender, searches) = bounded(MAX_SEARCHES);
         let run = move || run(writer, &*clock, &searches, &replies);
-        Ok(Self(Some((sender, thread::Builder::new().name("audit".into()).spawn(run)?))))
+        let thread = thread::Builder::new().name("audit".into()).spawn(run)?;
+        Ok(Self(Some((sender, thread))))
     }
 
     /// Returns false if the queue is full.
@@ -62,7 +65,9 @@ fn run(
     searches: &Receiver<AuditSearch>,
     replies: &Replies,
 ) {
-    let (wakeups, mut write_at) = (writer.wakeups(), None);
+    let wakeups = writer.wakeups();
+    let mut write_at = None;
+
     loop {
         let due = write_at.into_iter().chain(writer.due_at()).min();
         select! {
@@ -78,5 +83,6 @@ fn run(
             }
         }
     }
+
     writer.close();
 }

@@ -62,6 +62,7 @@ impl Files {
             let timeline = u64::from_str_radix(timeline, 16).ok()?;
             Some(Name { number: number.parse().ok()?, timeline })
         };
+
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut names: Vec<_> = entries.filter_map(parse).collect();
         names.sort_unstable();
@@ -73,13 +74,16 @@ impl Files {
     }
 
     /// Retires the oldest files until the rest leave `wanted_bytes` of `max_bytes`.
-    fn make_room(&self, timeline: u64, wanted_bytes: u64, max_bytes: u64) -> io::Result<()> {
-        let (names, is_earlier) = (self.list(), |name: &&Name| name.timeline != timeline);
+    fn free_space(&self, timeline: u64, wanted_bytes: u64, max_bytes: u64) -> io::Result<()> {
+        let names = self.list();
+        let is_earlier = |name: &&Name| name.timeline != timeline;
+
         // Each recovery leaves a timeline behind. All of those together keep as much as this one.
         let earlier: BTreeSet<_> = names.iter().filter(is_earlier).map(|it| it.timeline).collect();
         let share = |name: &Name| {
             if is_earlier(&name) { max_bytes / earlier.len() as u64 } else { max_bytes }
         };
+
         for name in &names {
             let is_due = match name.number {
                 0 => self.size_of([name]) > share(name) / KEPT_PART,
@@ -99,6 +103,7 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| path_error("read", &kept, error))?,
         };
+
         let old = Some(self.path(name)).filter(|old| *old != kept);
         if let Some(old) = &old {
             lines.extend(fs::read(old).map_err(|error| path_error("read", old, error))?);
@@ -125,8 +130,10 @@ impl Files {
             .mode(0o700)
             .create(&self.dir)
             .map_err(|error| path_error("create", &self.dir, error))?;
+
         let names = self.list();
-        self.make_room(timeline, file_bytes, max_bytes)?;
+        self.free_space(timeline, file_bytes, max_bytes)?;
+
         let name = Name { number: names.last().map_or(1, |last| last.number + 1), timeline };
         let file = OpenOptions::new()
             .append(true)
@@ -155,27 +162,30 @@ impl AuditFiles for Files {
 
     fn append(&mut self, timeline: u64, lines: &[u8], max_bytes: u64) -> io::Result<()> {
         let file_bytes = (max_bytes / FILES).min(MAX_FILE_BYTES);
+
         // The path tells whether the file was deleted, and the length whether it was truncated.
-        let length = self.open.as_ref().filter(|(name, _)| name.timeline == timeline);
-        let length = length.and_then(|(name, _)| fs::metadata(self.path(*name)).ok());
-        let length = length.map(|it| it.len()).filter(|length| *length < file_bytes);
-        let (name, mut file) = match self.open.take().filter(|_| length.is_some()) {
-            Some(open) => open,
-            None => match self.failure {
-                Some((at, why)) if at.elapsed() < RETRY_PAUSE => {
-                    return Err(path_error("create a file in", &self.dir, why.into()));
-                }
-                _ => self
-                    .begin_file(timeline, file_bytes, max_bytes)
-                    .inspect_err(|why| self.failure = Some((Instant::now(), why.kind())))?,
-            },
+        let open = self.open.as_ref().filter(|(name, _)| name.timeline == timeline);
+        let metadata = open.and_then(|(name, _)| fs::metadata(self.path(*name)).ok());
+        let length = metadata.map(|it| it.len()).filter(|length| *length < file_bytes);
+
+        let (name, mut file) = if let Some(open) = self.open.take().filter(|_| length.is_some()) {
+            open
+        } else if let Some((failed_at, why)) = self.failure
+            && failed_at.elapsed() < RETRY_PAUSE
+        {
+            return Err(path_error("create a file in", &self.dir, why.into()));
+        } else {
+            self.begin_file(timeline, file_bytes, max_bytes)
+                .inspect_err(|why| self.failure = Some((Instant::now(), why.kind())))?
         };
+
         let unwritable = |error| path_error("write", self.path(name), error);
         let written = file.write_all(lines).map_err(unwritable);
         if written.is_err() {
             // A full disk may have taken half of a line.
             file.set_len(length.unwrap_or(0)).map_err(unwritable)?;
         }
+
         self.open = Some((name, file));
         written
     }
@@ -183,6 +193,7 @@ impl AuditFiles for Files {
     fn read_before(&self, timeline: u64, end: Option<AuditCursor>) -> io::Result<Option<Slice>> {
         let AuditCursor(last_number, offset) = end.unwrap_or(AuditCursor(u64::MAX, 0));
         let is_wanted = |name: &Name| name.timeline == timeline && name.number <= last_number;
+
         for name in self.list().into_iter().rev().filter(is_wanted) {
             let unreadable = |error| path_error("read", self.path(name), error);
             let file = File::open(self.path(name)).map_err(unreadable)?;
@@ -191,9 +202,11 @@ impl AuditFiles for Files {
             if end == 0 {
                 continue;
             }
+
             let mut start = end.saturating_sub(SLICE_BYTES);
             let mut lines = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
             file.read_exact_at(&mut lines, start).map_err(unreadable)?;
+
             // The first line may begin earlier. If it is the only one, it is garbage to skip.
             let newline = lines[..lines.len() - 1].iter().position(|byte| *byte == b'\n');
             if let Some(newline) = newline.filter(|_| start > 0) {
@@ -215,7 +228,8 @@ mod tests {
     }
 
     fn read_all(files: &Files, timeline: u64) -> String {
-        let (mut text, mut end) = (String::new(), None);
+        let mut text = String::new();
+        let mut end = None;
         while let Some(Slice { lines, start }) = files.read_before(timeline, end).unwrap() {
             text.insert_str(0, str::from_utf8(&lines).unwrap());
             end = Some(start);
@@ -225,7 +239,8 @@ mod tests {
 
     #[test]
     fn the_newest_lines_are_kept_within_the_size_and_read_back_whole() {
-        let (dir, max_bytes) = (tempfile::tempdir().unwrap(), 24 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let max_bytes = 24 << 20;
         let mut files = Files::new(dir.path().join("audit"), 1);
         let mut all = String::new();
         for batch in 0..400 {

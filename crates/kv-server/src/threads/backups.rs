@@ -5,11 +5,10 @@
 //!
 //! Invariants:
 //! 1. Neither the loop nor the apply thread waits for this thread: its queue is unbounded.
-//! 2. At most [`MAX_BACKUPS`] are under way, one for each connection. One more gets the answer
-//!    "busy".
+//! 2. At most [`MAX_BACKUPS`] are in progress, one for each connection. One more is told "busy".
 //! 3. A backup prevents the state file from reusing space. So it ends if its client requests no
 //!    piece within [`IDLE_TIMEOUT`], and the space is free again.
-//! 4. Pieces are made in the order of their numbers. Every request is answered exactly once.
+//! 4. Pieces are made in the order of their numbers. Every request gets exactly one response.
 //! 5. A request never takes longer than its client waits, even if the disk has no space.
 //! 6. All backups together use at most half of one processor, because other clients' writes would
 //!    wait for it: after each piece the thread sleeps for as long as the piece took.
@@ -76,8 +75,8 @@ impl Drop for Backups {
 }
 
 struct Worker {
-    /// By connection.
-    open: BTreeMap<u64, Open>,
+    /// The backups in progress, by connection.
+    open: BTreeMap<u64, OpenBackup>,
     replies: Replies,
     clock: SharedClock,
     data_dir: PathBuf,
@@ -85,7 +84,7 @@ struct Worker {
     rest: Duration,
 }
 
-struct Open {
+struct OpenBackup {
     snapshot: Snapshot,
     asked_at: Instant,
 }
@@ -94,42 +93,49 @@ impl Worker {
     fn run(mut self, work: &Receiver<BackupTask>) {
         loop {
             match work.recv_timeout(self.time_until_idle()) {
-                Ok(work) => {
-                    let (request_id, header) = (work.request_id, work.header);
-                    let result = self.answer(work).map(|piece| (header, RpcReply::Backup(piece)));
+                Ok(task) => {
+                    let BackupTask { request_id, header, .. } = task;
+                    let result =
+                        self.next_piece(task).map(|piece| (header, RpcReply::Backup(piece)));
                     self.replies.send(vec![Reply { request_id, result }]);
                     thread::sleep(std::mem::take(&mut self.rest));
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            self.close_the_idle();
+            self.close_idle();
         }
     }
 
-    fn answer(&mut self, work: BackupTask) -> Result<BackupPiece, RpcError> {
+    /// Returns the requested piece. A request for piece 0 begins a new backup.
+    fn next_piece(&mut self, work: BackupTask) -> Result<BackupPiece, RpcError> {
         work.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
+
         let connection = work.request_id.connection;
         if work.request.piece == 0 {
             let time = self.time_of(&work);
             self.begin(connection, work.snapshots, time, work.deadline)?;
         }
+
         let Some(open) = self.open.get_mut(&connection) else {
-            return Err(none_under_way(work.request.piece));
+            return Err(none_in_progress(work.request.piece));
         };
         let due = open.snapshot.next_number();
         if due != work.request.piece {
             return Err(out_of_order(work.request.piece, due));
         }
+
         open.asked_at = Instant::now();
         let made = open.snapshot.next_piece().map_err(|error| cannot_be_read(&error));
         self.rest = open.asked_at.elapsed().min(MAX_REST);
+
         let (done, total) = open.snapshot.progress();
         let is_last = open.snapshot.is_over();
         if is_last || made.is_err() {
             self.open.remove(&connection);
         }
-        let bytes = made?.ok_or_else(|| none_under_way(work.request.piece))?;
+
+        let bytes = made?.ok_or_else(|| none_in_progress(work.request.piece))?;
         Ok(BackupPiece { bytes: bytes.into(), is_last, done, total })
     }
 
@@ -139,6 +145,7 @@ impl Worker {
             // The cluster may be far ahead of this node.
             return timeline::last_recorded(&self.data_dir);
         }
+
         let unix_micros = timeline::unix_micros(self.clock.now().since(first.deadline.asked_at));
         Some(RevisionTime { revision: first.header.revision, unix_micros })
     }
@@ -154,18 +161,21 @@ impl Worker {
         if self.open.len() >= MAX_BACKUPS {
             return Err(RpcError::Busy);
         }
+
         let Some(snapshots) = snapshots else { return Err(no_file()) };
         let rest = deadline.expires_at.since(self.clock.now());
         let taken = snapshots.take_within(rest).map_err(|error| cannot_be_read(&error))?;
         let Some(mut snapshot) = taken else {
             return Err(read_error(&deadline.timed_out(self.clock.now())));
         };
+
         snapshot.remove_secrets();
         if let Some(time) = time {
             snapshot.set_time(time);
         }
+
         debug!("starting a client backup at index {}", snapshot.position().index);
-        self.open.insert(connection, Open { snapshot, asked_at: Instant::now() });
+        self.open.insert(connection, OpenBackup { snapshot, asked_at: Instant::now() });
         Ok(())
     }
 
@@ -174,12 +184,12 @@ impl Worker {
         oldest.map_or(IDLE_TIMEOUT, |at| (at + IDLE_TIMEOUT).duration_since(Instant::now()))
     }
 
-    fn close_the_idle(&mut self) {
+    fn close_idle(&mut self) {
         self.open.retain(|_, open| open.asked_at.elapsed() < IDLE_TIMEOUT);
     }
 }
 
-fn none_under_way(piece: u64) -> RpcError {
+fn none_in_progress(piece: u64) -> RpcError {
     RpcError::invalid(format!(
         "backup chunk {piece} was requested, but no backup is in progress on this connection (a \
          backup expires after {} s without a request): restart from chunk 0",

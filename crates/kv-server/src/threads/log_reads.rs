@@ -46,11 +46,13 @@ impl LogReads {
 
     fn start(&self) -> io::Result<Sender<LogTask>> {
         let log = self.log.clone().ok_or(io::ErrorKind::NotConnected)?;
-        let (clock, replies) = (self.clock.clone(), self.replies.clone());
+        let clock = self.clock.clone();
+        let replies = self.replies.clone();
+
         let (queue, tasks) = bounded::<LogTask>(MAX_WAITING);
         thread::Builder::new().name("log-reads".into()).spawn(move || {
             for task in tasks {
-                let (request_id, header) = (task.request_id, task.header);
+                let LogTask { request_id, header, .. } = task;
                 let result = read(&log, &clock, task).map(|reply| (header, reply));
                 replies.send(vec![Reply { request_id, result }]);
             }

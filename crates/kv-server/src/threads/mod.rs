@@ -2,7 +2,8 @@
 //!
 //! `backend` is the apply thread's part, and owns all others: `watches` runs the hub, `readers`
 //! load values from disk, `passwords` runs bcrypt, `audit` writes the `audit_files`,
-//! `revision_times` saves those, and `backups` streams the state to clients.
+//! `revision_times` saves when each revision was made, `backups` streams the state to clients, and
+//! `log_reads` serves the log to archivers.
 
 mod audit;
 mod audit_files;

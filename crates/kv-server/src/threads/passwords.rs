@@ -21,8 +21,9 @@ pub(super) struct PasswordThread(Sender<PasswordJob>);
 impl PasswordThread {
     pub(super) fn start(shared: &Shared, replies: Replies) -> io::Result<Self> {
         let (sender, jobs) = bounded(MAX_JOBS);
-        let (clock, audit) = (Arc::clone(&shared.clock), shared.audit.clone());
-        let passwords = Passwords::new(clock, audit, random_key()?);
+        let passwords =
+            Passwords::new(Arc::clone(&shared.clock), shared.audit.clone(), random_key()?);
+
         let run = move || run(passwords, &jobs, &replies);
         thread::Builder::new().name("passwords".into()).spawn(run)?;
         Ok(Self(sender))
@@ -43,6 +44,7 @@ fn run(mut passwords: Passwords, jobs: &Receiver<PasswordJob>, replies: &Replies
         if matches!(first, Err(RecvTimeoutError::Disconnected)) {
             return;
         }
+
         let arrived = first.into_iter().chain(jobs.try_iter().take(MAX_JOBS));
         replies.send(arrived.filter_map(|job| passwords.push(job)).collect());
         replies.send(passwords.step().into_iter().collect());

@@ -25,36 +25,45 @@ struct Reader {
     /// Each job with its work.
     queue: Sender<(ReadJob, usize)>,
     /// The work of all jobs in the queue.
-    left: Arc<AtomicUsize>,
+    pending_work: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
 }
 
 impl ReaderThreads {
     pub(super) fn start(clock: &SharedClock, replies: &Replies, halt: &Halt) -> io::Result<Self> {
-        let start = |_| {
-            let (clock, replies, halt) = (Arc::clone(clock), Arc::clone(replies), halt.clone());
-            let (queue, jobs) = unbounded::<(ReadJob, usize)>();
-            let left = Arc::<AtomicUsize>::default();
-            let of_thread = Arc::clone(&left);
-            let run = move || {
-                while let Ok((job, work)) = jobs.recv() {
-                    job.run(&*clock, &*replies, &|error| halt.store_failed(error));
-                    of_thread.fetch_sub(work, Ordering::Relaxed);
-                }
-            };
-            let thread = thread::Builder::new().name("read".into()).spawn(run)?;
-            Ok(Reader { queue, left, thread })
+        let readers = (0..READERS)
+            .map(|_| Reader::start(Arc::clone(clock), Arc::clone(replies), halt.clone()))
+            .collect::<io::Result<_>>()?;
+        Ok(Self(readers))
+    }
+}
+
+impl Reader {
+    fn start(clock: SharedClock, replies: Replies, halt: Halt) -> io::Result<Self> {
+        let (queue, jobs) = unbounded::<(ReadJob, usize)>();
+        let pending_work = Arc::<AtomicUsize>::default();
+
+        let counter = Arc::clone(&pending_work);
+        let run = move || {
+            while let Ok((job, work)) = jobs.recv() {
+                job.run(&*clock, &*replies, &|error| halt.store_failed(error));
+                counter.fetch_sub(work, Ordering::Relaxed);
+            }
         };
-        (0..READERS).map(start).collect::<io::Result<_>>().map(Self)
+        let thread = thread::Builder::new().name("read".into()).spawn(run)?;
+
+        Ok(Self { queue, pending_work, thread })
     }
 }
 
 impl Readers for ReaderThreads {
     fn submit(&self, job: ReadJob) {
-        let left = |reader: &&Reader| reader.left.load(Ordering::Relaxed);
-        let Some(reader) = self.0.iter().min_by_key(left) else { return };
+        let least_busy =
+            self.0.iter().min_by_key(|reader| reader.pending_work.load(Ordering::Relaxed));
+        let Some(reader) = least_busy else { return };
+
         let work = job.work();
-        reader.left.fetch_add(work, Ordering::Relaxed);
+        reader.pending_work.fetch_add(work, Ordering::Relaxed);
         // The thread ends only after this sender is gone.
         let _ = reader.queue.send((job, work));
     }

@@ -14,7 +14,7 @@ use log::debug;
 
 use crate::data_dir::{names, optional};
 
-/// There is one a second.
+/// The apply thread submits one batch of times a second.
 const MAX_QUEUED: usize = 64;
 
 /// Dropping this saves the last times, and waits for the thread to end.
@@ -31,7 +31,8 @@ impl TimesThread {
         let path = data_dir.join(names::CHANGE_TIMES);
         let (sender, queue) = bounded(MAX_QUEUED);
         let run = move || run(&path, &queue);
-        Ok(Self(Some((sender, thread::Builder::new().name("times".into()).spawn(run)?))))
+        let thread = thread::Builder::new().name("times".into()).spawn(run)?;
+        Ok(Self(Some((sender, thread))))
     }
 
     /// Returns false if the queue is full.
@@ -50,8 +51,9 @@ impl Drop for TimesThread {
 }
 
 fn run(path: &Path, queue: &Receiver<SavedTimes>) {
-    // After a failure, the file is rewritten: a hole in it would date revisions too late.
-    let (mut content, mut file) = (Vec::new(), None::<File>);
+    let mut content = Vec::new();
+    let mut file: Option<File> = None;
+
     for times in queue {
         let appended = match times {
             SavedTimes::Whole(bytes) => {
@@ -63,6 +65,8 @@ fn run(path: &Path, queue: &Receiver<SavedTimes>) {
                 file.take().and_then(|mut file| file.write_all(&bytes).ok().map(|()| file))
             }
         };
+
+        // After a failed append, the file is rewritten: a hole would date revisions too late.
         file = appended.or_else(|| {
             let replaced = AtomicWrite::new(path, 0o600).unsynced().write(&content);
             replaced.inspect_err(|why| debug!("{why}")).ok()

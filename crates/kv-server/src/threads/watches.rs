@@ -39,10 +39,12 @@ impl WatchThread {
     ) -> io::Result<Self> {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let history_readers = cores.clamp(MIN_READERS, MAX_READERS);
+
         let settings = shared.settings.values(&store.settings());
         let activity = shared.activity.clone();
         let options =
             WatchOptions { identity, is_complete, settings, searcher, history_readers, activity };
+
         let clock = Arc::clone(&shared.clock);
         let (mut runner, reader) = WatchRunner::new(store, options, clock.now())
             .ok_or_else(|| io::Error::other("the store has no file"))?;
@@ -50,6 +52,7 @@ impl WatchThread {
             runner.set_stream_progress_interval(interval, clock.now());
         }
 
+        // If a thread cannot be started, dropping this value stops the earlier ones.
         let mut started = Self { watches: runner.watches().clone(), threads: Vec::new() };
         let run = move || loop {
             runner.wait(clock.now());
@@ -60,6 +63,7 @@ impl WatchThread {
             }
         };
         started.threads.push(thread::Builder::new().name("watch".into()).spawn(run)?);
+
         for reader in std::iter::repeat_n(reader, history_readers) {
             let thread = thread::Builder::new().name("history".into());
             started.threads.push(thread.spawn(move || reader.serve())?);

@@ -114,10 +114,12 @@ fn first_revision_at(
     if let Some(revision) = bump.and_then(|bump| bump.first_revision(current, now_micros)) {
         return (revision, None);
     }
+
     // No cluster is older than 1970. If a wrong clock returns less than the revision of the state,
     // the new timeline starts at a distance that is worth some days of writes.
     let current = current.get();
     let revision = if now_micros > current { now_micros } else { current.saturating_add(1 << 40) };
+
     let reason = match bump {
         Some(_) => "the recorded time of the data is ahead of this machine's clock",
         None => "the data has no recorded time",
@@ -134,7 +136,9 @@ fn first_revision_at(
 /// leader.
 pub(crate) fn begin_timeline(settings: &Settings, store: &Store) -> ClusterCommand {
     let (revision, warning) = first_revision(Bump::read(&settings.data_dir), store.revision());
-    if let (Some(warning), Timeline::Awaited) = (warning, store.cluster().timeline) {
+    if let Some(warning) = warning
+        && matches!(store.cluster().timeline, Timeline::Awaited)
+    {
         warn!("{warning}");
     }
     ClusterCommand::BeginTimeline { id: seed(NodeId::new(settings.node_id)), revision }

@@ -52,17 +52,20 @@ impl Recorder {
         let run = move || {
             let mut pause = RETRY_INTERVAL;
             while stop.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                // The time is taken before the read, for the reason in the module's comment.
                 let unix_micros = unix_micros(Duration::ZERO);
                 let Some(revision) = read(READ_TIMEOUT) else {
                     pause = RETRY_INTERVAL;
                     continue;
                 };
+
                 pause = INTERVAL;
                 if let Err(error) = record(&dir, RevisionTime { revision, unix_micros }) {
                     debug!("{error}");
                 }
             }
         };
+
         std::thread::Builder::new().name("revision-time".into()).spawn(run)?;
         Ok(Self { _until_dropped: until_dropped })
     }

@@ -36,6 +36,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         limits: Limits::default(),
         server: "test".into(),
     };
+
     let (event_loop, events) = Parker::new().unbounded();
     let (http, _) = kv_gateway::connections(4);
     let services = Services {
@@ -45,6 +46,7 @@ fn start(bounds: Bounds) -> (Clients, Receiver<Event>) {
         timeline: KnownTimeline::default(),
         tls: None,
     };
+
     let clients = Clients::start(
         vec![listener.into()],
         services,
@@ -174,6 +176,7 @@ fn a_client_is_not_read_beyond_its_limit_and_gets_all_answers_when_it_reads() {
     let (clients, events) = start(Bounds { max_owed_bytes: 32 << 20, ..Bounds::default() });
     let mut client = Client::greeted(&clients);
     client.ask_for_pairs(PAIRS as u64);
+
     let passed_on = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -186,15 +189,18 @@ fn a_client_is_not_read_beyond_its_limit_and_gets_all_answers_when_it_reads() {
         let mut other = Client::greeted(&clients);
         other.ask(1);
         other.hear().expect("the others are served");
+
         // Memory is reserved for a few dozen answers. Those in the sockets' buffers no longer
         // count.
         let count = passed_on.load(Ordering::Relaxed);
         assert!(count < PAIRS / 2, "{count} answers are kept for a client that fetches none");
+
         for expected in 0..PAIRS as u64 {
             let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
             assert!(matches!(answer, RpcResponse::Done { id, .. } if id == expected), "{answer:?}");
         }
     });
+
     clients.stop().unwrap();
 }
 
@@ -220,14 +226,17 @@ fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_se
     let mut frame = Vec::new();
     write_frame(&mut frame, &(), &[&vec![0; 1 << 20]]).unwrap();
     let half = &frame[..HEADER_BYTES + 8 * FREE_HELD_BYTES];
+
     let mut hoarders: Vec<_> = (0..12).map(|_| Client::greeted(&clients)).collect();
     for hoarder in &mut hoarders {
         hoarder.say(half);
     }
+
     let mut modest = Client::greeted(&clients);
     modest.ask(1);
     answer(&clients, &events, 1, 1);
     modest.hear().expect("an answer");
+
     // The server reads all input before it closes the connection.
     clients.stop().unwrap();
     let goodbyes = hoarders.iter_mut().filter_map(Client::hear);
@@ -235,6 +244,7 @@ fn incomplete_requests_have_a_limit_over_all_clients_and_small_ones_are_still_se
         RpcResponse::Closing { error } => error,
         other => panic!("nothing was asked: {other:?}"),
     });
+
     // The connections within the limit stayed open.
     let (early, late): (Vec<_>, Vec<_>) = errors.partition(|error| *error == RpcError::Busy);
     assert!(!early.is_empty(), "all had room");
@@ -251,7 +261,7 @@ fn requests_are_refused_once_the_loop_has_ended() {
         let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
         assert_eq!(answer, RpcResponse::Failed { id: 0, error: RpcError::ShuttingDown });
     }
-    clients.refuse_requests();
+    clients.reject_requests();
     client.ask(1);
     let answer = RpcResponse::decode(&client.hear().expect("an answer")).unwrap();
     assert_eq!(answer, RpcResponse::Failed { id: 0, error: RpcError::ShuttingDown });

@@ -63,7 +63,8 @@ fn body(call: Rpc<'_>) -> Vec<u8> {
 #[test]
 fn nodes_and_clients_do_not_take_each_others_places() {
     let (clients, _events) = start(Bounds { max_connections: 1, ..Bounds::default() });
-    let (accept, address) = (clients.serve_nodes(|_| true), clients.address().to_string());
+    let accept = clients.serve_nodes(|_| true);
+    let address = clients.address().to_string();
     let _before = connect(&accept, MEMBER);
     let _client = Connection::open(&address, &deadline()).unwrap();
     let refused = Connection::open(&address, &deadline());
@@ -86,7 +87,9 @@ fn joining_nodes_displace_only_each_other() {
 fn a_joining_node_may_only_ask_about_the_members_and_add_itself() {
     let (clients, events) = start(Bounds::default());
     let mut joining = connect(&clients.serve_nodes(|_| true), None);
-    let (put, removal) = (put(), encoded(MemberCommand::Remove { id: 1 }));
+
+    let put = put();
+    let removal = encoded(MemberCommand::Remove { id: 1 });
     let wrapped = body(Rpc::Write(&put));
     for call in [
         Rpc::Write(&put),
@@ -98,7 +101,9 @@ fn a_joining_node_may_only_ask_about_the_members_and_add_itself() {
     ] {
         assert!(is_rejected(&mut joining, call.clone()), "{call:?}");
     }
-    let (raft_address, client_address) = ("a:1".to_owned(), "a:2".to_owned());
+
+    let raft_address = "a:1".to_owned();
+    let client_address = "a:2".to_owned();
     let role = NewMember::Voter;
     let addition = encoded(MemberCommand::Add { id: 4, raft_address, client_address, role });
     for call in [Rpc::Status, Rpc::Admin(AdminCall::Membership), Rpc::Write(&addition)] {

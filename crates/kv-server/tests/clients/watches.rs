@@ -63,12 +63,14 @@ impl Writer {
     /// Changes some keys, and notes the events.
     fn write(&mut self) {
         let key = |number| format!("{number:02}").into_bytes();
-        let (name, end) = (key(self.dice.roll(100)), key(self.dice.roll(100)));
+        let name = key(self.dice.roll(100));
+        let end = key(self.dice.roll(100));
         let command = match self.dice.roll(12) {
             0 => Command::Delete(Delete { key: &name, range_end: &end, prev: true }),
             1 => Command::Delete(Delete { key: &name, range_end: b"", prev: true }),
             _ => Command::Put(Put { prev: true, ..Put::new(&name, &[b'v'; 300]) }),
         };
+
         let reply = self.apply(&command);
         let revision = self.store.revision();
         match reply {
@@ -103,7 +105,8 @@ impl Writer {
     /// Replaces the store by a copy, as a snapshot of another node would.
     fn replace(&mut self, copy: &str) {
         self.store.flush().unwrap();
-        let (mut snapshot, dir) = (self.store.snapshot().unwrap(), self.folder.path().join(copy));
+        let mut snapshot = self.store.snapshot().unwrap();
+        let dir = self.folder.path().join(copy);
         let mut restore = kv_store::snapshot::Restore::begin(&dir).unwrap();
         while let Some(piece) = snapshot.next_piece().unwrap() {
             restore.take(&piece).unwrap();
@@ -182,6 +185,7 @@ impl Listeners {
     fn take(&mut self, answer: Answer) {
         let Answer { id, header, reply, .. } = answer;
         assert_eq!((header.node_id, header.term), (7, 3));
+
         let listener = self.all.get_mut(&id).expect("the watch exists");
         match WatchReply::from(reply) {
             WatchReply::Created => {
@@ -214,7 +218,8 @@ impl Listeners {
                 listener.compacted.push((next, compacted));
                 listener.is_created = false;
                 listener.reported = Revision::new(compacted.get() - 1);
-                let (client, watch) = (listener.client, listener.watch.clone());
+                let client = listener.client;
+                let watch = listener.watch.clone();
                 self.call(
                     client,
                     id,
@@ -256,9 +261,10 @@ fn any_watch(dice: &mut Dice, current: Revision, compacted: Revision) -> Watch {
 fn every_watch_reports_every_change_once_and_in_order() {
     let mut writer = Writer::new();
     (0..3_000).for_each(|_| writer.write());
+
     let (sender, searches) = unbounded();
-    let (clock, settings) =
-        (SystemClock(raft_node::Clock::start()), [(Setting::CacheSize, 32 << 20)]);
+    let clock = SystemClock(raft_node::Clock::start());
+    let settings = [(Setting::CacheSize, 32 << 20)];
     let settings = SettingsInForce::new(&settings.into_iter().collect());
     let thread = WatchThread::start(
         &writer.store,
@@ -270,10 +276,12 @@ fn every_watch_reports_every_change_once_and_in_order() {
         Halt::default(),
     );
     let thread = thread.unwrap();
+
     let clients = (0..CLIENTS).flat_map(|id| [ClientId::Connection(id), ClientId::Stream(id)]);
     let answers = clients.map(|client| (client, unbounded())).collect::<HashMap<_, _>>();
     let clients: Vec<_> = answers.keys().copied().collect();
     let mut listeners = Listeners { watches: thread.watches(), all: HashMap::new(), answers };
+
     let mut dice = Dice(1);
     let mut next = 0;
     for round in 0..400 {
@@ -283,12 +291,15 @@ fn every_watch_reports_every_change_once_and_in_order() {
         thread.watches().applied(3);
         // A node may drop a search, for example when it is overloaded.
         searches.try_iter().filter(|_| round % 7 > 0).for_each(|it| it.run(&writer.store));
+
         while next < WATCHES.min(round * 5) {
-            let (current, compacted) = (writer.store.revision(), writer.store.compacted_revision());
+            let current = writer.store.revision();
+            let compacted = writer.store.compacted_revision();
             let watch = any_watch(&mut dice, current, compacted);
             listeners.begin(next, watch, current);
             next += 1;
         }
+
         // Some clients fetch everything, some a little, and some nothing for a long time.
         for client in &clients {
             let (ClientId::Connection(id) | ClientId::Stream(id)) = *client;
@@ -300,6 +311,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
             };
             listeners.fetch(*client, most, Duration::ZERO);
         }
+
         match round {
             150 => {
                 let oldest = writer.store.revision().get() - 100;
@@ -312,6 +324,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
             _ => {}
         }
     }
+
     let last = writer.store.revision();
     // Each must report its progress, which it does after everything else.
     let give_up = Instant::now() + 4 * TIMEOUT;
@@ -326,6 +339,7 @@ fn every_watch_reports_every_change_once_and_in_order() {
         }
         assert!(Instant::now() < give_up, "some watches say nothing");
     }
+
     let restarts = listeners.all.values().map(|listener| listener.compacted.len()).sum::<usize>();
     assert!(restarts > 0, "some had to begin again");
     for (id, listener) in &listeners.all {
@@ -343,6 +357,7 @@ fn check(id: u64, listener: &Listener, all: &[Event], last: Revision, compacted:
         let mut gaps = listener.compacted.iter();
         gaps.any(|(start, end)| *start <= revision && revision < *end)
     };
+
     let right = all.iter().filter(|event| {
         let revision = event.kv.mod_revision;
         span.contains(&event.kv.key)
@@ -351,9 +366,11 @@ fn check(id: u64, listener: &Listener, all: &[Event], last: Revision, compacted:
             && watch.options.only.is_none_or(|only| only == event.kind)
     });
     let right: Vec<_> = right.collect();
+
     assert_eq!(events.len(), right.len(), "watch {id}: {watch:?}");
     for (event, right) in events.iter().zip(right) {
         assert_eq!((event.kind, &event.kv), (right.kind, &right.kv), "watch {id}");
+
         let previous = right.prev.as_ref().filter(|_| watch.options.prev);
         // etcd's API omits the previous pair at the compacted revision too.
         let is_of_etcd = matches!(listener.client, ClientId::Stream(_));

@@ -50,6 +50,7 @@ fn a_backup_is_of_one_moment_while_writes_go_on() {
     let cluster = Cluster::in_process(1);
     let mut writer = cluster.client();
     fill(&mut writer, 2_000);
+
     let is_over = AtomicBool::new(false);
     let (written, summary) = std::thread::scope(|scope| {
         let stop = StopOnDrop(&is_over);
@@ -66,6 +67,7 @@ fn a_backup_is_of_one_moment_while_writes_go_on() {
         drop(stop);
         (under_load.join().unwrap(), summaries)
     });
+
     assert!(written > 0, "writes went on");
     assert!(summary.is_sorted_by_key(|summary| summary.position), "{summary:?}");
     assert!(summary.iter().all(|summary| summary.records >= 2_000), "{summary:?}");

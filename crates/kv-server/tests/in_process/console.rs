@@ -15,7 +15,8 @@ fn only_the_nodes_own_page_reaches_the_console() {
     assert!(status == 200 && page.contains("console/main.js"), "{page}");
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self';"));
 
-    let (session, json) = ("POST /console/api/session", "Content-Type: application/json");
+    let session = "POST /console/api/session";
+    let json = "Content-Type: application/json";
     for (line, headers, expected) in [
         ("GET /console/main.js", own.clone(), 200),
         ("GET /", "Host: proxy.example".into(), 200),
@@ -49,7 +50,8 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
         assert_eq!(status, 200, "{response}");
         response["token"].as_str().unwrap().to_owned()
     };
-    let (ann, root_token) = (log_in("ann"), log_in("root"));
+    let ann = log_in("ann");
+    let root_token = log_in("root");
     // "bob/key"
     let key = "Ym9iL2tleQ==";
     let is_there = || console_call(&address, Some(&root_token), "get", &json!({ "key": key })).1;
@@ -90,7 +92,8 @@ fn every_call_has_the_rights_of_its_user_also_at_a_follower() {
 fn sizes_and_searches_continue_across_slices() {
     const KEYS: u64 = 9_000;
     let cluster = Cluster::in_process(1);
-    let (mut client, address) = (cluster.client(), cluster.client_address(1));
+    let mut client = cluster.client();
+    let address = cluster.client_address(1);
     let keys: Vec<_> = (0..KEYS).map(|number| format!("k/{number:04}")).collect();
     for keys in keys.chunks(125) {
         let puts: Vec<_> = keys.iter().map(|it| Put::new(it.as_bytes(), b"v").into()).collect();
@@ -102,7 +105,8 @@ fn sizes_and_searches_continue_across_slices() {
     assert_eq!(send("children", json!({ "prefix": "" }))["rows"], rows);
     assert_eq!(send("usage", json!({ "prefix": "ay8=" }))["bytes"], 7 * KEYS);
 
-    let (mut found, mut from) = (0, Value::Null);
+    let mut found = 0;
+    let mut from = Value::Null;
     while found == 0 || !from.is_null() {
         // "99"
         let page = send("search", json!({ "text": "OTk=", "from": from }));

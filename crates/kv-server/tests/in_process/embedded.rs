@@ -15,7 +15,8 @@ fn client(store: &Embedded) -> Kv {
 
 #[test]
 fn temporary_stores_have_all_features_at_once_are_separate_and_leave_nothing() {
-    let (one, other) = (Embedded::temporary().unwrap(), Embedded::temporary().unwrap());
+    let one = Embedded::temporary().unwrap();
+    let other = Embedded::temporary().unwrap();
     let kv = client(&one);
     let mut watcher = kv.watch(Watch::prefix(b"job/")).unwrap();
     let held = kv.lock("job", Duration::from_hours(1)).unwrap();

@@ -11,7 +11,8 @@ fn health(cluster: &Cluster, id: usize) -> Health {
 }
 
 fn raise_alarm(cluster: &Cluster, id: usize) {
-    let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
+    let action = AlarmAction::Activate as i32;
+    let alarm = AlarmType::Nospace as i32;
     let request = AlarmRequest { action, alarm, member_id: id as u64 };
     let mut client = Client::connect(&cluster.client_address(id)).unwrap();
     client.call::<AlarmResponse>("/etcdserverpb.Maintenance/Alarm", &request).unwrap();

@@ -15,12 +15,14 @@ fn metrics_follow_the_work_of_the_clients() {
     let mut client = cluster.client_of(leader);
     client.put(b"first", b"value").unwrap();
     let before = metrics(&address);
+
     for number in 0..20_u32 {
         client.put(&number.to_le_bytes(), &[b'v'; 1000]).unwrap();
     }
     client.get(b"first").unwrap();
     // `kv-client` would not send this.
     RawClient::greeted(&address).put(1, b"", b"no key");
+
     let after = metrics(&address);
     let grew = |series: &str| after.value(series) - before.value(series);
     for (series, at_least) in [
@@ -37,15 +39,18 @@ fn metrics_follow_the_work_of_the_clients() {
     ] {
         assert!(grew(series) >= at_least, "{series} grew by {}", grew(series));
     }
+
     // The state file follows the log a little later.
     wait_for("a commit of the state file", || {
         let commits = metrics(&address).value("etcd_disk_backend_commit_duration_seconds_count");
         (commits >= 1.0).then_some(())
     });
+
     assert!(after.value("kv_client_connections{protocol=\"native\"}") >= 1.0);
     assert!(after.value("kv_client_connections{protocol=\"http\"}") >= 1.0);
     assert!(after.value("kv_raft_elections_won_total") >= 1.0);
     assert!(after.value("kv_log_size_bytes") > 0.0 && after.value("kv_store_size_bytes") > 0.0);
+
     for id in (1..=3).filter(|id| *id != leader) {
         let peer = format!("{{peer=\"{id}\"}}");
         assert!(after.value(&format!("kv_peer_sent_bytes_total{peer}")) > 20_000.0);

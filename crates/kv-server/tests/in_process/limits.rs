@@ -114,7 +114,8 @@ fn watches_are_limited_on_each_connection_and_on_the_node() {
 fn a_watch_that_arrives_with_the_end_of_its_connection_does_not_stay() {
     let cluster = Cluster::in_process(1);
     cluster.set(Setting::MaxWatches, 1);
-    let (mut first, mut frames) = (RawClient::greeted(&cluster.client_address(1)), Vec::new());
+    let mut first = RawClient::greeted(&cluster.client_address(1));
+    let mut frames = Vec::new();
     RpcRequest::new(1, 30_000, Rpc::Watch(Watch::key("key"))).write(&mut frames).unwrap();
     frames.extend_from_slice(b"this is no frame, and ends the connection");
     first.send(&frames);
@@ -127,7 +128,8 @@ fn a_client_that_reads_gets_more_large_responses_than_fit_into_the_limit() {
     let cluster = Cluster::in_process(1);
     cluster.set(Setting::MaxAnswerMemory, 4 << 20);
     cluster.client().put(b"key", &vec![7; 1 << 20]).unwrap();
-    let (mut client, mut frames) = (RawClient::greeted(&cluster.client_address(1)), Vec::new());
+    let mut client = RawClient::greeted(&cluster.client_address(1));
+    let mut frames = Vec::new();
     for id in 0..48 {
         RpcRequest::new(id, 300_000, Rpc::Range(Range::key("key"))).write(&mut frames).unwrap();
     }

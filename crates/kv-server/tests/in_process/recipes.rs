@@ -18,7 +18,8 @@ fn the_next_holder_comes_after_the_lease_of_a_vanished_one() {
     let kv = cluster.kv();
     let first = kv.lock("jobs", Duration::from_secs(2)).unwrap();
     // As a program that is stopped: it neither renews its lease nor ends it.
-    let (key, token) = (first.key().to_vec(), first.token());
+    let key = first.key().to_vec();
+    let token = first.token();
     let second = kv.lock_with("jobs", TTL, &Wait::at_most(Duration::ZERO)).unwrap();
     assert!(second.is_none());
     kv.change_leases(&kv_client::kv_proto::LeaseCommand::Revoke { id: first.lease().id() })
@@ -37,6 +38,7 @@ fn the_next_holder_comes_after_the_lease_of_a_vanished_one() {
 fn writers_wait_for_readers_and_permits_are_counted() {
     let cluster = Cluster::in_process(1);
     let kv = cluster.kv();
+
     let readers = [kv.read_lock("rw", TTL).unwrap(), kv.read_lock("rw", TTL).unwrap()];
     let order = std::sync::Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -51,6 +53,7 @@ fn writers_wait_for_readers_and_permits_are_counted() {
         }
     });
     assert_eq!(*order.lock().unwrap(), ["reader", "reader", "writer"]);
+
     let first = kv.semaphore("pool", 2, TTL).unwrap();
     let _second = kv.semaphore("pool", 2, TTL).unwrap();
     let has_third = AtomicBool::new(false);
@@ -72,15 +75,18 @@ fn candidates_lead_in_turn_and_observers_see_each() -> Result<(), Error> {
     let kv = cluster.kv();
     let election = kv.election("scheduler");
     let mut observer = election.observe()?;
+
     let first = election.campaign("a", TTL)?;
     let leader = observer.next_within(TIMEOUT)?.expect("a leader");
     assert_eq!((&*leader.value, leader.token), (&b"a"[..], first.held().token()));
     let mut overtaken = election.observe()?;
     assert_eq!(overtaken.next_within(TIMEOUT)?, Some(leader.clone()));
+
     first.announce("a2")?;
     assert_eq!(observer.next_within(TIMEOUT)?.expect("a leader").value, b"a2");
     kv.compact(Compact::Revision(kv.put("other", "")?))?;
     assert_eq!(overtaken.next_within(TIMEOUT)?.expect("a leader").value, b"a2");
+
     thread::scope(|scope| {
         let second = scope.spawn(|| election.campaign("b", TTL));
         wait_for("the second candidate", || (kv.count("scheduler/").unwrap() == 2).then_some(()));

@@ -50,7 +50,8 @@ impl Dice {
     }
 
     fn op(&mut self, depth: usize) -> Op {
-        let (keys, prev) = (self.keys(), self.pick(&[true, false, false]));
+        let keys = self.keys();
+        let prev = self.pick(&[true, false, false]);
         match self.pick(&[0, 1, 2, 3, 3][..if depth < 4 { 5 } else { 3 }]) {
             0 => Op::Get(keys),
             1 => Op::Delete(keys, prev),
@@ -194,7 +195,8 @@ impl User {
     }
 
     fn grpc(&mut self, op: &Op) -> bool {
-        let (etcd, token) = (&mut self.grpc, Some(&*self.token));
+        let etcd = &mut self.grpc;
+        let token = Some(&*self.token);
         let code = match op.grpc() {
             Request::RequestRange(it) => status_code(etcd, "/etcdserverpb.KV/Range", token, &it),
             Request::RequestDeleteRange(it) => {
@@ -209,7 +211,8 @@ impl User {
 
     fn json(&mut self, op: &Op) -> bool {
         let (name, body) = op.json();
-        let (path, body) = (name.replace('_', ""), body.to_string());
+        let path = name.replace('_', "");
+        let body = body.to_string();
         let request = format!(
             "POST /v3/kv/{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: {}\r\n\
              Content-Length: {}\r\n\r\n{body}",
@@ -238,7 +241,8 @@ fn regrant(root: &mut Client, user: &str, dice: &mut Dice) -> Vec<(Keys, Right)>
             let keys @ (key, end) = dice.keys();
             let right = dice.pick(&[Right::Read, Right::Write, Right::ReadWrite, Right::ReadWrite]);
             if matches!(end, b"" | b"\0") || key < end {
-                let (role, permission) = (role.clone(), Permission::new(right, key, end));
+                let role = role.clone();
+                let permission = Permission::new(right, key, end);
                 root.change_auth(AuthCommand::GrantPermission { role, permission }).unwrap();
                 // Granting a range again replaces its right.
                 granted.retain(|(other, _)| *other != keys);
@@ -255,16 +259,19 @@ fn all_protocols_agree_with_a_naive_model() {
     let cases: u64 = std::env::var("RIGHTS_CASES").map_or(1200, |it| it.parse().unwrap());
     let cluster = Cluster::in_process(1);
     enable_auth(&cluster);
-    let (address, next, allowed) =
-        (cluster.client_address(1), AtomicU64::new(0), AtomicU64::new(0));
+    let address = cluster.client_address(1);
+
+    let next = AtomicU64::new(0);
+    let allowed = AtomicU64::new(0);
     let run = &|name: String| {
         let mut root = Client::with_config([&address], config(ROOT)).unwrap();
         root.add_user(&name, Some(PASSWORD.into())).unwrap();
         let mut grpc = EtcdClient::connect(&address).unwrap();
-        let (token, native) =
-            (token(&mut grpc, &name), Client::with_config([&address], config(&name)).unwrap());
+        let token = token(&mut grpc, &name);
+        let native = Client::with_config([&address], config(&name)).unwrap();
         let http = BufReader::new(TcpStream::connect(&address).unwrap());
         let mut user = User { native, grpc, http, token };
+
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for seed in seeds.take_while(|seed| seed * CASES_PER_ROLE < cases) {
             let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -277,12 +284,14 @@ fn all_protocols_agree_with_a_naive_model() {
             }
         }
     };
+
     // Several users share the syncs of the disk, and must not get each other's rights.
     thread::scope(|scope| {
         for number in 0..(cases / 400).clamp(1, 16) {
             scope.spawn(move || run(format!("user{number}")));
         }
     });
+
     let allowed = allowed.into_inner();
     assert!((cases / 10..cases * 9 / 10).contains(&allowed), "{allowed} of {cases} were allowed");
 }

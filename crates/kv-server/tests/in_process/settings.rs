@@ -22,6 +22,7 @@ fn a_value_that_would_stop_ordinary_work_is_rejected_and_the_lowest_valid_ones_d
     let mut client = cluster.client();
     let mut set =
         |setting, value| client.change_settings([(setting, Some(value))].into_iter().collect());
+
     for (setting, invalid, lowest) in [
         (Setting::KeepRevisions, &[0][..], 1),
         (Setting::KeepSize, &[0, 256], 16 << 10),
@@ -44,7 +45,9 @@ fn a_value_that_would_stop_ordinary_work_is_rejected_and_the_lowest_valid_ones_d
         }
         assert_eq!(in_force(&cluster, 1, setting), Some(lowest));
     }
-    let (kv, value) = (cluster.kv(), vec![7; 1 << 20]);
+
+    let kv = cluster.kv();
+    let value = vec![7; 1 << 20];
     client.put(b"large", &value).unwrap();
     client.get(b"large").unwrap();
     kv.lock("lock", std::time::Duration::from_mins(1)).unwrap().release().unwrap();
@@ -88,12 +91,14 @@ fn a_setting_is_in_force_on_every_node_and_flags_overrule_it_only_when_they_chan
 #[test]
 fn an_upgrade_does_not_overwrite_the_stored_keep_time_with_its_new_default() {
     let mut cluster = Cluster::in_process(1);
-    let (setting, hour_millis) = (Setting::KeepTime, 3_600_000);
+    let setting = Setting::KeepTime;
+    let hour_millis = 3_600_000;
     assert_eq!(in_force(&cluster, 1, setting), Some(24 * hour_millis));
     cluster.set(setting, hour_millis);
     cluster.stop(1);
     // What the earlier release records without the flag.
-    let (file, earlier) = (cluster.data_dir(1).join("flags"), "keep-time 300000\n");
+    let file = cluster.data_dir(1).join("flags");
+    let earlier = "keep-time 300000\n";
     std::fs::write(&file, earlier).unwrap();
     cluster.restart(1);
     // A changed flag is recorded only after the cluster has adopted it.

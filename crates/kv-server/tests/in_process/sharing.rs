@@ -55,7 +55,9 @@ fn relayed() -> (Cluster, Kv, Arc<Network>) {
     let outside = listener.local_addr().unwrap().to_string();
     let flags = [&["--client-advertise", &outside][..], &SHORT_TIMING].concat();
     let cluster = Cluster::in_process_with(1, &flags);
-    let (inside, network) = (cluster.client_address(1), Arc::new(Network::default()));
+
+    let inside = cluster.client_address(1);
+    let network = Arc::new(Network::default());
     let shared = Arc::clone(&network);
     thread::spawn(move || {
         while let Ok((client, _)) = listener.accept()
@@ -72,6 +74,7 @@ fn relayed() -> (Cluster, Kv, Arc<Network>) {
             });
         }
     });
+
     let kv = Kv::with_options([outside], Options { timeout: TIMEOUT }).unwrap();
     kv.put("up", "").unwrap();
     (cluster, kv, network)
@@ -125,7 +128,8 @@ fn a_lease_is_renewed_although_the_renewal_of_another_one_is_denied() {
     // Both are due at the same time.
     let [denied, lease] = [(); 2].map(|()| kv.lease(Duration::from_secs(9)).unwrap());
     kv.put_leased("old/key", "", &denied).unwrap();
-    let (key, range_end) = ("old/".into(), "old0".into());
+    let key = "old/".into();
+    let range_end = "old0".into();
     root.change_auth(AuthCommand::RevokePermission { role: role(), key, range_end }).unwrap();
     await_renewal(&lease);
 }
@@ -155,7 +159,8 @@ fn the_traffic_of_a_semaphore_grows_like_that_of_a_lock() {
 fn a_slow_reader_receives_the_history_about_once() {
     const EVENTS: usize = 200;
     let (_cluster, kv, network) = relayed();
-    let (value, first) = (vec![7; 100_000], kv.revision().unwrap().next());
+    let value = vec![7; 100_000];
+    let first = kv.revision().unwrap().next();
     (0..EVENTS).for_each(|_| _ = kv.put("key", &value).unwrap());
     let received = network.traffic(|| {
         let watcher = kv.watch(Watch::key("key").from_revision(first)).unwrap();

@@ -25,7 +25,8 @@ fn http_2_is_recognised_in_the_decrypted_bytes() {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let last = [&ping[..9], b"the last"].concat();
     (&*stream).write_all(&[&preface[..], &ping.repeat(800), &last].concat()).unwrap();
-    let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
+    let mut received = Vec::new();
+    let mut buffer = [0; 4096];
     while !received.ends_with(b"the last") {
         let count = stream.receive(&mut buffer).unwrap();
         assert_ne!(count, 0, "{}", received.escape_ascii());

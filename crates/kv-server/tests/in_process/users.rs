@@ -19,10 +19,12 @@ fn every_method_of_etcd_that_needs_root_denies_others() {
     enable_auth(&cluster);
     let mut etcd = EtcdClient::connect(&cluster.client_address(1)).unwrap();
     let ann = token(&mut etcd, "ann");
+
     let open = ["Authenticate", "AuthStatus"];
     let for_users = ["Status", "MemberList", "Alarm"];
     // These reject an empty request for its form, or have tests of their own.
     let skipped = ["UserAdd", "RoleAdd", "RoleGrantPermission"];
+
     let mut count = 0;
     for line in include_str!("../../../kv-gateway/src/etcd/api.tsv").lines() {
         let ["rpc", package, service, method, ..] = line.split('\t').collect::<Vec<_>>()[..] else {
@@ -33,6 +35,7 @@ fn every_method_of_etcd_that_needs_root_denies_others() {
         if !is_of_root || open.contains(&method) || skipped.contains(&method) {
             continue;
         }
+
         let path = format!("/{package}.{service}/{method}");
         let codes = [None, Some("forged"), Some(&*ann)]
             .map(|it| status_code(&mut etcd, &path, it, &StatusRequest {}));
@@ -49,7 +52,8 @@ fn a_token_works_on_every_node_and_a_fresh_grant_is_never_denied() {
     let mut nodes = [1, 2, 3].map(|id| EtcdClient::connect(&cluster.client_address(id)).unwrap());
     let ann = token(&mut nodes[0], "ann");
     for round in 0..30 {
-        let (key, node) = (format!("{round}/"), &mut nodes[round % 3]);
+        let key = format!("{round}/");
+        let node = &mut nodes[round % 3];
         let put = PutRequest { key: key.clone().into(), ..PutRequest::default() };
         assert_eq!(status_code(node, "/etcdserverpb.KV/Put", Some(&ann), &put), 7);
         grant_to_ann(&mut root, Right::Write, &key);
@@ -184,7 +188,9 @@ fn a_follower_denies_an_action_as_soon_as_root_is_revoked() {
     let mut nodes = [1, 2, 3].map(|id| EtcdClient::connect(&cluster.client_address(id)).unwrap());
     let ann = token(&mut nodes[0], "ann");
     for round in 0..30 {
-        let (user, role, node) = (|| "ann".to_owned(), || ROOT.to_owned(), &mut nodes[round % 3]);
+        let user = || "ann".to_owned();
+        let role = || ROOT.to_owned();
+        let node = &mut nodes[round % 3];
         let mut defragment = || {
             status_code(node, "/etcdserverpb.Maintenance/Defragment", Some(&ann), &StatusRequest {})
         };

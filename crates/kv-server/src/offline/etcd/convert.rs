@@ -68,7 +68,7 @@ impl Conversion<'_> {
     /// Creates the files of the node in `dir`. Returns the members with which its cluster begins.
     pub(crate) fn run(&self, database: &mut Database, dir: &Tree) -> Result<Members, OfflineError> {
         let Self { wal, timeline, members, settings } = *self;
-        let voters = members.iter().filter(|(member, _)| is_founder(member));
+        let voters = members.iter().filter(|(member, _)| is_initial_member(member));
         let listed: Members = voters.map(|(member, at)| (member.id, at.clone())).collect();
 
         let converting = Stage::begin(dir, CONVERTING)?;
@@ -81,7 +81,7 @@ impl Conversion<'_> {
             }
         });
 
-        let mut state = State { store, has_large_values: false };
+        let mut state = StateBuilder { store, has_large_values: false };
         // The node announces its settings only once it serves, which is too late for the clients
         // that are waiting to reconnect.
         if settings.values().next().is_some() {
@@ -90,15 +90,16 @@ impl Conversion<'_> {
         let level = wanted_level(&state.store.settings());
         state.cluster(&ClusterCommand::RaiseFeatureLevel(level))?;
 
-        // Unlike a founding, this leaves the cluster id that clients see as it was.
+        // Unlike a bootstrap, this leaves the cluster id that clients see as it was.
         state.cluster(&ClusterCommand::NameTimeline { id: timeline, is_founding: false })?;
+
         state.copy_keys(database)?;
         if state.has_large_values {
             state.cluster(&ClusterCommand::RaiseFeatureLevel(LARGE_REQUESTS_LEVEL))?;
         }
         state.copy_leases(database)?;
         state.copy_members(members, &listed)?;
-        // Behind the leases, because an alarm would reject them.
+        // Alarms follow the leases, because an alarm would reject the grants.
         for (kind, member) in database.reader.alarms()? {
             let raise = AlarmCommand::Raise { kind, member, clears_itself: false };
             state.cluster(&ClusterCommand::Alarm(raise))?;
@@ -116,18 +117,20 @@ impl Conversion<'_> {
     }
 }
 
-/// The others are added by the first leader, as after `member add`.
-fn is_founder(member: &Member) -> bool {
+/// Returns true for a voter that has started. The first leader adds the other members, as after
+/// `member add`.
+fn is_initial_member(member: &Member) -> bool {
     !member.is_learner && !member.name.is_empty()
 }
 
 impl From<ReadError> for OfflineError {
     fn from(error: ReadError) -> Self {
-        Self::Refused(explain(error))
+        Self::Rejected(explain(error))
     }
 }
 
-struct State {
+/// Builds the node's state, by applying commands to an empty store.
+struct StateBuilder {
     store: Store,
     /// Whether a value exceeds the default limit. etcd may have had a higher limit in the past.
     has_large_values: bool,
@@ -143,7 +146,7 @@ struct Pair {
     value: Vec<u8>,
 }
 
-impl State {
+impl StateBuilder {
     fn next(&self) -> Position {
         Position { term: Conversion::TERM, index: self.store.applied_index() + 1 }
     }
@@ -161,18 +164,22 @@ impl State {
     /// Copies all versions, so that watches resume where they were.
     fn copy_keys(&mut self, database: &mut Database) -> Result<(), OfflineError> {
         let compacted = database.reader.compacted()?;
-        let (mut revision, mut changes) = (Revision::FRESH.get(), Changes::new());
+        let mut revision = Revision::FRESH.get();
+        let mut changes = Changes::new();
+
         database.reader.versions::<OfflineError>(|Version { revision: at, sub, key, put }| {
             if *at != revision {
                 self.seed(revision, &std::mem::take(&mut changes), compacted)?;
                 revision = *at;
             }
+
             let pair = put.map(|put| Pair {
                 created: Revision::new(put.create_revision),
                 version: put.version,
                 lease: (put.lease != 0).then_some(LeaseId::new(put.lease)),
                 value: put.value.to_vec(),
             });
+
             // A record without a key only marks a revision. And etcd lets some transactions change
             // a key twice, of which the last change counts.
             if !key.is_empty() {
@@ -180,11 +187,13 @@ impl State {
             }
             Ok(())
         })?;
+
         self.seed(revision, &changes, compacted)?;
         // The last revisions may have been deletions, which a compaction has removed.
         self.seed(revision.max(database.reader.compacted()?), &Changes::new(), compacted)
     }
 
+    /// Stores the changes of one revision.
     fn seed(
         &mut self,
         revision: u64,
@@ -198,6 +207,7 @@ impl State {
         if revision.get() == compacted {
             self.revive(changes, revision)?;
         }
+
         let mut import = Import::new([], revision);
         for (key, (sub, pair)) in changes {
             let put = pair
@@ -205,17 +215,19 @@ impl State {
                 .map(|it| ImportedPut::new(it.created, it.version, it.lease, &it.value));
             let change = ImportedChange::new(revision, *sub, key, put);
             Import::new([change], revision).validate(&Limits::highest()).map_err(|why| {
-                OfflineError::Refused(format!(
+                OfflineError::Rejected(format!(
                     "the key \"{}\" at revision {revision} is not supported ({}): delete it with \
                      etcd, and compact",
                     key[..key.len().min(200)].escape_ascii(),
                     RpcError::from(why)
                 ))
             })?;
+
             self.has_large_values |=
                 put.is_some_and(|it| it.value.len() > DEFAULT_REQUEST_BYTES as usize);
             import.changes.push(change);
         }
+
         import.changes.sort_by_key(|change| change.sub);
         Ok(self.store.seed(self.next(), &import, Revision::new(compacted))?)
     }
@@ -228,7 +240,8 @@ impl State {
             |key: &[u8]| self.store.range(&Range::key(key)).is_ok_and(|it| it.kvs.is_empty());
         let deleted = changes.iter().filter(|(key, (_, pair))| pair.is_none() && is_missing(key));
         let put = Some(ImportedPut::new(before, 1, None, b""));
-        // Behind the real changes of that revision.
+
+        // The high positions put these changes after the real ones of that revision.
         let puts = deleted
             .zip(1 << 30..)
             .map(|((key, _), sub)| ImportedChange::new(before, sub, key, put));
@@ -246,7 +259,9 @@ impl State {
             let ttl_millis = lease.ttl_seconds.max(1).saturating_mul(1000).min(MAX_TTL_MILLIS);
             let grant =
                 Write::Lease(LeaseCommand::Grant { id: Some(LeaseId::new(lease.id)), ttl_millis });
-            let (mut bytes, mut command) = (Vec::new(), Vec::new());
+
+            let mut bytes = Vec::new();
+            let mut command = Vec::new();
             let encoded =
                 grant.encode(&mut bytes).and_then(|()| grant.enclose(&bytes, &mut command));
             encoded.map_err(|why| rejected("its leases", why))?;
@@ -262,9 +277,10 @@ impl State {
     ) -> Result<(), OfflineError> {
         // The other nodes learn the members from the state alone.
         self.store.set_members(self.next(), &write_members(&voters.to_config()))?;
+
         for (member, address) in members {
             let Member { id, name, peer_urls, client_urls, is_learner } = member.clone();
-            if !is_founder(member) {
+            if !is_initial_member(member) {
                 let raft_address = address.to_string();
                 // An empty client address marks a member that has never started.
                 let known =
@@ -274,6 +290,7 @@ impl State {
                 let add = MemberCommand::Add { id, raft_address, client_address, role };
                 self.cluster(&ClusterCommand::Members(add))?;
             }
+
             let profile = MemberProfile::new(name, peer_urls, client_urls);
             self.cluster(&ClusterCommand::Describe(id, Box::new(profile)))?;
         }
@@ -286,13 +303,18 @@ impl State {
         let commands = auth
             .commands()
             .map_err(|it| rejected(&format!("the {} {:?}", it.kind, it.name), it.why))?;
-        let mut commands =
-            commands.into_iter().chain(auth.is_enabled.then_some(AuthCommand::Enable));
-        commands.try_for_each(|command| self.cluster(&ClusterCommand::Auth(command)))
+
+        for command in commands {
+            self.cluster(&ClusterCommand::Auth(command))?;
+        }
+        if auth.is_enabled {
+            self.cluster(&ClusterCommand::Auth(AuthCommand::Enable))?;
+        }
+        Ok(())
     }
 }
 
 fn rejected(what: &str, why: impl Into<RpcError>) -> OfflineError {
     let why = why.into();
-    OfflineError::Refused(format!("{what} cannot be copied ({why}): change that with etcd first"))
+    OfflineError::Rejected(format!("{what} cannot be copied ({why}): change that with etcd first"))
 }

@@ -38,6 +38,7 @@ impl Database {
         if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Err("etcd is still running on it: stop etcd first".into());
         }
+
         let inode = file.metadata().map_err(|why| explain(why.into()))?.ino();
         let mut reader = Reader::open(file).map_err(explain)?;
         let applied_index = reader.applied_index().map_err(explain)?;
@@ -82,11 +83,13 @@ impl Database {
             Ok(())
         });
         read.map_err(explain)?;
-        // These change without a new revision.
+
+        // Users and leases change without a new revision.
         hash.update(self.reader.auth().map_err(explain)?.revision.to_be_bytes());
         for lease in self.reader.leases().map_err(explain)? {
             hash.update(lease.id.to_be_bytes());
         }
+
         Ok(hash.finalize().first_chunk().copied().map_or(0, u32::from_be_bytes))
     }
 
@@ -96,11 +99,13 @@ impl Database {
                         the member that it names, and disarm it, before the takeover"
                 .into());
         }
-        // The restore of an earlier release leaves the members of the old cluster in the database.
+
+        // A restore by an earlier release of etcd leaves the old cluster's members in the database.
         if let Some(members) = self.reader.members().map_err(explain)?.filter(|_| !wal.is_restored)
         {
             return Ok(members);
         }
+
         members_of_log(&self.dir.join(MEMBER), self.applied_index, wal).map_err(|why| {
             let why = match why {
                 ReadError::Damaged(what) => what.to_owned(),

@@ -82,5 +82,9 @@ pub(super) fn record_bump(
     if let (_, Some(warning)) = timeline::first_revision(bump, current) {
         warn!("{warning}");
     }
-    Ok(bump.map_or(Ok(()), |bump| bump.write(dir))?)
+
+    if let Some(bump) = bump {
+        bump.write(dir)?;
+    }
+    Ok(())
 }

@@ -14,6 +14,7 @@ impl fmt::Display for Report<'_> {
         if *self.0 == Losses::default() {
             return writeln!(f, "- No key is lost to damage in the state.");
         }
+
         writeln!(f, "- The state is damaged, and the new cluster will differ from the old one:")?;
         for (key, loss) in keys {
             let key = key.escape_ascii();
@@ -30,6 +31,7 @@ impl fmt::Display for Report<'_> {
                 }
             }?;
         }
+
         for (key, end) in uncertain {
             write!(f, "  uncertain \"{}\"", key.escape_ascii())?;
             match end.as_slice() {
@@ -39,14 +41,17 @@ impl fmt::Display for Report<'_> {
             }
             writeln!(f, ": a conditional write may have had another result")?;
         }
+
         for Gap { max_changes, revisions } in gaps {
-            let (first, last) = (revisions.start(), revisions.end());
+            let first = revisions.start();
+            let last = revisions.end();
             let changes = if *max_changes == 1 { "change" } else { "changes" };
             writeln!(
                 f,
                 "  unknown keys: up to {max_changes} {changes} lost in revisions {first} to {last}"
             )?;
         }
+
         let Some(gap) = gaps.last() else { return Ok(()) };
         writeln!(
             f,

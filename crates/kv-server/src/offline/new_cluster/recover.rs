@@ -68,7 +68,7 @@ pub(crate) fn run(
         return finish(dir);
     }
     if has_no_data(dir.path()) {
-        return Err(OfflineError::Refused(format!(
+        return Err(OfflineError::Rejected(format!(
             "the node in {} has never received its cluster's data: recover another one, or \
              restore a backup",
             dir.path().display()
@@ -91,22 +91,27 @@ pub(crate) fn run(
 
 /// Returns true for a node that has not received any entry or state of its cluster.
 pub(crate) fn has_no_data(dir: &Path) -> bool {
-    let verified = || raft_storage::verify(&FileDisk::existing(dir).ok()?).ok();
-    let is_empty =
-        |it: Verified| it.recovered.last.index == Index::ZERO && it.recovered.damage.is_none();
-    // A snapshot is installed before the log follows it.
-    let has_state = || Store::open(dir, &store_options()).map_or(true, |it| it.applied_index() > 0);
-    verified().is_some_and(is_empty) && Tree::new(dir).lock_log().is_ok_and(|_lock| !has_state())
+    let Ok(disk) = FileDisk::existing(dir) else { return false };
+    let Ok(Verified { recovered, .. }) = raft_storage::verify(&disk) else { return false };
+    if recovered.last.index != Index::ZERO || recovered.damage.is_some() {
+        return false;
+    }
+
+    // An empty log is not enough, because a snapshot is installed before the log follows it.
+    let Ok(_lock) = Tree::new(dir).lock_log() else { return false };
+    Store::open(dir, &store_options()).is_ok_and(|store| store.applied_index() == 0)
 }
 
 /// Returns true if the node's cluster has added a member that has never started. Errors are left
 /// to the start of the node.
 pub(crate) fn has_announced_member(dir: &Path) -> bool {
-    let has_one = |store: Store| store.member_records().0.values().any(MemberRecord::is_announced);
-    !released::is_in(dir)
-        && Tree::new(dir)
-            .lock_log()
-            .is_ok_and(|_lock| Store::open(dir, &store_options()).is_ok_and(has_one))
+    if released::is_in(dir) {
+        return false;
+    }
+
+    let Ok(_lock) = Tree::new(dir).lock_log() else { return false };
+    let Ok(store) = Store::open(dir, &store_options()) else { return false };
+    store.member_records().0.values().any(MemberRecord::is_announced)
 }
 
 fn log_options(identity: &LogIdentity) -> Options {
@@ -133,11 +138,12 @@ pub(crate) fn corrected_remains(disk: &FileDisk) -> Store {
     if intact.applied_index() > 0 {
         return intact;
     }
+
     let corrected_in = |parent: PathBuf| {
         let scratch = tempfile::tempdir_in(parent).ok()?;
         Salvage::last_commit(disk.clone(), FileDisk::existing(scratch.path()).ok()?).ok()
     };
-    // A container may have nothing else that can be written.
+    // In a container, the data directory may be the only writable one.
     corrected_in(std::env::temp_dir())
         .or_else(|| corrected_in(disk.directory().into()))
         .unwrap_or(intact)
@@ -198,6 +204,7 @@ impl<'a> Survivor<'a> {
         let dir = self.dir.path();
         let state = state_file(dir);
         let is_there = state.try_exists().map_err(|e| OfflineError::io("find", &state, e))?;
+
         self.stored = if state.ends_with(released::FILE) {
             // Opening it would convert it, before the operator has confirmed anything.
             released::position(dir)?
@@ -209,6 +216,7 @@ impl<'a> Survivor<'a> {
         } else {
             StorePosition::default()
         };
+
         self.check_no_gap()
     }
 
@@ -218,7 +226,7 @@ impl<'a> Survivor<'a> {
         if self.stored.index >= start.index.get() {
             return Ok(());
         }
-        Err(OfflineError::Refused(format!(
+        Err(OfflineError::Rejected(format!(
             "the state in {} ends at index {}, but the log begins after {start}: the entries \
              between them are lost, so this node cannot be recovered; restore a backup instead",
             self.dir.path().display(),
@@ -269,7 +277,7 @@ impl<'a> Survivor<'a> {
         let log = start..=self.recovered.last.index.get();
         let begun = Salvage::begin(self.dir.clone(), stage.clone(), log, &store_options())?;
         let mut salvage = begun.ok_or_else(|| {
-            OfflineError::Refused(format!(
+            OfflineError::Rejected(format!(
                 "{} is missing, outdated or damaged before index {start}, after which the log \
                  begins. Only that file says which records belong to the state, so --skip-damaged \
                  cannot save them. Nothing was changed: restore a backup instead",
@@ -338,16 +346,18 @@ impl<'a> Survivor<'a> {
     /// Returns the members of the new cluster: this node, at its last address.
     fn new_members(&self, store: &Store) -> Result<Members, OfflineError> {
         let LogIdentity { node_id, description, .. } = &self.identity;
+
         // The log has the address with which the node began; the state knows if it has moved.
         let record = store.member_records().0.get(&node_id.get());
         if let Some(address) = record.and_then(|record| record.raft_address.parse().ok()) {
             return Ok(Members::single(node_id.get(), address));
         }
-        let members: Members = description.parse().map_err(OfflineError::Refused)?;
+
+        let members: Members = description.parse().map_err(OfflineError::Rejected)?;
         let address = members.address(node_id.get()).ok_or_else(|| {
             let node = node_id.get();
             let what = format!("node {node} is not among the members {description}");
-            OfflineError::Refused(format!("{what}: restore a backup instead"))
+            OfflineError::Rejected(format!("{what}: restore a backup instead"))
         })?;
         Ok(Members::single(node_id.get(), address.clone()))
     }
@@ -379,7 +389,7 @@ fn explain_damage(error: StoreError) -> OfflineError {
     if !error.is_damage() {
         return error.into();
     }
-    OfflineError::Refused(format!(
+    OfflineError::Rejected(format!(
         "{error}. Recover another node, or restore a backup. As a last resort, 'kv-server recover \
          --skip-damaged' saves what is intact, and lists what is lost"
     ))
@@ -403,7 +413,7 @@ fn finish(dir: &Tree) -> Result<PathBuf, OfflineError> {
         stage.advance(RECOVERED)?
     } else {
         let dir = dir.path().display();
-        return Err(OfflineError::Refused(format!("another process has just recovered {dir}")));
+        return Err(OfflineError::Rejected(format!("another process has just recovered {dir}")));
     };
 
     let aside = if stage.tree().has(OLD) {

@@ -40,7 +40,7 @@ impl Restoration<'_> {
     pub(crate) fn run(&self, dir: &Tree) -> Result<u64, OfflineError> {
         // The stage stays after a failure, so that no node bootstraps an empty cluster here.
         self.stage_and_publish(dir).map_err(|error| match unfinished(dir.path()) {
-            Some(Unfinished::Restore) => OfflineError::Refused(format!(
+            Some(Unfinished::Restore) => OfflineError::Rejected(format!(
                 "{error}. Before the next restore, empty {}",
                 dir.path().display()
             )),
@@ -64,7 +64,7 @@ impl Restoration<'_> {
 
         if let Some(keyring) = self.keyring {
             // With this file, the node is secure whatever its flags say.
-            let bytes = keyring.encode().map_err(OfflineError::Refused)?;
+            let bytes = keyring.encode().map_err(OfflineError::Rejected)?;
             dir.create_child(TLS)?.replace(KEYRING, bytes)?;
         }
 
@@ -104,7 +104,7 @@ impl Restoration<'_> {
 /// Fails unless `dir` is empty or missing.
 pub(crate) fn reject_used(dir: &Path) -> Result<(), OfflineError> {
     if unfinished(dir) == Some(Unfinished::Restore) {
-        return Err(OfflineError::Refused(format!(
+        return Err(OfflineError::Rejected(format!(
             "{} contains the files of an interrupted restore: remove it, and try again",
             dir.display()
         )));
@@ -119,7 +119,7 @@ pub(crate) fn reject_used(dir: &Path) -> Result<(), OfflineError> {
 }
 
 fn not_empty(dir: &Path, entry: &Path) -> OfflineError {
-    OfflineError::Refused(format!(
+    OfflineError::Rejected(format!(
         "{} is not empty (it contains {}), and restore never overwrites files: use a --data-dir \
          that is empty or does not exist",
         dir.display(),

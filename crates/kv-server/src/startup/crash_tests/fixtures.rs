@@ -17,7 +17,7 @@ use super::disk::read_image;
 use super::model::Image;
 use super::{Checked, ensure};
 use crate::config::{EtcdOptions, NodeOptions, Settings};
-use crate::startup::recovery::{self, Recovery};
+use crate::startup::load::{self, LoadedNode};
 
 /// A file of the operator, which no procedure may remove.
 pub(super) const FOREIGN_FILE: &str = "config.yaml";
@@ -107,7 +107,7 @@ pub(super) fn files_after(create: impl FnOnce(&Tree)) -> Image {
 }
 
 /// Opens a node that a procedure has created, as the server does.
-pub(super) fn start(dir: &Tree) -> Checked<Recovery> {
+pub(super) fn start(dir: &Tree) -> Checked<LoadedNode> {
     let mut options = DEFAULTS.clone();
     options.member.data_dir = dir.path().to_owned();
 
@@ -119,7 +119,7 @@ pub(super) fn start(dir: &Tree) -> Checked<Recovery> {
     settings.log_segment_bytes = log_options().segment_bytes;
     settings.log_reserve_bytes = log_options().reserve_bytes;
 
-    let node = recovery::recover(&settings)?;
+    let node = load::load(&settings)?;
     let is_aligned = recovered.start.index.get() == node.store.applied_index();
     ensure(is_aligned, "the log does not begin where the state ends")?;
     Ok(node)

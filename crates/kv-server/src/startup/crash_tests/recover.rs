@@ -14,7 +14,7 @@ use super::harness::Harness;
 use super::{Checked, Outcome, Procedure, ensure};
 use crate::offline::new_cluster::recover::{self, LOSSES_FILE, OnDamage};
 use crate::startup::StartError;
-use crate::startup::recovery::reject_unusable;
+use crate::startup::load::reject_unusable;
 use crate::timeline::Bump;
 
 struct Recover(OnDamage);

@@ -14,7 +14,7 @@ use crate::offline::new_cluster::restore::{Restoration, reject_used};
 use crate::offline::snapshot;
 use crate::secure::FirstKeyring;
 use crate::startup::StartError;
-use crate::startup::recovery::reject_unusable;
+use crate::startup::load::reject_unusable;
 use crate::timeline::Bump;
 
 struct Restore {

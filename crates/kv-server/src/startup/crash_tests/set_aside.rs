@@ -16,7 +16,8 @@ use super::fixtures::{
 use super::harness::Harness;
 use super::model::Image;
 use super::{Checked, Outcome, Procedure, ensure};
-use crate::startup::{layout, twin};
+use crate::startup::layout;
+use crate::startup::superseded::{self, OldData};
 
 /// The start of a secure node whose `member/` was removed.
 struct MoveAside {
@@ -69,7 +70,8 @@ impl Procedure for CopyAndDiscard {
             // `Markers::contents` has the same result, but would create a reserve of 16 MiB.
             let has_client_data = dir.has("meta");
             let intent = Intent::new(NodeId::new(1), members().cluster_id(), BTreeMap::new());
-            twin::give_up_on(dir, &intent, has_client_data)?;
+            let old_data = if has_client_data { OldData::SetAside } else { OldData::Discard };
+            superseded::clear_on(dir, &intent, old_data)?;
         }
         Ok(())
     }

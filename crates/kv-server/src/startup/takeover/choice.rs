@@ -24,10 +24,11 @@ pub(super) enum Found {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Get the state from the cluster of this node.
+    /// Get the state from the cluster that this running node describes.
     Join(Roster),
     /// Convert the database, unless another member claims that too.
     Convert,
+    /// Ask again later, for this reason.
     Wait(String),
 }
 
@@ -42,7 +43,7 @@ pub(super) fn timeline(offer: &Offer, random: u64) -> u64 {
 ///
 /// # Errors
 ///
-/// A sentence, if waiting cannot help.
+/// A message for the operator, if waiting cannot help.
 pub(super) fn decide(
     members: &[Member],
     own: &Offer,
@@ -54,7 +55,11 @@ pub(super) fn decide(
         _ => None,
     });
     let running: Vec<_> = running.chain(callers).collect();
-    let (mut offers, mut missing, mut busy) = (vec![*own], Vec::new(), None);
+
+    // Sort the members into those that have made an offer, and those that are missing.
+    let mut offers = vec![*own];
+    let mut missing = Vec::new();
+    let mut busy = None;
     for (member, address, found) in found {
         let who = format!("{} at {address}", name(member));
         let why = match found {
@@ -80,7 +85,9 @@ pub(super) fn decide(
             }
             Found::Offer(offer) => {
                 offers.push(*offer);
-                busy = busy.or(offer.claims.then(|| format!("{who} is converting its database")));
+                if offer.claims && busy.is_none() {
+                    busy = Some(format!("{who} is converting its database"));
+                }
                 continue;
             }
             Found::Starting => {
@@ -90,27 +97,35 @@ pub(super) fn decide(
             Found::Running(roster) => objection(own, roster, &running).unwrap_or_default().into(),
             Found::Nothing(why) => why.clone(),
         };
+
         // A member without a name has never served, so it has acknowledged no write.
-        missing.extend((!member.name.is_empty()).then(|| format!("{who} {why}")));
+        if !member.name.is_empty() {
+            missing.push(format!("{who} {why}"));
+        }
     }
+
+    // Another member may have taken over already, or be about to.
     if let Some(roster) = running.iter().find(|it| objection(own, it, &running).is_none()) {
         return Ok(Step::Join((*roster).clone()));
     }
-    let voters = members.iter().filter(|member| !member.is_learner).count();
-    let is_restore = 2 * offers.iter().filter(|it| it.wal.is_restored).count() > voters;
     let wait = |why: String| Ok(Step::Wait(why));
     if let Some(why) = busy {
         return wait(format!("the takeover is under way: {why}"));
     }
-    match (own.wal.is_restored, is_restore, missing.join("; ")) {
-        (true, false, missing) => {
+
+    // A takeover needs all members, or a majority that was restored.
+    let voters = members.iter().filter(|member| !member.is_learner).count();
+    let is_majority_restored = 2 * offers.iter().filter(|it| it.wal.is_restored).count() > voters;
+    let missing = missing.join("; ");
+    match (own.wal.is_restored, is_majority_restored) {
+        (true, false) => {
             return wait(format!(
                 "this member was restored from a snapshot, and waits for a majority with the same \
                  one: {missing}. To discard the restore instead, remove the directory member"
             ));
         }
-        (false, true, _) => return wait("a majority of the members was restored".into()),
-        (false, false, missing) if !missing.is_empty() => {
+        (false, true) => return wait("a majority of the members was restored".into()),
+        (false, false) if !missing.is_empty() => {
             return wait(format!(
                 "the takeover waits for all members: {missing}. If one no longer exists, restore \
                  a snapshot, and start on that"
@@ -118,6 +133,7 @@ pub(super) fn decide(
         }
         _ => {}
     }
+
     let chosen = choose(members, &offers)?;
     if chosen.id == own.wal.member_id {
         return Ok(Step::Convert);
@@ -140,6 +156,7 @@ fn objection(own: &Offer, roster: &Roster, running: &[&Roster]) -> Option<&'stat
         other.timeline == roster.timeline && other.peer(id).is_some_and(|it| it.was_met)
     };
     let is_of_snapshot = roster.timeline.is_some_and(|it| it >> 32 == u64::from(own.fingerprint));
+
     if own.wal.is_restored && (!is_of_snapshot || running.iter().any(has_met)) {
         Some("runs a cluster that does not come from this restore")
     } else if roster.cluster_id != own.wal.cluster_id {
@@ -155,7 +172,7 @@ fn objection(own: &Offer, roster: &Roster, running: &[&Roster]) -> Option<&'stat
 ///
 /// # Errors
 ///
-/// A sentence, if that member may lack a write that etcd has acknowledged.
+/// A message for the operator, if that member may lack a write that etcd has acknowledged.
 fn choose<'m>(members: &'m [Member], offers: &[Offer]) -> Result<&'m Member, String> {
     let offer_of = |member: &Member| offers.iter().find(|it| it.wal.member_id == member.id);
     let voters = || members.iter().filter(|member| !member.is_learner);
@@ -166,11 +183,13 @@ fn choose<'m>(members: &'m [Member], offers: &[Offer]) -> Result<&'m Member, Str
     let best =
         candidates.max_by_key(|(member, it)| (it.applied_index, it.wal.last_unapplied, member.id));
     let (chosen, best) = best.ok_or("etcd lists no voter that has started")?;
+
     // A restore gives the same cluster id and the same index to any snapshot.
     let differs = |it: &&Offer| {
         let is_other_snapshot =
             it.wal.is_restored && best.wal.is_restored && it.fingerprint != best.fingerprint;
-        is_other_snapshot || it.applied_index == best.applied_index && it.revision != best.revision
+        let has_diverged = it.applied_index == best.applied_index && it.revision != best.revision;
+        is_other_snapshot || has_diverged
     };
     if let Some(other) = offers.iter().find(differs) {
         return Err(format!(
@@ -179,13 +198,15 @@ fn choose<'m>(members: &'m [Member], offers: &[Offer]) -> Result<&'m Member, Str
             other.revision, best.revision
         ));
     }
+
     // An acknowledged write is in the logs of a majority. The member that acknowledged it has it in
     // its database too, unless that member crashed.
     let is_ahead =
         |it: &&Member| offer_of(it).is_none_or(|it| it.wal.last_unapplied > best.applied_index);
+    let is_majority_ahead = 2 * voters().filter(is_ahead).count() > voters().count();
     let crashed = members.iter().find(|it| offer_of(it).is_some_and(|it| !it.wal.is_closed));
     match crashed {
-        Some(crashed) if 2 * voters().filter(is_ahead).count() > voters().count() => Err(format!(
+        Some(crashed) if is_majority_ahead => Err(format!(
             "etcd did not shut down cleanly on {}, and its log has writes that no database has \
              yet: start etcd again on all members, or with --force-new-cluster if the others are \
              lost, wait until it serves, and stop it with SIGTERM",
@@ -205,7 +226,9 @@ mod tests {
     /// A fourth member is a learner.
     fn members(count: usize) -> Vec<Member> {
         let member = |id| {
-            let (name, peer_urls, client_urls) = (format!("m{id}"), Vec::new(), Vec::new());
+            let name = format!("m{id}");
+            let peer_urls = Vec::new();
+            let client_urls = Vec::new();
             Member { id, name, peer_urls, client_urls, is_learner: id == 4 }
         };
         (1..).take(count).map(member).collect()
@@ -272,7 +295,8 @@ mod tests {
 
     #[test]
     fn a_restored_majority_converts_once() {
-        let (own, other) = (restored(3, 5), restored(1, 5));
+        let own = restored(3, 5);
+        let other = restored(1, 5);
         for third in [silent(), Found::Offer(offer(2, 90)), running(2, &offer(2, 90), true)] {
             assert_eq!(step(own, [Found::Offer(other), third.clone()]), "convert");
             assert!(step(own, [silent(), third]).contains("waits for a majority"));
@@ -286,7 +310,8 @@ mod tests {
 
     #[test]
     fn a_restored_member_joins_only_the_cluster_of_its_own_restore() {
-        let (own, first) = (restored(3, 5), restored(1, 5));
+        let own = restored(3, 5);
+        let first = restored(1, 5);
         assert_eq!(step(own, [running(1, &first, false), silent()]), "join n1");
         for earlier in [
             [running(1, &restored(1, 6), false), silent()],

@@ -32,13 +32,14 @@ use crate::offline::new_cluster::recover;
 /// whether a member has started before, and etcd stops at this one instead of starting empty.
 const PLACEHOLDER: &str = "This directory belongs to Quorate. etcd cannot use it.\n";
 
-/// A stop may come while etcd's files are being retired.
+/// Serializes changes of `member/`, because a stop may come while etcd's files are being retired.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// Returns the first bytes of the database.
 fn start_of_database(dir: &Path) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
-    File::open(dir.join(DATABASE))?.take(512).read_to_end(&mut start).map(|_| start)
+    File::open(dir.join(DATABASE))?.take(512).read_to_end(&mut start)?;
+    Ok(start)
 }
 
 fn has_placeholder(dir: &Path) -> bool {
@@ -49,18 +50,20 @@ fn has_placeholder(dir: &Path) -> bool {
 pub(crate) fn has_etcd_data(dir: &Path) -> bool {
     let is_there =
         |error: io::Error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+
     // A crash of an earlier release may have cut the placeholder short.
     let has_database = start_of_database(dir)
         .map_or_else(is_there, |start| !PLACEHOLDER.as_bytes().starts_with(&start));
     let has_wal = fs::read_dir(dir.join(WAL)).map_or_else(is_there, |mut it| it.next().is_some());
-    dir.join(MEMBER).is_dir() && (has_database || has_wal && !has_placeholder(dir))
+
+    dir.join(MEMBER).is_dir() && (has_database || (has_wal && !has_placeholder(dir)))
 }
 
-/// Returns true if `member/` was removed or replaced, so that the node's own state has ended.
+/// Returns true if `member/` was removed or replaced, which makes the node's own state obsolete.
 ///
 /// # Errors
 ///
-/// A sentence, if that cannot be told.
+/// A message for the operator, if the files allow no safe conclusion.
 pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
     let shown = dir.display();
     let member = dir.join(MEMBER);
@@ -85,6 +88,7 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
         return Err(unreadable("it is a link whose target is missing".into()));
     }
 
+    // Without a record, this node has never marked `member/`.
     let record = Record::read(dir).map_err(|why| why.to_string())?;
     let has_data = has_etcd_data(dir);
     let Some(record) = record else {
@@ -102,14 +106,17 @@ pub(crate) fn is_replaced(dir: &Path) -> Result<bool, String> {
 
     let marker = marker::read(dir).map_err(|why| unreadable(why.to_string()))?;
     let is_gone = record.marker().is_some() && marker.is_none();
+
+    // If etcd's files are there, they must be those that this node has taken over.
     if has_data {
         let database = Database::open(dir).map_err(unreadable)?;
         let is_same = record.applied_index != 0 && database.applied_index == record.applied_index;
         if is_gone || !is_same || record.has_other_time(dir) {
             let is_restored = database.wal().map_err(unreadable)?.is_restored;
-            if record.marker().is_some() || is_restored && !is_same {
+            if record.marker().is_some() || (is_restored && !is_same) {
                 return Ok(true);
             }
+
             // Version 0.1.2 has left etcd's files in place for good, so both sides may have new
             // writes. And all restores have the same index, so only the time tells them apart.
             if !is_same || is_restored {
@@ -145,6 +152,7 @@ pub(in crate::startup) fn prepare(dir: &Path, options: EtcdOptions) -> Result<()
     prepare_on(&Tree::new(dir), options)
 }
 
+/// Like [`prepare`], on a directory whose operations a test can interrupt.
 pub(in crate::startup) fn prepare_on(tree: &Tree, options: EtcdOptions) -> Result<(), String> {
     let dir = tree.path();
     let shown = dir.display();
@@ -257,6 +265,7 @@ pub(crate) fn retire(dir: &Path) {
     if !has_etcd_data(dir) || !is_untouched(dir) {
         return;
     }
+
     match try_to_retire(&Tree::new(dir)) {
         Ok(retired) => warn!(
             "etcd's files are outdated from now on, and were moved to {}: remove them when you \

@@ -16,17 +16,18 @@ use raft_storage::Tree;
 use crate::data_dir::names::ETCD_INDEX;
 use crate::offline::etcd::{DATABASE, SNAP};
 
-/// It is beside the database, because some procedures replace only that directory.
+/// The marker is beside the database, because some procedures replace only that directory.
 pub(super) const MARKER: &str = "member/snap/quorate";
 
 /// What the node has left in `member/`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record {
-    /// That of the database which it has taken over; 0 for the placeholder.
+    /// The applied index of the database that the node has taken over; 0 for the placeholder.
     pub(super) applied_index: u64,
     pub(super) proof: Proof,
 }
 
+/// How the node recognizes the `member/` that it has left.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Proof {
     Marker(u64),
@@ -39,19 +40,22 @@ pub(super) enum Proof {
 
 impl Record {
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        Ok(first_line(&dir.join(ETCD_INDEX))?.and_then(|line| {
-            let [index, second, third] = line.split(' ').collect::<Vec<_>>()[..] else {
-                return None;
-            };
-            let proof = match second {
-                "marker" => Proof::Marker(number(third)?),
-                time => Proof::Released {
-                    modified_nanos: time.parse().ok()?,
-                    inode: third.parse().ok()?,
-                },
-            };
-            Some(Self { applied_index: index.parse().ok()?, proof })
-        }))
+        let line = first_line(&dir.join(ETCD_INDEX))?;
+        Ok(line.as_deref().and_then(Self::parse))
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let words: Vec<_> = line.split(' ').collect();
+        let (index, rest) = words.split_first()?;
+
+        let proof = match rest {
+            ["marker", marker] => Proof::Marker(number(marker)?),
+            [time, inode] => {
+                Proof::Released { modified_nanos: time.parse().ok()?, inode: inode.parse().ok()? }
+            }
+            _ => return None,
+        };
+        Some(Self { applied_index: index.parse().ok()?, proof })
     }
 
     pub(super) fn marker(self) -> Option<u64> {
@@ -67,8 +71,9 @@ impl Record {
         let Proof::Released { modified_nanos, inode } = self.proof else { return false };
         let modified = fs::metadata(dir.join(DATABASE)).and_then(|it| it.modified()).ok();
         let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-        fs::metadata(dir.join(ETCD_INDEX)).is_ok_and(|it| it.ino() == inode)
-            && modified.is_none_or(|it| it.as_nanos() != modified_nanos)
+
+        let is_original = fs::metadata(dir.join(ETCD_INDEX)).is_ok_and(|it| it.ino() == inode);
+        is_original && modified.is_none_or(|it| it.as_nanos() != modified_nanos)
     }
 }
 

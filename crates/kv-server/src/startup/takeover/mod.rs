@@ -2,8 +2,8 @@
 //!
 //! 1. Each node reads etcd's files, and [offers](Offer) a summary to the other members.
 //! 2. The one that has applied the most claims the conversion, and asks again. If no other one
-//!    claims it, it [converts](Conversion) its database, and starts. It is a founder, with etcd's
-//!    member ids and cluster id.
+//!    claims it, it [converts](Conversion) its database, and starts. It bootstraps the cluster,
+//!    with etcd's member ids and cluster id.
 //! 3. The others keep offering until they find a member that runs. Then they start without data, as
 //!    if they had joined: they vote, but cannot campaign before they have received the state. So
 //!    the cluster has no leader with an empty store, and commits nothing without a real majority.
@@ -47,6 +47,14 @@ use crate::offline::etcd::{Conversion, Database, addresses};
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TakeoverOutcome {
+    /// The node is new to the cluster, and may start.
+    Ready,
+    /// The node may have lost a log since the takeover, and must ask the members whether it has.
+    MayHaveBeenMember,
+}
+
 /// Returns true if a node without a log starts from etcd's files.
 pub(super) fn is_due(settings: &Settings) -> bool {
     settings.etcd.etcd_layout && is_convertible(&settings.data_dir)
@@ -60,16 +68,23 @@ pub(super) fn is_convertible(dir: &Path) -> bool {
 }
 
 /// Makes the node a member of the cluster that has taken over. Waits for the other members without
-/// a time limit. Returns false if the node may have been a member before, and must find that out.
-pub(super) fn run(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool, String> {
+/// a time limit.
+pub(super) fn run(
+    settings: &mut Settings,
+    waiting: &mut Waiting<'_>,
+) -> Result<TakeoverOutcome, String> {
     take_over(settings, waiting).map_err(|why| {
         format!("cannot take over etcd's data in {}: {why}", settings.data_dir.display())
     })
 }
 
-fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool, String> {
+fn take_over(
+    settings: &mut Settings,
+    waiting: &mut Waiting<'_>,
+) -> Result<TakeoverOutcome, String> {
     let dir = &Tree::new(&settings.data_dir);
-    // Its lock keeps etcd from starting meanwhile.
+
+    // The lock of the database keeps etcd from starting meanwhile.
     let mut database = Database::open(dir.path())?;
     let wal = database.wal()?;
     let applied_index = database.applied_index;
@@ -95,39 +110,47 @@ fn take_over(settings: &mut Settings, waiting: &mut Waiting<'_>) -> Result<bool,
         own.id, wal.cluster_id
     );
     let own_address = own_address(&own, settings)?;
-    let mut meeting = Meeting::open(settings, members, (offer, &own_address))?;
-    let running = meeting.attend(settings, &database, waiting)?;
+    let mut negotiation = Negotiation::open(settings, members, offer, &own_address)?;
+    let running = negotiation.run(settings, &database, waiting)?;
 
-    let failed = |why: io::Error| why.to_string();
     claim_directory(dir, &database).map_err(|why| why.to_string())?;
-    let (members, is_new) = if let Some(roster) = running {
+    let (members, outcome) = if let Some(roster) = running {
         let at = &roster.address;
         info!("the member at {at} has taken over: this node gets its data from the cluster");
-        let markers = Markers::on(dir);
-        markers.set_joined(Some(own.id)).map_err(failed)?;
-        if wal.is_restored {
-            // Members from before the restore may still call, with the same ids.
-            let mut marks = Marks::default();
-            marks.timeline = roster.timeline;
-            marks.lineage = roster.lineage.clone();
-            markers.store(&marks).map_err(failed)?;
-        }
-        (members_of(&roster, (own.id, own_address))?, wal.is_restored)
+        let outcome = mark_as_joined(dir, &offer, &roster).map_err(|why| why.to_string())?;
+        (members_of(&roster, own.id, own_address)?, outcome)
     } else {
         info!("converting etcd's database, which is the most recent one");
         let timeline = choice::timeline(&offer, raft_node::seed(NodeId::new(own.id)));
         let conversion = Conversion {
             wal,
             timeline,
-            members: &meeting.members,
+            members: &negotiation.members,
             settings: &settings.announcement.settings,
         };
-        (conversion.run(&mut database, dir).map_err(|why| why.to_string())?, true)
+        let members = conversion.run(&mut database, dir).map_err(|why| why.to_string())?;
+        (members, TakeoverOutcome::Ready)
     };
 
     // As for etcd, the recorded URLs count, and not the flags of a first start.
     settings.place(own.id, members.with_cluster_id(wal.cluster_id));
-    Ok(is_new)
+    Ok(outcome)
+}
+
+/// Records that this node gets its state from the running cluster that `roster` describes.
+fn mark_as_joined(dir: &Tree, own: &Offer, roster: &Roster) -> io::Result<TakeoverOutcome> {
+    let markers = Markers::on(dir);
+    markers.set_joined(Some(own.wal.member_id))?;
+    if !own.wal.is_restored {
+        return Ok(TakeoverOutcome::MayHaveBeenMember);
+    }
+
+    // Members from before the restore may still call, with the same ids.
+    let mut marks = Marks::default();
+    marks.timeline = roster.timeline;
+    marks.lineage = roster.lineage.clone();
+    markers.store(&marks)?;
+    Ok(TakeoverOutcome::Ready)
 }
 
 /// Prepares `dir` for the node's own files, whether the node converts `database` or follows.
@@ -143,19 +166,21 @@ fn first_address(member: &Member) -> Result<Address, String> {
     })
 }
 
-/// etcd listens at all of its peer URLs, and a node only at one.
+/// Chooses one of this member's peer URLs. etcd listens at all of them, but a node only at one.
 fn own_address(own: &Member, settings: &Settings) -> Result<Address, String> {
     let is_bound = |address: &Address| {
         let resolved = addresses::resolve(&address.to_string(), TIMEOUT);
         resolved.is_ok_and(|resolved| resolved.contains(&settings.raft_bind))
     };
+
     let advertised = addresses(&own.peer_urls).find(|it| *it == settings.own_address());
     advertised
         .or_else(|| addresses(&own.peer_urls).find(is_bound))
         .map_or_else(|| first_address(own), Ok)
 }
 
-fn members_of(roster: &Roster, (own, address): (u64, Address)) -> Result<Members, String> {
+/// Returns the members of the running cluster, with this node at `address`.
+fn members_of(roster: &Roster, own: u64, address: Address) -> Result<Members, String> {
     let peers = roster.peers.iter().filter(|peer| peer.id.get() != own);
     let peers = peers.filter_map(|peer| Some((peer.id, peer.addresses.first()?)));
     let others = peers.chain([(roster.node_id, &roster.address)]).map(|(id, address)| {
@@ -164,19 +189,20 @@ fn members_of(roster: &Roster, (own, address): (u64, Address)) -> Result<Members
     others.chain([Ok((own, address))]).collect()
 }
 
-/// A member's exchange with the others. It responds to them until it is dropped.
-struct Meeting {
+/// The exchange of offers. This node responds to the other members until the value is dropped.
+struct Negotiation {
     reception: Reception,
     own: Offer,
-    /// Each with the address at which it has last responded.
+    /// etcd's members, each with the address at which it has last responded.
     members: Vec<(Member, Address)>,
 }
 
-impl Meeting {
+impl Negotiation {
     fn open(
         settings: &Settings,
         members: Vec<Member>,
-        (own, own_address): (Offer, &Address),
+        own: Offer,
+        own_address: &Address,
     ) -> Result<Self, String> {
         let with_address = |member: Member| {
             let is_own = member.id == own.wal.member_id;
@@ -184,17 +210,20 @@ impl Meeting {
             Ok((member, address))
         };
         let members = members.into_iter().map(with_address).collect::<Result<_, String>>()?;
-        // Empty nodes learn from this response that there is data, and found no cluster.
-        let (security, response) = (settings.tls.security(), raft_lifecycle::Response::Starting);
+
+        // Empty nodes learn from this response that there is data, and do not bootstrap a cluster.
+        let response = raft_lifecycle::Response::Starting;
+        let security = settings.tls.security();
         let reception = TcpListener::bind(settings.raft_bind)
             .and_then(|listener| Reception::start(&listener, security, response))
             .map_err(|why| format!("cannot listen on {}: {why}", settings.raft_bind))?;
         reception.respond_to_http_with(own.encode());
+
         Ok(Self { reception, own, members })
     }
 
     /// Returns the roster of a member that has taken over, or `None` if this node is the first.
-    fn attend(
+    fn run(
         &mut self,
         settings: &Settings,
         database: &Database,
@@ -204,13 +233,16 @@ impl Meeting {
             let members = [self.members[0].0.clone()];
             return choice::decide(&members, &self.own, &[], &[]).map(|_| None);
         }
-        // Members keep calling one that is gone, but not all the time.
+
+        // Running members redial a missing one with pauses, so listen for several such pauses.
         let redial = raft_node::network_timing(settings.timing.heartbeat_interval).backoff_max;
         let listened_at = Instant::now() + 3 * redial;
+
         loop {
             if !database.is_in_place() {
                 return Err("member/ was removed or replaced meanwhile: start again".into());
             }
+
             let has_listened = Instant::now() >= listened_at;
             let step = self.ask_and_decide(settings).inspect_err(|_| {
                 // The others need this offer to come to the same conclusion.
@@ -223,36 +255,55 @@ impl Meeting {
                 Step::Convert => {}
                 Step::Wait(why) => waiting.because(why, Some(settings)),
             }
+
             self.own.claims = step == Step::Convert;
             self.reception.respond_to_http_with(self.own.encode());
             thread::sleep(PAUSE);
         }
     }
 
-    fn ask_and_decide(&mut self, settings: &Settings) -> Result<Step, String> {
+    /// Returns the rosters of the running nodes that have dialed this member since the last round.
+    fn ask_callers(&self, settings: &Settings) -> Vec<Roster> {
         let own = NodeId::new(self.own.wal.member_id);
-        let callers = self.reception.take_callers().into_iter();
-        let callers = callers.filter(|it| it.has_entries && it.to == Some(own));
-        let callers = callers.map(|it| it.address).filter(|it| !it.is_empty()).collect();
-        let callers = raft_net_tcp::inquire_all(callers, &settings.tls.security(), TIMEOUT);
-        let callers = callers.into_iter().filter_map(|(_, response)| match response {
-            Ok(raft_lifecycle::Response::Running(roster)) => Some(roster),
-            _ => None,
-        });
-        let callers: Vec<_> = callers.collect();
+        let addresses = self
+            .reception
+            .take_callers()
+            .into_iter()
+            .filter(|caller| caller.has_entries && caller.to == Some(own))
+            .map(|caller| caller.address)
+            .filter(|address| !address.is_empty())
+            .collect();
+
+        raft_net_tcp::inquire_all(addresses, &settings.tls.security(), TIMEOUT)
+            .into_iter()
+            .filter_map(|(_, response)| match response {
+                Ok(raft_lifecycle::Response::Running(roster)) => Some(roster),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// Runs one round of the exchange.
+    fn ask_and_decide(&mut self, settings: &Settings) -> Result<Step, String> {
+        let callers = self.ask_callers(settings);
+
+        let own_id = self.own.wal.member_id;
         let members: Vec<_> = self.members.iter().map(|(member, _)| member.clone()).collect();
-        let others = self.members.iter_mut().filter(|(member, _)| member.id != own.get());
-        // Concurrently, so that hosts which are down cost one timeout together.
+        let others = self.members.iter_mut().filter(|(member, _)| member.id != own_id);
+
+        // The members are asked concurrently, so that all hosts that are down cost one timeout.
         let found: Result<Vec<_>, _> = thread::scope(|scope| {
-            let threads = others.map(|(member, address)| {
-                scope.spawn(move || {
+            let mut threads = Vec::new();
+            for (member, address) in others {
+                threads.push(scope.spawn(move || {
                     let found = find(settings, member, address);
                     (&*member, address.to_string(), found)
-                })
-            });
-            threads.collect::<Vec<_>>().into_iter().map(thread::ScopedJoinHandle::join).collect()
+                }));
+            }
+            threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
         });
         let found = found.map_err(|_| "a thread has panicked")?;
+
         choice::decide(&members, &self.own, &found, &callers)
     }
 }
@@ -264,19 +315,24 @@ fn find(settings: &Settings, member: &Member, address: &mut Address) -> Found {
         if other != *address && matches!(found, Found::Nothing(_)) {
             match examine(settings, &other.to_string()) {
                 Found::Nothing(_) => {}
-                response => (found, *address) = (response, other),
+                response => {
+                    found = response;
+                    *address = other;
+                }
             }
         }
     }
     found
 }
 
+/// Finds out what runs at `address`: etcd, a node that makes an offer, or any other node.
 fn examine(settings: &Settings, address: &str) -> Found {
     let silence = match offer::ask(address, settings.tls.peers.as_ref()) {
         Ok(Response::Etcd) => return Found::Etcd,
         Ok(Response::Offer(offer)) => return Found::Offer(offer),
         Err(why) => why,
     };
+
     let mut responses =
         raft_net_tcp::inquire_all([address.to_owned()].into(), &settings.tls.security(), TIMEOUT);
     match responses.pop().map(|(_, response)| response) {

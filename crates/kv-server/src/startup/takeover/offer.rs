@@ -1,7 +1,7 @@
 //! [`Offer`]: what a member has to take over, and how the members tell each other.
 //!
 //! They use their Raft ports, with the same TLS, before a node runs there. The request is one that
-//! etcd answers too, so that a member which still runs etcd gives itself away.
+//! etcd responds to as well, which reveals a member that still runs etcd.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -56,10 +56,12 @@ impl Offer {
         // Without the end of the line, a number may have lost digits.
         let words = text.strip_prefix(RESPONSE)?.strip_suffix('\n')?.split_whitespace();
         let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+
         let (&[cluster_id, member_id, applied_index, revision, last_unapplied, closed], rest) =
             numbers.split_first_chunk()?;
-        // Version 0.1.2 sends only those.
+        // Version 0.1.2 sends only the first six numbers.
         let [restored, fingerprint, claims] = rest.first_chunk().copied().unwrap_or_default();
+
         let [is_closed, is_restored, claims] = [closed, restored, claims].map(|it| it == 1);
         let wal = WalSummary { member_id, cluster_id, last_unapplied, is_closed, is_restored };
         Some(Self {
@@ -72,24 +74,32 @@ impl Offer {
     }
 }
 
+/// Requests the offer of the member at `address`.
 pub(super) fn ask(address: &str, tls: Option<&PeerTls>) -> io::Result<Response> {
+    // Use the first resolved address that accepts a connection.
     let mut socket = Err(ErrorKind::NotFound.into());
     for resolved in addresses::resolve(address, TIMEOUT)? {
         socket = socket.or_else(|_: io::Error| TcpStream::connect_timeout(&resolved, TIMEOUT));
     }
     let socket = Arc::new(socket?);
+
     let stream: Arc<dyn Transport> = match tls {
         Some(tls) => tls.client().connect(socket, address, TIMEOUT)?,
         None => socket,
     };
+
     stream.socket().set_read_timeout(Some(TIMEOUT))?;
     (&*stream).write_all(REQUEST)?;
     let mut response = Vec::new();
     let read = (&*stream).take(MAX_RESPONSE_BYTES).read_to_end(&mut response);
     let response = String::from_utf8_lossy(&response);
+
     if response.contains("\"etcdserver\"") {
         return Ok(Response::Etcd);
     }
-    let other = || read.err().unwrap_or_else(|| io::Error::other("unexpected response"));
-    Offer::decode(&response).map(Response::Offer).ok_or_else(other)
+    // A read error does not matter if the offer has arrived completely.
+    match Offer::decode(&response) {
+        Some(offer) => Ok(Response::Offer(offer)),
+        None => Err(read.err().unwrap_or_else(|| io::Error::other("unexpected response"))),
+    }
 }

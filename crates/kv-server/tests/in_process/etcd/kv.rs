@@ -17,22 +17,27 @@ fn revisions_are_those_of_the_store_and_of_the_write() {
     assert_eq!((header.revision, empty.count, empty.kvs.len()), (1, 0, 0));
     assert!(header.cluster_id != 0 && header.raft_term > 0);
     assert_eq!(header.member_id, 1);
+
     assert_eq!(served.put("key", "1").header.unwrap().revision, 2);
     assert_eq!(served.put("other", "1").header.unwrap().revision, 3);
     // A put of the same value is a change too.
     assert_eq!(served.put("key", "1").header.unwrap().revision, 4);
+
     let read = served.range(&range("key", ""));
     let pair = &read.kvs[0];
     assert_eq!((pair.create_revision, pair.mod_revision, pair.version, pair.lease), (2, 4, 2, 0));
     let old = served.range(&RangeRequest { revision: 2, ..range("key", "") });
     assert_eq!((old.header.unwrap().revision, old.kvs[0].version), (4, 1));
+
     let delete = |prev_kv| DeleteRangeRequest { key: "key".into(), prev_kv, ..Default::default() };
     let deleted: DeleteRangeResponse = served.client.call(DELETE, &delete(true)).unwrap();
     assert_eq!((deleted.header.unwrap().revision, deleted.deleted), (5, 1));
     assert_eq!(&deleted.prev_kvs[0], pair);
+
     // Without a change, there is no revision.
     let nothing: DeleteRangeResponse = served.client.call(DELETE, &delete(true)).unwrap();
     assert_eq!((nothing.header.unwrap().revision, nothing.deleted), (5, 0));
+
     // The key has another life.
     served.put("key", "2");
     let pair = &served.range(&range("key", "")).kvs[0];
@@ -45,6 +50,7 @@ fn ranges_filter_sort_and_then_cut() {
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("d", "0"), ("b", "9")] {
         served.put(key, value);
     }
+
     let all = served.range(&range("a", "\0"));
     assert_eq!((keys(&all), all.count, all.more), (vec!["a", "b", "c", "d"], 4, false));
     let cut = served.range(&RangeRequest { limit: 2, ..range("\0", "\0") });
@@ -52,6 +58,7 @@ fn ranges_filter_sort_and_then_cut() {
     let exact = served.range(&RangeRequest { limit: 4, ..range("a", "z") });
     assert!(!exact.more);
     assert_eq!(served.range(&range("c", "a")).count, 0);
+
     // The way in which locks find who comes before them.
     let sort = |target: SortTarget, order: SortOrder| RangeRequest {
         sort_target: target as i32,
@@ -65,11 +72,13 @@ fn ranges_filter_sort_and_then_cut() {
     };
     let found = served.range(&before);
     assert_eq!((keys(&found), found.count, found.more), (vec!["c"], 4, true));
+
     // Without an order, everything but the key is sorted in ascending order.
     let by_value = served.range(&sort(SortTarget::Value, SortOrder::None));
     assert_eq!(keys(&by_value), ["d", "c", "a", "b"]);
     let backwards = served.range(&sort(SortTarget::Key, SortOrder::Descend));
     assert_eq!(keys(&backwards), ["d", "c", "b", "a"]);
+
     let only_keys = served.range(&RangeRequest { keys_only: true, ..range("a", "") });
     let pair = &only_keys.kvs[0];
     assert_eq!((pair.value.len(), pair.mod_revision, pair.version), (0, 2, 1));
@@ -91,13 +100,16 @@ fn long_ranges_come_whole_in_every_order() {
         let puts = kv_proto::Transaction::new([], puts.collect::<Vec<_>>());
         native.transaction(&puts).unwrap();
     }
+
     let ascending = served.range(&range("0", "\0"));
     assert!(keys(&ascending).iter().eq(all.iter()));
     assert_eq!((ascending.count, ascending.more), (KEYS, false));
+
     let backwards = RangeRequest { sort_order: SortOrder::Descend as i32, ..range("0", "\0") };
     let mut descending = served.range(&backwards);
     descending.kvs.reverse();
     assert!(keys(&descending).iter().eq(all.iter()));
+
     let by_value =
         RangeRequest { sort_target: SortTarget::Value as i32, limit: KEYS - 1, ..range("0", "\0") };
     let sorted = served.range(&by_value);
@@ -183,8 +195,8 @@ fn every_node_takes_writes_and_reads_its_own() {
 
 #[test]
 fn a_new_store_can_be_compacted_once() {
-    let (mut served, first) =
-        (Served::in_process(1), CompactionRequest { revision: 1, physical: false });
+    let mut served = Served::in_process(1);
+    let first = CompactionRequest { revision: 1, physical: false };
     let mut compact =
         || served.client.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &first);
     assert_eq!([compact().is_ok(), compact().is_ok()], [true, false]);

@@ -56,7 +56,8 @@ fn reads_that_have_begun_outlast_the_removal_of_their_keys() {
     saved.extend(std::iter::from_fn(|| snapshot.receive().unwrap()));
     let file = saved.iter().map(|piece| &*piece.blob).collect::<Vec<_>>().concat();
     assert_eq!(saved[0].remaining_bytes, (file.len() - saved[0].blob.len()) as u64);
-    let (mut reader, mut found) = (etcd_file::Reader::open(Cursor::new(file)).unwrap(), Vec::new());
+    let mut reader = etcd_file::Reader::open(Cursor::new(file)).unwrap();
+    let mut found = Vec::new();
     let read = reader.versions(|version| {
         found.push((version.key.to_vec(), version.put.unwrap().value.to_vec()));
         Ok::<_, etcd_file::ReadError>(())
@@ -69,11 +70,13 @@ fn reads_without_a_revision_succeed_between_constant_compactions() {
     let Served { cluster, mut client } = filled(Cluster::in_process(1));
     let is_done = AtomicBool::new(false);
     let mut other = cluster.client();
+
     let descending = RangeRequest { sort_order: SortOrder::Descend as i32, limit: 100, ..all() };
     let newest =
         RangeRequest { sort_target: SortTarget::Mod as i32, limit: 50, ..descending.clone() };
     let read = RequestOp { request: Some(RequestOpRequest::RequestRange(all())) };
     let txn = TxnRequest { success: vec![read], ..TxnRequest::default() };
+
     let (lists, txn, hash) = thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
@@ -89,6 +92,7 @@ fn reads_without_a_revision_succeed_between_constant_compactions() {
         is_done.store(true, Ordering::Relaxed);
         results
     });
+
     let _: HashKVResponse = hash.unwrap();
     let [whole, descending, newest] = lists.map(Result::unwrap);
     assert!(pairs_of(&whole) == pairs() && !whole.more && whole.header.is_some());
@@ -96,6 +100,7 @@ fn reads_without_a_revision_succeed_between_constant_compactions() {
         assert!(pairs_of(&response).into_iter().eq(pairs().into_iter().rev().take(limit)));
         assert_eq!((response.count, response.more), (whole.count, true));
     }
+
     let Some(ResponseOpResponse::ResponseRange(read)) = txn.unwrap().responses.remove(0).response
     else {
         panic!("another response");
@@ -140,7 +145,8 @@ fn a_list_continues_after_a_key_of_the_greatest_length() {
 fn a_client_that_reads_a_sorted_list_in_a_trickle_does_not_block_other_lists() {
     let mut served = filled(Cluster::in_process(1));
     let sorted = r#"{"key":"a2V5Lw==","range_end":"a2V5MA==","sort_target":"MOD"}"#;
-    let (mut slow, is_done) = (begin_json_of(&served.cluster, sorted), AtomicBool::new(false));
+    let mut slow = begin_json_of(&served.cluster, sorted);
+    let is_done = AtomicBool::new(false);
     let mut body = Vec::new();
     thread::scope(|scope| {
         scope.spawn(|| {

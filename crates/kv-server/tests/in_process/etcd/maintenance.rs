@@ -130,7 +130,8 @@ fn a_snapshot_is_a_database_of_etcd() {
     reader
         .versions(|version| {
             let put = version.put.expect("a key that exists");
-            let (key, value) = (version.key.to_vec(), put.value.to_vec());
+            let key = version.key.to_vec();
+            let value = put.value.to_vec();
             found.push((version.revision, key, value, put.create_revision, put.version, put.lease));
             Ok::<_, etcd_file::ReadError>(())
         })
@@ -154,7 +155,8 @@ fn a_survivor_without_a_quorum_gives_its_hash_its_leases_and_a_snapshot() {
     }
     served.put("key", "value");
     let mut survivor = connect(&served.cluster, 1);
-    let (hash_kv, latest) = ("/etcdserverpb.Maintenance/HashKV", HashKVRequest { revision: 0 });
+    let hash_kv = "/etcdserverpb.Maintenance/HashKV";
+    let latest = HashKVRequest { revision: 0 };
     let before: HashKVResponse = survivor.call(hash_kv, &latest).unwrap();
     served.cluster.stop(2);
     served.cluster.stop(3);

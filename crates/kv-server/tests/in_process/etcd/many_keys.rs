@@ -37,7 +37,8 @@ fn a_lease_lists_more_keys_than_one_reply_holds_and_many_long_reads_take_turns()
     // More than may run concurrently. A sort by value also passes the reader threads.
     thread::scope(|scope| {
         for number in 0..20 {
-            let (mut client, mut request) = (connect(&served.cluster, 1), newest.clone());
+            let mut client = connect(&served.cluster, 1);
+            let mut request = newest.clone();
             let first = if number < 2 { 0 } else { KEYS - KEYS % 128 };
             if number < 2 {
                 request.sort_target = SortTarget::Value as i32;

@@ -30,14 +30,17 @@ fn a_lock_goes_from_one_to_the_next() {
     for id in [0xabc, 0xdef, 0x123] {
         lease(&mut served.client, id);
     }
+
     let first = lock(&mut served.client, 0xabc).unwrap();
     assert_eq!(first.key, "lock/abc");
+
     // This one leaves before its turn, and so must not hold up the next one.
     let mut impatient = connect(&served.cluster, 2);
     let mut left = impatient.open(LOCK, &[("grpc-timeout", "300m")]).unwrap();
     left.send(&LockRequest { name: "lock".into(), lease: 0x123 });
     left.finish();
     assert_eq!(left.receive::<LockResponse>(), Err(failure(4, "context deadline exceeded")));
+
     let mut other = connect(&served.cluster, 3);
     let second = thread::spawn(move || lock(&mut other, 0xdef).unwrap());
     wait_for("the other one to wait", || {
@@ -45,6 +48,7 @@ fn a_lock_goes_from_one_to_the_next() {
         (keys(&waiting) == ["lock/abc", "lock/def"]).then_some(())
     });
     assert!(!second.is_finished());
+
     let unlock = UnlockRequest { key: first.key };
     let _: UnlockResponse = served.client.call("/v3lockpb.Lock/Unlock", &unlock).unwrap();
     let second = second.join().unwrap();
@@ -65,6 +69,7 @@ fn an_election_has_one_leader_who_proclaims() {
         )
     };
     assert_eq!(leader(client), Err(failure(2, "election: no leader")));
+
     let mut other = connect(&served.cluster, 1);
     let mut observed = other.open("/v3electionpb.Election/Observe", &[]).unwrap();
     observed.send(&LeaderRequest { name: name() });
@@ -72,19 +77,23 @@ fn an_election_has_one_leader_who_proclaims() {
         let next: LeaderResponse = observed.receive().unwrap().unwrap();
         String::from_utf8(next.kv.unwrap().value.to_vec()).unwrap()
     };
+
     let campaign = CampaignRequest { name: name(), lease: 1, value: "first".into() };
     let won: CampaignResponse = client.call("/v3electionpb.Election/Campaign", &campaign).unwrap();
     let won = won.leader.unwrap();
     assert_eq!((won.key.as_ref(), won.lease), (b"election/1".as_slice(), 1));
     assert_eq!(next(), "first");
+
     let proclaim = ProclaimRequest { leader: Some(won.clone()), value: "second".into() };
     let _: ProclaimResponse = client.call("/v3electionpb.Election/Proclaim", &proclaim).unwrap();
     assert_eq!(next(), "second");
     assert_eq!(leader(client).unwrap().kv.unwrap().value, "second");
+
     let resign = ResignRequest { leader: Some(won) };
     let _: ResignResponse = client.call("/v3electionpb.Election/Resign", &resign).unwrap();
     let late = client.call::<ProclaimResponse>("/v3electionpb.Election/Proclaim", &proclaim);
     assert_eq!(late, Err(failure(2, "election: not leader")));
+
     let nobody = ResignRequest::default();
     let nobody = client.call::<ResignResponse>("/v3electionpb.Election/Resign", &nobody);
     assert_eq!(nobody, Err(failure(2, "\"leader\" field must be provided")));

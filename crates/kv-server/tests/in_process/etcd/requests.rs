@@ -22,6 +22,7 @@ fn compressed(request: &impl Message) -> Vec<u8> {
 fn only_a_well_formed_post_is_executed_and_others_cost_only_their_stream() {
     let mut served = Served::in_process(1);
     let token = "t".repeat(70_000);
+
     // The client has code 14 for a response without a gRPC status.
     for (header, code) in [
         ((":method", "GET"), 14),
@@ -37,8 +38,10 @@ fn only_a_well_formed_post_is_executed_and_others_cost_only_their_stream() {
         call.finish();
         assert_eq!(call.receive::<PutResponse>().unwrap_err().code, code, "{}", header.0);
     }
+
     let body = String::from_utf8(encode(&put("key", "value")).into()).unwrap();
-    let (address, grpc) = (served.cluster.client_address(1), "Content-Type: application/grpc\r\n");
+    let address = served.cluster.client_address(1);
+    let grpc = "Content-Type: application/grpc\r\n";
     assert_eq!(post_with(&address, PUT, grpc, &body).0, 415, "over HTTP/1.1");
     assert_eq!(served.put("key", "value").header.unwrap().revision, 2);
 }

@@ -21,7 +21,8 @@ fn range_operation(key: &'static str) -> RequestOp {
 }
 
 fn delete_operation(key: &'static str, range_end: &'static str) -> RequestOp {
-    let (key, range_end) = (key.into(), range_end.into());
+    let key = key.into();
+    let range_end = range_end.into();
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     operation(RequestOpRequest::RequestDeleteRange(delete))
 }
@@ -103,8 +104,10 @@ fn operations_see_those_before_them_and_share_a_revision() {
 fn comparisons_with_missing_keys_and_odd_targets() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTargetUnion::{Lease, ModRevision, Value, Version};
+
     let mut served = Served::in_process(1);
     served.put("key", "value");
+
     for (expected, compared) in [
         (true, compare("none", Equal, Version(0))),
         (true, compare("none", Equal, Lease(0))),
@@ -124,6 +127,7 @@ fn comparisons_with_missing_keys_and_odd_targets() {
         let shown = format!("{compared:?}");
         assert_eq!(holds(&mut served, compared), expected, "{shown}");
     }
+
     served.put("kez", "value");
     let every = |value: &'static str| Compare {
         range_end: "kf".into(),
@@ -138,6 +142,7 @@ fn comparisons_with_missing_keys_and_odd_targets() {
 fn refused_transactions_change_nothing() {
     let mut served = Served::in_process(1);
     let twice = failure(3, "etcdserver: duplicate key given in txn request");
+
     for (expected, success) in [
         (&twice, vec![put_operation("a", "1"), put_operation("a", "2")]),
         (&twice, vec![put_operation("a", "1"), delete_operation("a", "b")]),
@@ -158,6 +163,7 @@ fn refused_transactions_change_nothing() {
         let request = TxnRequest { success, ..TxnRequest::default() };
         assert_eq!(served.txn(&request).as_ref(), Err(expected));
     }
+
     // Two deletes of one key are fine, and so is the same key in both branches.
     let request = TxnRequest {
         success: vec![delete_operation("a", ""), delete_operation("a", "b")],

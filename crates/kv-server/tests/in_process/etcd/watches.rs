@@ -31,8 +31,10 @@ fn await_count(served: &Served, name: &str, count: u32) {
 #[test]
 fn an_event_is_encoded_once_for_each_format_however_many_watch_it() {
     let mut served = Served::in_process(1);
-    let (address, kv) = (served.cluster.client_address(1), served.cluster.kv());
+    let address = served.cluster.client_address(1);
+    let kv = served.cluster.kv();
     served.put("a", "old");
+
     let mut other = connect(&served.cluster, 1);
     let mut streams = other.open_many("/etcdserverpb.Watch/Watch", 3).unwrap();
     for stream in &mut streams {
@@ -46,8 +48,10 @@ fn an_event_is_encoded_once_for_each_format_however_many_watch_it() {
         lines
     });
     let mut watchers = [(); 3].map(|()| kv.watch(Watch::key("a").with_previous()).unwrap());
+
     let put = PutRequest { value: vec![0; 20_000].into(), ..put("a", "") };
     served.client.call::<PutResponse>(PUT, &put).unwrap();
+
     for at in 0..3 {
         let event = next(&mut streams[at]).events.remove(0);
         assert_eq!(
@@ -127,6 +131,7 @@ fn a_cancelled_watch_is_silent_and_a_refused_one_leaves_the_others() {
     let mut stream = other.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
     assert_eq!(create(&mut stream, keys("a", "")).watch_id, 0);
     assert_eq!(create(&mut stream, keys("b", "")).watch_id, 1);
+
     for (refused, reason) in [
         (
             WatchCreateRequest { watch_id: 1, ..keys("a", "") },
@@ -138,12 +143,14 @@ fn a_cancelled_watch_is_silent_and_a_refused_one_leaves_the_others() {
         assert!(refused.created && refused.canceled);
         assert_eq!((refused.watch_id, &*refused.cancel_reason), (-1, reason));
     }
+
     // Nothing is said about an unknown watch.
     for watch_id in [77, 0] {
         ask(&mut stream, Asked::CancelRequest(WatchCancelRequest { watch_id }));
     }
     let cancelled = next(&mut stream);
     assert_eq!((cancelled.watch_id, cancelled.canceled, cancelled.created), (0, true, false));
+
     served.put("a", "1");
     served.put("b", "1");
     let response = next(&mut stream);
@@ -238,12 +245,15 @@ fn progress_is_neither_behind_nor_ahead_of_the_events() {
     for key in ["quiet"; 20].into_iter().chain(["busy"]) {
         create(&mut stream, keys(key, ""));
     }
+
     let load = thread::spawn(move || {
         for _ in 1..LAST {
             let _: PutResponse = writer.call(PUT, &put("busy", "")).unwrap();
         }
     });
-    let (mut event, mut progress) = (1, 1);
+
+    let mut event = 1;
+    let mut progress = 1;
     while progress < LAST {
         ask(&mut stream, Asked::ProgressRequest(WatchProgressRequest::default()));
         let response = next(&mut stream);
@@ -277,7 +287,10 @@ fn watch_twice(served: &mut Served, options: &WatchCreateRequest) -> [Result<usi
     for _ in 0..2 {
         ask(&mut stream, Asked::CreateRequest(options.clone()));
     }
-    let (mut results, mut open, mut fragmented) = ([Ok(0), Ok(0)], 2, None);
+
+    let mut results = [Ok(0), Ok(0)];
+    let mut open = 2;
+    let mut fragmented = None;
     while open > 0 {
         let response = next(&mut stream);
         // etcd's client for Go loses events if another answer comes between two fragments.
@@ -323,9 +336,11 @@ fn a_compaction_right_after_a_large_deletion_ends_no_watch_that_was_up_to_date()
         let put = PutRequest { key, value, ..put("", "") };
         served.client.call::<PutResponse>(PUT, &put).unwrap();
     }
+
     let mut watcher = connect(&served.cluster, 1);
     let mut stream = watcher.open("/etcdserverpb.Watch/Watch", &[]).unwrap();
     create(&mut stream, WatchCreateRequest { prev_kv: true, ..keys("a", "z") });
+
     served.delete("a", "z");
     served.put("last", "");
     let mut native = served.cluster.client();
@@ -333,6 +348,7 @@ fn a_compaction_right_after_a_large_deletion_ends_no_watch_that_was_up_to_date()
         native.put(b"~", &vec![0; 1 << 20]).unwrap();
         native.compact(kv_proto::Compact::Keep(0)).unwrap();
     }
+
     let mut received = Vec::new();
     while received.len() <= HUGE_KEYS {
         let response = next(&mut stream);
@@ -346,7 +362,8 @@ fn a_compaction_right_after_a_large_deletion_ends_no_watch_that_was_up_to_date()
 #[test]
 fn a_client_that_needs_a_leader_learns_that_there_is_none() {
     let mut served = Served::in_process(2);
-    let (path, needs_leader) = ("/etcdserverpb.Watch/Watch", [("hasleader", "true")]);
+    let path = "/etcdserverpb.Watch/Watch";
+    let needs_leader = [("hasleader", "true")];
     let no_leader = Err(failure(14, "etcdserver: no leader"));
     let mut stream = served.client.open(path, &needs_leader).unwrap();
     ask(&mut stream, Asked::CreateRequest(keys("a", "")));

@@ -98,7 +98,8 @@ fn every_node_serves_every_consistency(servers: &mut Servers) {
 
 fn a_key_counts_its_versions_since_it_was_created(servers: &mut Servers) {
     let numbers = || servers.get("key").map(|it| (it.create_revision, it.mod_revision, it.version));
-    let (created, changed) = (servers.put("key", "1"), servers.put("key", "2"));
+    let created = servers.put("key", "1");
+    let changed = servers.put("key", "2");
     assert_eq!(numbers(), Some((created, changed, 2)));
     servers.delete("key");
     let again = servers.put("key", "3");
@@ -121,9 +122,10 @@ fn revisions_can_be_read_from_the_compacted_to_the_current_one(servers: &mut Ser
 }
 
 fn a_put_keeps_only_what_it_is_told_to_keep(servers: &mut Servers) {
-    let (lease, plain) = (servers.grant(HOUR_MILLIS), Put::new(b"kept", b"plain"));
-    let (keep_value, keep_lease) =
-        (Put { value: None, ..plain }, Put { lease: LeaseChange::Keep, ..plain });
+    let lease = servers.grant(HOUR_MILLIS);
+    let plain = Put::new(b"kept", b"plain");
+    let keep_value = Put { value: None, ..plain };
+    let keep_lease = Put { lease: LeaseChange::Keep, ..plain };
     for put in [keep_value, keep_lease] {
         assert_eq!(servers.put_with(put), Err(Error::KeyNotFound));
     }
@@ -138,8 +140,9 @@ fn a_put_keeps_only_what_it_is_told_to_keep(servers: &mut Servers) {
 }
 
 fn a_put_returns_the_previous_pair_or_changes_nothing(servers: &mut Servers) {
-    let (revision, prev, lease) =
-        (servers.put("key", "old"), servers.get("key"), LeaseId::new(404));
+    let revision = servers.put("key", "old");
+    let prev = servers.get("key");
+    let lease = LeaseId::new(404);
     assert_eq!(servers.put_with(leased(b"key", lease)), Err(Error::LeaseNotFound { lease }));
     let answer = servers.put_with(Put { prev: true, ..Put::new(b"key", b"new") });
     assert_eq!(answer, Ok((revision.next(), RpcReply::Put(PutReply { prev }))));
@@ -162,7 +165,8 @@ fn sizes_are_limited_as_the_handshake_says(servers: &mut Servers) {
 }
 
 fn the_leader_compacts_old_revisions_on_every_node(servers: &mut Servers) {
-    let (kv, mut client) = (servers.cluster.kv(), servers.cluster.client());
+    let kv = servers.cluster.kv();
+    let mut client = servers.cluster.client();
     let [_, in_force] = client.settings().unwrap().reply;
     assert_eq!(in_force.get(Setting::KeepTime), Some(24 * 3_600_000));
     let compacted = servers.put("key", "last");

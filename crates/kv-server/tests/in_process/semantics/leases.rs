@@ -84,7 +84,8 @@ fn the_leader_tells_the_time_that_is_left(servers: &mut Servers) {
 
 fn renewals_of_one_moment_share_an_entry(servers: &mut Servers) {
     const RENEWALS: u64 = 200;
-    let (live, unknown) = (servers.grant(HOUR_MILLIS), LeaseId::new(u64::MAX));
+    let live = servers.grant(HOUR_MILLIS);
+    let unknown = LeaseId::new(u64::MAX);
     let lease = |id: u64| if id.is_multiple_of(3) { (unknown, 0) } else { (live, HOUR_MILLIS) };
     let mut frames = Vec::new();
     for id in 0..RENEWALS {

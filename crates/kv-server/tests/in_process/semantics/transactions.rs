@@ -52,7 +52,8 @@ fn comparisons_see_the_state_before_and_operations_see_each_other(servers: &mut 
 }
 
 fn every_property_is_compared_with_every_operator(servers: &mut Servers) {
-    let (created, lease) = (servers.put("key", ""), servers.grant(HOUR_MILLIS));
+    let created = servers.put("key", "");
+    let lease = servers.grant(HOUR_MILLIS);
     let (changed, _) = servers.put_with(leased(b"key", lease)).unwrap();
     let holding = |key: &[u8], target| {
         let operators = [Equal, NotEqual, Less, Greater].into_iter();

@@ -114,8 +114,8 @@ fn a_watch_begins_now_or_at_a_revision(servers: &mut Servers) {
     let from = |revision| Watching::start(servers, Watch::key("key").from_revision(revision));
     assert_eq!(from(old).next().1, WatchReply::Ended(WatchEnd::Compacted { compacted }));
     assert_eq!(from(compacted).expect(&["key"]), compacted);
-    let (mut now, mut later) =
-        (Watching::start(servers, Watch::key("key")), from(compacted.next().next()));
+    let mut now = Watching::start(servers, Watch::key("key"));
+    let mut later = from(compacted.next().next());
     assert_eq!(servers.put("key", "3"), now.expect(&["key"]));
     assert_eq!(servers.put("key", "4"), later.expect(&["key"]));
 }
@@ -129,7 +129,8 @@ fn the_events_of_a_revision_come_together_and_in_order(servers: &mut Servers) {
 
 fn a_deletion_has_its_previous_pair_until_that_is_compacted(servers: &mut Servers) {
     servers.put("key", "last");
-    let (pair, revision) = (servers.get("key"), servers.delete("key"));
+    let pair = servers.get("key");
+    let revision = servers.delete("key");
     let deletion = || {
         let watch = Watch::key("key").from_revision(revision).with_previous();
         let Event { kind, kv, prev, .. } = Watching::start(servers, watch).events().remove(0);

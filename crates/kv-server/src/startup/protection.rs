@@ -1,4 +1,6 @@
-//! [`Ports`]: how well the two ports are protected, for the log at every start and for the metrics.
+//! [`PortProtection`]: how well TLS protects the client port and the Raft port.
+//!
+//! The assessment goes to the log at every start, and to the metrics. It never rejects a start.
 
 use std::net::SocketAddr;
 
@@ -10,7 +12,7 @@ use crate::config::{ClientBind, ClientPortTls, LoopbackName, Settings, is_anywhe
 
 /// The protection of the client port and the Raft port.
 #[derive(Debug)]
-pub(crate) struct Ports {
+pub(crate) struct PortProtection {
     all: [Port; 2],
     /// The port that listens on loopback because of a host name.
     with_loopback_name: Option<&'static str>,
@@ -22,47 +24,73 @@ pub(crate) struct Ports {
 struct Port {
     name: &'static str,
     tls: Option<ServerTls>,
-    is_unprotected: bool,
+    /// Set if the port is unprotected.
+    warning: Option<String>,
+    /// Other machines can connect without a certificate, so only a login keeps them out.
     relies_on_login: bool,
 }
 
-impl Ports {
-    pub(crate) fn examine(settings: &Settings, clients: Option<&ClientPortTls>) -> Self {
-        let (tls, mut warnings) = (&settings.tls, Vec::new());
-        let peers = tls.peers.as_ref().map(wire_tls::PeerTls::server);
-        let mut check =
-            |name, binds: &[SocketAddr], weakness: Option<&str>, tls: Option<&ServerTls>| {
-                let exposed = binds.iter().find(|it| is_exposed(it));
-                let found = exposed.zip(weakness);
-                warnings.extend(
-                    found.map(|(at, why)| format!("the {name} port {at} is unprotected: {why}")),
-                );
-                let admits_anyone = tls.is_some_and(|tls| !tls.requires_certificates());
-                let relies_on_login = exposed.is_some() && weakness.is_none() && admits_anyone;
-                Port { name, tls: tls.cloned(), is_unprotected: found.is_some(), relies_on_login }
-            };
+impl Port {
+    fn client(settings: &Settings, tls: Option<&ClientPortTls>) -> Self {
+        let server = tls.map(|tls| &tls.server);
+
         // A port that is open on purpose leaves the node as unprotected as one without TLS.
-        let is_open = |it: &&ClientBind| it.accepts_plaintext && it.tcp().is_some_and(is_exposed);
-        let (binds, weakness): (Vec<_>, _) = match settings.client_binds.iter().find(is_open) {
-            Some(open) if clients.is_some() => {
-                (open.tcp().into_iter().copied().collect(), Some(OPEN))
-            }
-            _ => (settings.client_ports().copied().collect(), client_weakness(clients)),
-        };
-        let all = [
-            check("client", &binds, weakness, clients.map(|it| &it.server)),
-            check("raft", &[settings.raft_bind], peer_weakness(peers, tls.step), peers),
-        ];
-        // A node that listens everywhere does not know yet under which name it is reached.
+        let open = settings
+            .client_binds
+            .iter()
+            .filter(|bind| bind.accepts_plaintext)
+            .filter_map(ClientBind::tcp)
+            .find(|address| is_exposed(address));
+        if open.is_some() && tls.is_some() {
+            return Self::new("client", open, Some(OPEN), server);
+        }
+
+        let exposed = settings.client_ports().find(|address| is_exposed(address));
+        Self::new("client", exposed, client_weakness(tls), server)
+    }
+
+    fn raft(settings: &Settings, tls: Option<&ServerTls>) -> Self {
+        let exposed = is_exposed(&settings.raft_bind).then_some(&settings.raft_bind);
+        Self::new("raft", exposed, peer_weakness(tls, settings.tls.step), tls)
+    }
+
+    /// A `weakness` counts only if the port has an address that is `exposed` to other machines.
+    fn new(
+        name: &'static str,
+        exposed: Option<&SocketAddr>,
+        weakness: Option<&str>,
+        tls: Option<&ServerTls>,
+    ) -> Self {
+        let warning = exposed
+            .zip(weakness)
+            .map(|(at, why)| format!("the {name} port {at} is unprotected: {why}"));
+        let admits_anyone = tls.is_some_and(|tls| !tls.requires_certificates());
+        let relies_on_login = exposed.is_some() && weakness.is_none() && admits_anyone;
+
+        Self { name, tls: tls.cloned(), warning, relies_on_login }
+    }
+}
+
+impl PortProtection {
+    pub(crate) fn examine(settings: &Settings, clients: Option<&ClientPortTls>) -> Self {
+        let peers = settings.tls.peers.as_ref().map(wire_tls::PeerTls::server);
+        let all = [Port::client(settings, clients), Port::raft(settings, peers)];
+        let mut warnings: Vec<_> = all.iter().filter_map(|port| port.warning.clone()).collect();
+
+        // Each certificate must be valid for the advertised address. A node that listens everywhere
+        // does not know yet under which name it is reached.
         let problem_at =
             |tls: &ServerTls, at: &Address| tls.problem_at(at.host()).filter(|_| !is_anywhere(at));
-        let problem = clients.and_then(|it| problem_at(&it.server, &settings.client_address));
-        warnings.extend(problem.map(|why| format!("clients may reject this node: {why}")));
-        let peers = peers.filter(|it| it.requires_certificates());
-        let problem = peers.and_then(|tls| problem_at(tls, &settings.own_address()));
-        warnings.extend(problem.map(|why| format!("other nodes may reject this node: {why}")));
+        if let Some(why) = clients.and_then(|it| problem_at(&it.server, &settings.client_address)) {
+            warnings.push(format!("clients may reject this node: {why}"));
+        }
+        let peers = peers.filter(|tls| tls.requires_certificates());
+        if let Some(why) = peers.and_then(|tls| problem_at(tls, &settings.own_address())) {
+            warnings.push(format!("other nodes may reject this node: {why}"));
+        }
+
         if let Some((clients, peers)) = clients.zip(peers)
-            && tls.admits_any_peer_name
+            && settings.tls.admits_any_peer_name
             && clients.server.shares_authority_with(peers)
         {
             warnings.push(
@@ -77,7 +105,7 @@ impl Ports {
     }
 
     /// Returns the warning for a node whose cluster has authentication disabled, if it needs one.
-    pub(crate) fn without_login(&self) -> Option<&'static str> {
+    pub(crate) fn warning_without_login(&self) -> Option<&'static str> {
         self.all.iter().any(|port| port.relies_on_login).then_some(
             "the client port is unprotected: TLS encrypts it, but anyone who reaches it has full \
              access; run 'kv-cli auth enable', or require certificates with --trusted-ca-file",
@@ -87,7 +115,7 @@ impl Ports {
     pub(crate) fn report(&self) -> Vec<PortReport> {
         let report = |port: &Port| PortReport {
             name: port.name,
-            is_unprotected: port.is_unprotected,
+            is_unprotected: port.warning.is_some(),
             relies_on_login: port.relies_on_login,
             has_loopback_name: self.with_loopback_name == Some(port.name),
             expires_at_unix_seconds: port.tls.as_ref().and_then(ServerTls::expires_at_unix_seconds),
@@ -141,7 +169,7 @@ mod tests {
 
     fn unprotected(flags: &str) -> Vec<&'static str> {
         let options = Options::parse_from(format!("kv-server {flags}").split_whitespace());
-        let ports = Ports::examine(&Settings::try_from(options.node).unwrap(), None);
+        let ports = PortProtection::examine(&Settings::try_from(options.node).unwrap(), None);
         let found: Vec<_> = ports.report().into_iter().filter(|it| it.is_unprotected).collect();
         assert_eq!(found.len(), ports.warnings.len(), "{:?}", ports.warnings);
         found.iter().map(|it| it.name).collect()
@@ -163,10 +191,12 @@ mod tests {
             let options = Options::parse_from(["kv-server", "--auto-tls", "--client-bind", bind]);
             let settings = Settings::try_from(options.node).unwrap();
             let tls = settings.tls.client_port(dir.path(), "localhost").unwrap().unwrap();
-            let ports =
-                Ports::examine(&settings, Some(&ClientPortTls { is_self_signed: false, ..tls }));
-            assert_eq!(ports.without_login().is_some(), ports.report()[0].relies_on_login);
-            ports.without_login().is_some()
+            let ports = PortProtection::examine(
+                &settings,
+                Some(&ClientPortTls { is_self_signed: false, ..tls }),
+            );
+            assert_eq!(ports.warning_without_login().is_some(), ports.report()[0].relies_on_login);
+            ports.warning_without_login().is_some()
         };
         assert!(relies_on_login("192.0.2.1:1") && !relies_on_login("127.0.0.1:1"));
     }

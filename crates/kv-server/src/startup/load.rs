@@ -1,4 +1,7 @@
-//! Restores a node from its data directory: the log, the state, and the replica.
+//! [`load`]: opens the log and the store of a data directory, and builds the replica from both.
+//!
+//! Damage is repaired on the way, as far as the node can do that alone. A state that only another
+//! member can replace is reported as [`StartError::StateLost`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,16 +34,18 @@ use crate::timeline::begin_timeline;
 /// The time between two log lines about the progress of a conversion.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) struct Recovery {
+/// A node in memory that does not run yet.
+pub(crate) struct LoadedNode {
     pub(crate) cluster_id: u64,
-    pub(crate) log: Log<FileDisk>,
-    pub(crate) store: Store,
-    /// The thread that has loaded the store.
-    pub(crate) thread: ReservedThread,
-    pub(crate) replica: Replica,
-    pub(crate) clock: Clock,
     /// Where this node is, for the cluster's records.
     pub(crate) own_address: OwnAddress,
+    pub(crate) clock: Clock,
+    pub(crate) replica: Replica,
+    /// The thread that has loaded the store.
+    pub(crate) thread: ReservedThread,
+    pub(crate) store: Store,
+    /// Dropped last, because the log holds the lock of the directory.
+    pub(crate) log: Log<FileDisk>,
 }
 
 pub(crate) struct OpenedLog {
@@ -65,15 +70,14 @@ pub(crate) fn store_options(settings: &Settings) -> kv_store::Options {
     kv_store::Options {
         retention: limited(Retention::default()),
         retention_by_log: limited(Retention::BY_LOG),
-        retired_for: std::time::Duration::from_secs(5),
+        retired_for: Duration::from_secs(5),
         ..kv_store::Options::default()
     }
 }
 
-/// Opens the log and the store, and creates the replica. The entries behind the end of the stored
+/// Opens the log and the store, and creates the replica. The entries after the end of the stored
 /// state will be applied again.
-pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
-    let members = &settings.members;
+pub(crate) fn load(settings: &Settings) -> Result<LoadedNode, StartError> {
     reject_unusable(&settings.data_dir)?;
 
     let OpenedLog { cluster_id, log, recovered } = open_log(settings)?;
@@ -86,32 +90,45 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         layout::mark(&settings.data_dir);
         // Only a majority with the state can have committed an entry of a later term. A single
         // voter is such a majority, and may serve before anything else could retire the files.
-        if store.position().term > Conversion::TERM || members.iter().count() == 1 {
+        if store.position().term > Conversion::TERM || settings.members.iter().count() == 1 {
             layout::retire(&settings.data_dir);
         }
     }
 
+    let replica = restore_replica(settings, &config, &recovered, &store)?;
+    let own_address = own_address(settings, &disk)?;
+    Ok(LoadedNode { cluster_id, own_address, clock: Clock::start(), replica, thread, store, log })
+}
+
+fn restore_replica(
+    settings: &Settings,
+    config: &Config,
+    recovered: &Recovered,
+    store: &Store,
+) -> Result<Replica, StartError> {
     let boot =
-        boot(&settings.bootstrap_members(), &recovered, &store).map_err(StartError::Members)?;
+        boot(&settings.bootstrap_members(), recovered, store).map_err(StartError::Members)?;
     let raft = Raft::restore(config.clone(), boot, Time::ZERO)?;
-    let client_address = settings.client_address.to_string();
-    let addresses = MemberAddresses::new(members, settings.node_id, client_address);
-    let election_timeout_max = settings.timing.election_timeout_max;
+
     let own = NodeId::new(settings.node_id);
-    let begin = begin_timeline(settings, &store);
+    let client_address = settings.client_address.to_string();
+    let addresses = MemberAddresses::new(&settings.members, settings.node_id, client_address);
+    let begin = begin_timeline(settings, store);
     let commands = ClusterCommands::new(own, store.cluster(), begin);
     let records = Arc::clone(store.member_records());
+
     let mut application = KvApplication::new(own, addresses)
         .with_state(records, store.cluster().feature_level)
-        .with_timing(&config, seed(own))
+        .with_timing(config, seed(own))
         .commanding(commands);
     if settings.has_etcd_layout() {
-        application = application.with_etcd_minimum_ttl(&config);
+        application = application.with_etcd_minimum_ttl(config);
     }
     if settings.is_throwaway {
         application = application.with_stopped_clock();
     }
 
+    let election_timeout_max = settings.timing.election_timeout_max;
     let mut replica = Replica::new(raft, application, election_timeout_max, settings.log_retention);
     // The slow presets exist to watch elections, so they keep the initial election timeout.
     if !settings.timing.is_paced {
@@ -121,8 +138,7 @@ pub(crate) fn recover(settings: &Settings) -> Result<Recovery, StartError> {
         replica = replica.never_leading();
     }
 
-    let own_address = own_address(settings, &disk)?;
-    Ok(Recovery { cluster_id, log, store, thread, replica, clock: Clock::start(), own_address })
+    Ok(replica)
 }
 
 /// Fails if no node may serve from `dir`.
@@ -144,13 +160,17 @@ pub(super) fn reject_unusable(dir: &Path) -> Result<(), StartError> {
 
 /// Returns the addresses of this node, and whether the others know them without a record.
 fn own_address(settings: &Settings, disk: &FileDisk) -> Result<OwnAddress, StartError> {
-    let (id, raft) = (settings.node_id, settings.own_address());
-    let founded_as = raft_storage::identity(disk)?.map(|identity| identity.description);
-    let founded_as = founded_as.and_then(|text| text.parse::<Members>().ok());
-    // A node that rejoins has lost the address that it had.
+    let id = settings.node_id;
+    let raft = settings.own_address();
+
+    // A node that rejoins has lost the record of its original address.
+    let identity = raft_storage::identity(disk)?;
+    let initial_members = identity.and_then(|it| it.description.parse::<Members>().ok());
     let is_original =
-        !settings.rejoins && founded_as.is_none_or(|members| members.address(id) == Some(&raft));
-    // A wildcard stands for an address that may change at any start.
+        !settings.rejoins && initial_members.is_none_or(|it| it.address(id) == Some(&raft));
+
+    // With etcd's flags, the cluster's record counts as long as the peer URLs in the flags stay the
+    // same. A wildcard is exempt, because it stands for an address that may change at any start.
     let profile = settings.announcement.profile.as_ref();
     let profile = profile.filter(|_| settings.etcd.etcd_layout && !is_anywhere(&raft));
     let given = profile.map(|it| GivenUrls { urls: it.peer_urls.join(","), address: raft.clone() });
@@ -162,6 +182,7 @@ fn own_address(settings: &Settings, disk: &FileDisk) -> Result<OwnAddress, Start
         }
         _ => false,
     };
+
     let client = settings.client_address.clone();
     Ok(OwnAddress { id, raft, client, is_original, given, follows_record })
 }
@@ -171,7 +192,8 @@ pub(crate) fn log_options(
     settings: &Settings,
     disk: &FileDisk,
 ) -> Result<raft_storage::Options, StartError> {
-    let (own, members) = (NodeId::new(settings.node_id), &settings.members);
+    let own = NodeId::new(settings.node_id);
+    let members = &settings.members;
     let cluster_id = cluster_id(members, disk)?;
     Ok(raft_storage::Options {
         segment_bytes: settings.log_segment_bytes,
@@ -212,14 +234,18 @@ fn open_store(
     if released::is_in(dir) {
         convert(settings)?;
     }
+
     let log_start = recovered.start.index.get();
     let options = kv_store::Options { log_start, ..store_options(settings) };
     let open = |dir: PathBuf| thread.run(move || Store::open(&dir, &options));
-    // The marker precedes a new state, because nothing else tells the next start of the old one.
+
+    // Mark the node as incomplete before a new state is created: after a crash, nothing else would
+    // show that there was an older one.
     let was_marked = incomplete::is_marked(dir);
     if !settings.state_file().exists() {
         incomplete::mark(dir);
     }
+
     let store = match open(dir.clone()) {
         Err(damage) if damage.is_damage() => {
             incomplete::mark(dir);
@@ -246,14 +272,17 @@ fn open_store(
         }
         opened => opened,
     }?;
+
     released::fence(&settings.data_dir)?;
     Ok(store)
 }
 
-/// Converts the state of an earlier release, and logs the progress.
+/// Converts the state of version 0.1.1 or earlier, and logs the progress.
 fn convert(settings: &Settings) -> Result<(), StoreError> {
-    let (dir, begun) = (&settings.data_dir, Instant::now());
+    let dir = &settings.data_dir;
+    let begun = Instant::now();
     info!("converting {} to this release's format", settings.state_file().display());
+
     let mut logged_at = begun;
     released::convert(dir, |percent| {
         if logged_at.elapsed() >= PROGRESS_INTERVAL {
@@ -261,6 +290,7 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
             info!("converting the state: {percent} % done");
         }
     })?;
+
     info!(
         "converted the state in {:.1} s. To go back to the earlier release, stop this node and run \
          'kv-server downgrade {}'",
@@ -272,7 +302,7 @@ fn convert(settings: &Settings) -> Result<(), StoreError> {
 
 /// Returns whether the cluster has had other members, as far as that is known without the state.
 pub(crate) fn has_peers(settings: &Settings) -> bool {
-    // The founder of a cluster that has grown is still alone in its flags.
+    // The first member of a cluster that has grown is still alone in its flags.
     settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
 }
 
@@ -280,17 +310,20 @@ pub(crate) fn has_peers(settings: &Settings) -> bool {
 pub(crate) fn open_log(settings: &Settings) -> Result<OpenedLog, StartError> {
     let disk = FileDisk::create(&settings.data_dir)?;
     let options = log_options(settings, &disk)?;
+
     let (mut log, mut recovered) = Log::open(disk.clone(), &options)?;
     if recovered.damage.is_some() {
         damaged_log::repair(settings, &disk, &options, log, &recovered)?;
         (log, recovered) = Log::open(disk.clone(), &options)?;
     }
+
     if let Some(torn) = &recovered.torn {
         info!(
             "{}: discarded a torn write left by a crash at byte {}; it was never acknowledged",
             torn.file, torn.offset_bytes
         );
     }
+
     disk.wait_for_descriptors();
     Ok(OpenedLog { cluster_id: options.cluster_id, log, recovered })
 }

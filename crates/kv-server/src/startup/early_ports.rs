@@ -1,4 +1,4 @@
-//! [`Lobby`]: responds on the ports of a node that has not started yet.
+//! [`EarlyPorts`]: responds on the ports of a node that has not started yet.
 //!
 //! A node may wait for its cluster without a time limit. Meanwhile an orchestrator must not restart
 //! it, clients must go to other nodes, and the operator must learn what it waits for:
@@ -11,8 +11,8 @@
 //! | a gRPC client that waits for the server's settings | none, so that it does not use this node |
 //! | a native client | a temporary failure in place of the welcome, so it pins no cluster id |
 //!
-//! Traffic is light, so each connection has a thread. The lobby never reads the node's state, and
-//! does not log.
+//! Traffic is light, so each connection has a thread. This module never reads the node's state,
+//! and does not log.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
@@ -54,11 +54,12 @@ const STOP: Token = Token(1);
 
 /// The ports of a node that has not started yet. Dropping it closes them.
 #[derive(Debug)]
-pub struct Lobby {
+pub struct EarlyPorts {
     notice: Arc<Notice>,
-    /// Each with the address that was asked for.
+    /// The probe listeners, each with the address that it was asked to bind.
     probes: Vec<(SocketAddr, TcpListener)>,
     _probe_acceptor: Option<Acceptor>,
+    /// The client ports, once a wait has opened them.
     clients: Mutex<Option<(Vec<ClientBind>, Acceptor)>>,
 }
 
@@ -69,13 +70,15 @@ struct Notice {
     started_at: SystemTime,
 }
 
-impl Lobby {
+impl EarlyPorts {
     /// Binds the addresses of `--metrics-bind`, and serves probes on them.
     pub fn open(probes: &[SocketAddr]) -> Result<Self, StartError> {
         let probes = probes.iter().map(|address| Ok((*address, listen_to_probes(*address)?)));
         let probes = probes.collect::<Result<Vec<_>, StartError>>()?;
+
         let reason = Mutex::new(STARTING.to_owned());
         let notice = Arc::new(Notice { reason, started_at: SystemTime::now() });
+
         let listeners = probes.iter().map(|(_, it)| it.try_clone().map(Listener::from));
         let acceptor = Acceptor::start(listeners.collect::<Result<_, _>>()?, None, &notice)?;
         Ok(Self { notice, probes, _probe_acceptor: acceptor, clients: Mutex::default() })
@@ -84,9 +87,10 @@ impl Lobby {
     /// Sets what the node waits for. With `settings`, it also opens the client ports unless it has
     /// done so. Ports that are taken or lack their certificate stay closed: the start reports that.
     pub fn wait_for(&self, reason: &str, settings: Option<&Settings>) {
-        // It may quote a peer, which must not add lines to a probe or control a terminal.
+        // The reason may quote a peer, which must not add lines to a probe or control a terminal.
         let line = reason.chars().map(|it| if it.is_control() { ' ' } else { it });
         *lock(&self.notice.reason) = line.take(MAX_REASON_CHARS).collect();
+
         let mut clients = lock(&self.clients);
         if clients.is_none() {
             *clients = settings.and_then(|settings| self.open_client_ports(settings));
@@ -105,7 +109,8 @@ impl Lobby {
             listeners.extend(listen_to_probes(*address).map(Listener::from));
         }
 
-        Some((binds, Acceptor::start(listeners, tls, &self.notice).ok()??))
+        let acceptor = Acceptor::start(listeners, tls, &self.notice).ok().flatten()?;
+        Some((binds, acceptor))
     }
 
     /// Ends the wait, and closes the client ports so that the node can bind them.
@@ -114,8 +119,8 @@ impl Lobby {
         *lock(&self.clients) = None;
     }
 
-    /// Returns listeners for the node's probes. They share their sockets with the lobby, so no
-    /// connection is refused when that is dropped.
+    /// Returns listeners for the node's probes. They share their sockets with `self`, so no
+    /// connection is refused when `self` is dropped.
     pub(crate) fn share_probes(&self, all: &[SocketAddr]) -> Result<Vec<TcpListener>, StartError> {
         let mut held: Vec<_> = self.probes.iter().collect();
         let share = |address: &SocketAddr| match held.iter().position(|(at, _)| at == address) {
@@ -152,9 +157,14 @@ impl Acceptor {
         if listeners.is_empty() {
             return Ok(None);
         }
-        let (poll, notice) = (Poll::new()?, Arc::clone(notice));
-        listeners.iter().try_for_each(|it| it.register(poll.registry(), LISTENERS))?;
+
+        let poll = Poll::new()?;
+        for listener in &listeners {
+            listener.register(poll.registry(), LISTENERS)?;
+        }
         let stop = Waker::new(poll.registry(), STOP)?;
+
+        let notice = Arc::clone(notice);
         let run = move || accept(poll, &listeners, tls.as_ref(), &notice);
         let thread = thread::Builder::new().name("lobby".into()).spawn(run)?;
         Ok(Some(Self { stop, thread: Some(thread) }))
@@ -163,27 +173,33 @@ impl Acceptor {
 
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        if let Some(thread) = self.thread.take().filter(|_| self.stop.wake().is_ok()) {
+        if let Some(thread) = self.thread.take()
+            && self.stop.wake().is_ok()
+        {
             // A panic has been reported, and has closed the listeners too.
             let _ = thread.join();
         }
     }
 }
 
+/// Accepts connections until [`STOP`], and starts a thread for each.
 fn accept(
     mut poll: Poll,
     listeners: &[Listener],
     tls: Option<&ClientPortTls>,
     notice: &Arc<Notice>,
 ) {
-    let mut open: VecDeque<(Weak<TcpStream>, JoinHandle<_>)> = VecDeque::new();
-    let (mut events, mut timeout) = (Events::with_capacity(listeners.len() + 1), None);
+    let mut open = OpenConnections::new();
+    let mut events = Events::with_capacity(listeners.len() + 1);
+    let mut timeout = None;
+
     loop {
-        // It fails only if a signal interrupts it.
+        // Polling fails only if a signal interrupts it.
         let _ = poll.poll(&mut events, timeout.take());
         if events.iter().any(|event| event.token() == STOP) {
             return;
         }
+
         // One connection for each listener, so that a flood cannot delay the stop.
         for listener in listeners {
             let socket = match listener.accept() {
@@ -194,22 +210,39 @@ fn accept(
                     continue;
                 }
             };
+
+            // More connections may be pending, for which no further event would come.
             timeout = Some(Duration::ZERO);
-            open.retain(|(_, thread)| !thread.is_finished());
-            if open.len() >= MAX_CONNECTIONS
-                && let Some((oldest, thread)) = open.pop_front()
-            {
-                let _ = oldest.upgrade().map(|socket| socket.shutdown(Shutdown::Both));
-                let _ = thread.join();
-            }
-            let (weak, notice, tls) = (Arc::downgrade(&socket), Arc::clone(notice), tls.cloned());
+            close_oldest_if_full(&mut open);
+
+            let weak = Arc::downgrade(&socket);
+            let notice = Arc::clone(notice);
+            let tls = tls.cloned();
             let accepts_plaintext =
                 listener.accepts_plaintext || tls.as_ref().is_none_or(|tls| tls.accepts_plaintext);
             let run = move || respond(&socket, tls.as_ref(), accepts_plaintext, &notice);
+
             // Without a thread the connection is closed, and its client tries again.
-            let thread = thread::Builder::new().name("lobby-client".into()).spawn(run);
-            open.extend(thread.map(|thread| (weak, thread)));
+            if let Ok(thread) = thread::Builder::new().name("lobby-client".into()).spawn(run) {
+                open.push_back((weak, thread));
+            }
         }
+    }
+}
+
+/// The accepted sockets with their threads, oldest first.
+type OpenConnections = VecDeque<(Weak<TcpStream>, JoinHandle<io::Result<()>>)>;
+
+fn close_oldest_if_full(open: &mut OpenConnections) {
+    open.retain(|(_, thread)| !thread.is_finished());
+
+    if open.len() >= MAX_CONNECTIONS
+        && let Some((oldest, thread)) = open.pop_front()
+    {
+        if let Some(socket) = oldest.upgrade() {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+        let _ = thread.join();
     }
 }
 
@@ -223,6 +256,7 @@ fn respond(
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(HELLO_TIMEOUT))?;
     socket.set_write_timeout(Some(HELLO_TIMEOUT))?;
+
     let mut peeked = [0; 32];
     let count = socket.peek(&mut peeked)?;
     let stream: Arc<dyn Transport> = match tls {
@@ -231,24 +265,28 @@ fn respond(
         }
         _ => Arc::clone(socket) as _,
     };
+
     let mut input = Vec::new();
     let protocol = read_until(&*stream, &mut input, HELLO_TIMEOUT, protocol)?;
     if !stream.is_encrypted() && !accepts_plaintext {
         return send_last(&*stream, &plaintext_rejection(protocol));
     }
+
     let reason = lock(&notice.reason).clone();
     let Protocol::Http(http) = protocol else {
         let mut frames = Vec::new();
         ServerHello::write_waiting(&reason, &mut frames).map_err(io::Error::other)?;
         return send_last(&*stream, &frames);
     };
+
     if http == HttpVersion::Http2 {
         // gRPC's libraries take a server's settings for readiness, and send it a share of their
         // calls from then on. etcd's client would not retry the writes among them.
         read_until(&*stream, &mut input, PAUSE_TIMEOUT, |it| has_request(it).then_some(()))?;
     }
-    let (version, started_at) = (kv_node::VERSION, notice.started_at);
-    Waiting { reason, version, started_at }.serve(stream, http, input, HELLO_TIMEOUT)
+
+    let waiting = Waiting { reason, version: kv_node::VERSION, started_at: notice.started_at };
+    waiting.serve(stream, http, input, HELLO_TIMEOUT)
 }
 
 /// Appends to `input` until `find` has a result.
@@ -258,15 +296,19 @@ fn read_until<T>(
     timeout: Duration,
     find: impl Fn(&[u8]) -> Option<T>,
 ) -> io::Result<T> {
-    let (deadline, mut buffer) = (Instant::now() + timeout, [0; 1024]);
+    let deadline = Instant::now() + timeout;
+    let mut buffer = [0; 1024];
+
     loop {
         if let Some(found) = find(input) {
             return Ok(found);
         }
+
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || input.len() >= MAX_FIRST_BYTES {
             return Err(ErrorKind::TimedOut.into());
         }
+
         stream.socket().set_read_timeout(Some(left))?;
         match stream.receive(&mut buffer) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -281,6 +323,7 @@ fn read_until<T>(
 fn has_request(input: &[u8]) -> bool {
     const FRAME_HEADER_BYTES: usize = 9;
     const HEADERS: u8 = 1;
+
     let mut at = HTTP_2.len();
     while let Some(&[high, middle, low, kind, ..]) = input.get(at..) {
         if kind == HEADERS {

@@ -1,36 +1,36 @@
-//! [`WatchAnswers`]: the answers to the watches of a connection, on their way to the client.
+//! [`WatchResponses`]: the responses to the watches of a connection, on their way to the client.
 
 use std::collections::VecDeque;
 
 use kv_node::watches::{Answer, Unfetched};
 
-/// Further answers are encoded only while the connection has fewer bytes to send. So a client that
+/// Further responses are encoded only while the connection has less to send. So a client that
 /// stalls keeps little memory, because clients share the keys and values that are not encoded.
 pub(super) const MAX_UNSENT_BYTES: usize = 64 << 10;
 
-/// The memory of an answer besides its events.
-const ANSWER_BYTES: usize = 256;
+/// The memory of a response besides its events.
+const RESPONSE_BYTES: usize = 256;
 
-/// The answers of a connection that has watches.
+/// The responses of a connection that has watches.
 #[derive(Debug, Default)]
-pub(super) struct WatchAnswers {
-    /// Answers that are not encoded.
+pub(super) struct WatchResponses {
+    /// Responses that are not encoded.
     waiting: VecDeque<Answer>,
-    /// Encoded answers that the client may not have, each with the number of the last byte of the
+    /// Encoded responses that the client may not have, each with the number of the last byte of the
     /// output that belongs to it.
     encoded: VecDeque<(u64, Unfetched)>,
 }
 
-impl WatchAnswers {
-    pub(super) fn add(&mut self, answer: Answer) {
-        self.waiting.push_back(answer);
+impl WatchResponses {
+    pub(super) fn add(&mut self, response: Answer) {
+        self.waiting.push_back(response);
     }
 
     pub(super) fn next(&mut self) -> Option<Answer> {
         self.waiting.pop_front()
     }
 
-    /// Notes that an answer was encoded, and ends with this byte of the output.
+    /// Notes that a response was encoded, and ends with this byte of the output.
     pub(super) fn encoded(&mut self, end: u64, unfetched: Unfetched) {
         self.encoded.push_back((end, unfetched));
     }
@@ -44,8 +44,8 @@ impl WatchAnswers {
         self.waiting.is_empty()
     }
 
-    /// Returns the memory of the waiting answers, without their events: the watches limit those.
+    /// Returns the memory of the waiting responses, without their events: the watches limit those.
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting.len() * ANSWER_BYTES
+        self.waiting.len() * RESPONSE_BYTES
     }
 }

@@ -16,12 +16,14 @@ const PRESENT: &str = "present\n";
 
 /// Returns what `dir` says about the flag at the previous start.
 pub(super) fn previous_start(dir: &Path) -> PreviousStart {
-    match fs::read_to_string(dir.join(FORCE_NEW_CLUSTER)) {
-        Ok(record) if record == PRESENT => PreviousStart::WithFlag,
-        record => match record_of_absence(dir) {
-            Some(absent) if record.ok().as_ref() != Some(&absent) => PreviousStart::Unrecorded,
-            _ => PreviousStart::WithoutFlag,
-        },
+    let record = fs::read_to_string(dir.join(FORCE_NEW_CLUSTER)).ok();
+    if record.as_deref() == Some(PRESENT) {
+        return PreviousStart::WithFlag;
+    }
+
+    match record_of_absence(dir) {
+        Some(expected) if record.as_ref() != Some(&expected) => PreviousStart::Unrecorded,
+        _ => PreviousStart::WithoutFlag,
     }
 }
 
@@ -52,7 +54,8 @@ fn store(dir: &Tree, record: Option<String>) -> io::Result<()> {
 /// Returns the record for a start without the flag. Only a directory that the flag may have made
 /// needs one: its log began alone, with the data of another cluster.
 fn record_of_absence(dir: &Path) -> Option<String> {
-    let identity = raft_storage::identity(&FileDisk::existing(dir).ok()?).ok()??;
+    let disk = FileDisk::existing(dir).ok()?;
+    let identity = raft_storage::identity(&disk).ok().flatten()?;
     let first: Members = identity.description.parse().ok()?;
     let is_recovered = first.iter().count() == 1 && first.cluster_id() != identity.cluster_id;
 

@@ -1,4 +1,7 @@
-//! What happens to the data of a founder that belongs to another cluster than the one it founded.
+//! Empties a superseded data directory, so that its node can return to its real cluster.
+//!
+//! For example, a member that has lost its data may bootstrap a new cluster before its old peers
+//! reach it. That cluster's data is discarded, or set aside if a client has written to it.
 
 use std::io;
 
@@ -12,6 +15,14 @@ use raft_storage::Tree;
 
 use crate::config::Settings;
 use crate::data_dir::set_aside;
+
+/// What becomes of the log and the state of a superseded directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OldData {
+    Discard,
+    /// A copy stays in a subdirectory.
+    SetAside,
+}
 
 /// Returns false for the commands that a node with these settings proposes by itself.
 pub(super) fn is_of_client(command: &[u8], settings: &Settings) -> bool {
@@ -36,22 +47,19 @@ pub(super) fn is_of_client(command: &[u8], settings: &Settings) -> bool {
     }
 }
 
-/// Empties a superseded directory. If it `has_client_data`, a copy stays in a subdirectory.
-pub(super) fn give_up(
-    settings: &Settings,
-    intent: &Intent,
-    has_client_data: bool,
-) -> io::Result<()> {
-    give_up_on(&Tree::new(&settings.data_dir), intent, has_client_data)
+/// Removes the log and the state from the node's data directory.
+pub(super) fn clear(settings: &Settings, intent: &Intent, old_data: OldData) -> io::Result<()> {
+    clear_on(&Tree::new(&settings.data_dir), intent, old_data)
 }
 
-pub(super) fn give_up_on(dir: &Tree, intent: &Intent, has_client_data: bool) -> io::Result<()> {
+/// Like [`clear`], on a directory whose operations a test can interrupt.
+pub(super) fn clear_on(dir: &Tree, intent: &Intent, old_data: OldData) -> io::Result<()> {
     // Segments without their manifest would look like a damaged state.
     let names = dir.names()?.into_iter().filter(|name| kv_store::is_state_file(name));
     let state_files: Vec<_> = names.map(|name| dir.join(&name)).collect();
 
     Markers::on(dir).discard_all(intent, &state_files, || {
-        if has_client_data {
+        if old_data == OldData::SetAside {
             let aside = set_aside::copy_node(dir).map_err(io::Error::other)?;
             warn!("the previous data of this node is now in {}", aside.display());
         }

@@ -1,0 +1,90 @@
+//! Opens the client and metrics ports of a starting node, and prepares their TLS.
+
+use std::net::TcpListener;
+
+use kv_gateway::Connections;
+use kv_store::Store;
+use log::warn;
+
+use crate::clients::Listener;
+use crate::config::{ClientBind, ClientPortTls, Settings};
+use crate::secure::Agent;
+use crate::startup::{EarlyPorts, PortProtection, StartError};
+
+/// All listening sockets of a node, except for the Raft port.
+pub(super) struct Listeners {
+    pub(super) metrics: MetricsListeners,
+    pub(super) clients: Vec<Listener>,
+}
+
+impl Listeners {
+    pub(super) fn open(settings: &Settings, early_ports: &EarlyPorts) -> Result<Self, StartError> {
+        let clients = settings.client_binds.iter().map(listen).collect::<Result<_, _>>()?;
+        let plaintext = early_ports.share_probes(&settings.metrics_bind)?;
+        let encrypted = early_ports.share_probes(&settings.metrics_tls_bind)?;
+        Ok(Self { metrics: MetricsListeners { encrypted, plaintext }, clients })
+    }
+}
+
+fn listen(bind: &ClientBind) -> Result<Listener, StartError> {
+    Listener::bind(bind)
+        .map_err(|source| StartError::ClientPort { address: bind.to_string(), source })
+}
+
+/// The ports that serve only metrics and health probes.
+pub(super) struct MetricsListeners {
+    encrypted: Vec<TcpListener>,
+    plaintext: Vec<TcpListener>,
+}
+
+impl MetricsListeners {
+    /// Passes the ports to the gateway, which serves them once it has started.
+    pub(super) fn pass_to(self, gateway: &Connections, tls: Option<&ClientPortTls>) {
+        for listener in self.plaintext {
+            gateway.serve_metrics(listener, None);
+        }
+
+        // Without a certificate, the TLS ports are closed rather than served in plaintext.
+        let Some(tls) = tls else { return };
+        for listener in self.encrypted {
+            gateway.serve_metrics(listener, Some(tls.server.clone()));
+        }
+    }
+}
+
+/// The TLS of the client port, and an assessment of both ports.
+pub(super) struct PortSecurity {
+    pub(super) tls: Option<ClientPortTls>,
+    pub(super) protection: PortProtection,
+    /// Keeps the certificates of a secure cluster current.
+    pub(super) agent: Option<Agent>,
+}
+
+impl PortSecurity {
+    /// Loads the certificates, and warns of whatever leaves a port unprotected.
+    pub(super) fn prepare(settings: &Settings, store: &Store) -> Result<Self, StartError> {
+        let auth = store.auth();
+        let host = settings.client_address.host();
+
+        let mut agent = Agent::new(settings, auth.keyring()).map_err(StartError::Certificate)?;
+        let mut tls =
+            settings.tls.client_port(&settings.data_dir, host).map_err(StartError::Certificate)?;
+        if let (Some(agent), Some(tls)) = (&mut agent, &mut tls) {
+            agent.manage(tls);
+        }
+
+        let protection = PortProtection::examine(settings, tls.as_ref());
+        for warning in &protection.warnings {
+            warn!("{warning}");
+        }
+
+        // With `--secure`, a new node has no users yet, but serves nobody until it has.
+        let awaits_users = agent.is_some() && auth.changes() == 0;
+        let admits_anyone = !auth.is_enabled() && !awaits_users;
+        if admits_anyone && let Some(warning) = protection.warning_without_login() {
+            warn!("{warning}");
+        }
+
+        Ok(Self { tls, protection, agent })
+    }
+}

@@ -1,0 +1,120 @@
+//! [`Server::start_with`]: starts the parts of a node, in the order in which they need each other.
+//!
+//! This file has the sequence. [`wiring`](super::wiring) has the arguments of each part.
+
+use std::path::Path;
+
+use kv_node::replica::Replica;
+
+use super::Server;
+use super::ports::{Listeners, PortSecurity};
+use super::wiring::{CoreParts, Wiring, etcd_dir};
+use crate::config::Settings;
+use crate::snapshots::StateFile;
+use crate::startup::{self, EarlyPorts, RaftPort, StartError, descriptors};
+use crate::{incomplete, log_messages};
+
+impl Server {
+    /// Starts a node on the ports that were opened before its data directory.
+    pub(super) fn start_with(
+        settings: &Settings,
+        early_ports: EarlyPorts,
+        raft_port: RaftPort,
+    ) -> Result<Self, StartError> {
+        // 1. Open the remaining ports first, so that a port in use leaves no thread behind.
+        early_ports.close_client_ports();
+        let open_files = descriptors::Shares::claim(settings);
+        let listeners = Listeners::open(settings, &early_ports)?;
+
+        // 2. Load the log and the store, and what they say about certificates and peers.
+        let mut node = startup::load(settings)?;
+        let PortSecurity { tls, protection, agent } = PortSecurity::prepare(settings, &node.store)?;
+        let discovery = startup::discovery(settings, &node.store, agent.as_ref())?;
+        let data = describe_data(&settings.data_dir, &node.replica);
+
+        // 3. Create the queues and the shared values that connect the threads.
+        let (wiring, queues, gateway_queues) = Wiring::new(settings, &node, &open_files);
+        listeners.metrics.pass_to(&wiring.http, tls.as_ref());
+
+        // 4. Start the threads of the watches and the clients, to which the core sends results.
+        let completeness =
+            incomplete::completeness(&settings.data_dir, &node.store, &mut node.replica);
+        let watch_thread = wiring.start_watches(&node.store, completeness)?;
+        let watches = watch_thread.watches();
+        let clients = wiring.start_clients(listeners.clients, tls, &watches, &queues)?;
+
+        // 5. Start the core: the log thread, the network, the apply thread and the event loop.
+        let state_file = StateFile::of(settings)?;
+        let parts = CoreParts {
+            node,
+            state_file,
+            completeness,
+            watch_thread,
+            raft_port,
+            discovery,
+            queues,
+        };
+        let core = wiring.start_core(parts, &clients)?;
+
+        // 6. Serve HTTP and etcd's API. The gateway responds to probes from here on.
+        let reporter = wiring.reporter(&core, &clients, &watches, protection);
+        let gateway = wiring.start_gateway(gateway_queues, reporter, &core, &clients)?;
+        drop(early_ports);
+
+        // 7. Start the periodic tasks.
+        let events = core.engine.events();
+        let maintenance = wiring.start_maintenance(&core.calls, core.news, events, &watches)?;
+        let certificates =
+            agent.map(|agent| agent.start(core.calls, events, wiring.shared.auth.clone()));
+        let revision_time = wiring.start_revision_recorder(events.clone())?;
+
+        Ok(Self {
+            _revision_time: revision_time,
+            _certificates: certificates.transpose()?,
+            engine: core.engine,
+            clients,
+            gateway,
+            watches,
+            maintenance,
+            advertised_address: endpoint(settings),
+            etcd_dir: etcd_dir(settings),
+            data,
+        })
+    }
+}
+
+/// Returns the address for clients as they must write it.
+fn endpoint(settings: &Settings) -> String {
+    let uses_tls = settings.tls.serves_clients() && !settings.advertises_plaintext();
+    let scheme = if uses_tls { "https://" } else { "" };
+    format!("{scheme}{}", settings.client_address)
+}
+
+/// Describes the data directory, so that an operator notices a node that starts empty because of a
+/// wrong path.
+fn describe_data(dir: &Path, replica: &Replica) -> String {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let raft = replica.raft().status();
+
+    match raft.last.index.get() {
+        last if replica.raft().is_rolled_back() => format!(
+            "{}, rolled back, with entries up to index {last}: the node does not vote until the \
+             other members have responded and it has caught up",
+            dir.display()
+        ),
+        0 if raft.recovering => format!(
+            "{}, empty after data loss: the node does not vote until it has caught up",
+            dir.display()
+        ),
+        _ if raft.recovering => format!(
+            "{}, damaged after index {}: the node does not vote until it has caught up",
+            dir.display(),
+            raft.last.index
+        ),
+        0 if raft.boots > 1 => format!("{}, no entries yet", dir.display()),
+        0 => format!("{}, new and empty", dir.display()),
+        last => {
+            format!("{}, {} up to term {}", dir.display(), log_messages::entries(last), raft.term)
+        }
+    }
+}
