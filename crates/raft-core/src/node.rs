@@ -88,7 +88,7 @@ pub struct Raft {
 
 /// The low bits of a request id count the requests since the node started, the bits above count its
 /// starts.
-const REQUEST_BITS: u32 = 44;
+pub(crate) const REQUEST_BITS: u32 = 44;
 
 /// How many bytes of the log stay in memory that this node needs no more. If it is elected next,
 /// its followers may be a little behind; and to keep much more would push out of the processor's

@@ -7,6 +7,7 @@ mod cache;
 mod cluster;
 mod connectivity;
 mod faults;
+mod follower_reads;
 mod fuzz;
 mod hostile;
 mod leases;
