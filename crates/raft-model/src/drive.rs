@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft_core::{
-    Action, Body, Input, LogRead, Message, NodeId, Outcome, PersistId, RoleKind, Term, Time,
-    invariants,
+    Action, Body, Input, LogRead, Message, NodeId, Outcome, PersistId, ReadMode, RoleKind, Term,
+    Time, invariants,
 };
 
 use crate::disk::Disk;
 use crate::history;
-use crate::model::ClusterModel;
+use crate::model::{ClusterModel, FIRST_READ_TICKET};
 use crate::mutation::DriverMutation;
 use crate::network::is_spent;
 use crate::node::{LATE, Node};
@@ -53,6 +53,12 @@ impl<'a> Drive<'a> {
         self.finish()
     }
 
+    /// A linearizable read begins at this node.
+    pub(crate) fn read(self, id: NodeId) -> Option<State> {
+        let ticket = self.state.history.read_ticket();
+        self.input(id, Time::ZERO, Input::Read(ticket, ReadMode::Confirmed))
+    }
+
     /// The message arrives; a copy of it may stay under way.
     pub(crate) fn deliver(mut self, message: &Message, is_repeated: bool) -> Option<State> {
         if !is_repeated {
@@ -75,11 +81,12 @@ impl<'a> Drive<'a> {
 
     /// Whether the message may reach a node that does not know of its rollback. Whatever such a
     /// node votes for or acknowledges can lose data, and nothing can prevent that. So it receives
-    /// only appends that it must reject, until a message shows it the loss.
+    /// only read indexes and appends that it must reject, until a message shows it the loss.
     fn reaches_outdated(&mut self, message: &Message) -> bool {
         let mut node = Node::clone(self.state.node(message.to));
         let acknowledged = match message.body {
             Body::Append { prev, .. } => return !node.disk.durable.holds(prev),
+            Body::ReadIndexReply { .. } => return true,
             Body::Heartbeat { commit, .. } => commit,
             Body::RecoverReply { id: 0, last } => last.index,
             _ => return false,
@@ -99,9 +106,12 @@ impl<'a> Drive<'a> {
         self.state.network.forget_spent(|message| {
             let is_response = matches!(
                 message.body,
-                Body::HeartbeatReply { .. } | Body::RecoverReply { id: 1.., .. }
+                Body::HeartbeatReply { .. }
+                    | Body::RecoverReply { id: 1.., .. }
+                    | Body::ReadIndexReply { .. }
             );
-            is_response && message.to == id
+            let is_read = matches!(message.body, Body::ReadIndex { .. });
+            is_response && message.to == id || is_read && message.from == id
         });
         self.restart(id, disk)
     }
@@ -132,8 +142,8 @@ impl<'a> Drive<'a> {
         disk.crash(self.model.mutation);
         match keep {
             Some(keep) => disk.damage(keep),
-            // It names the questions of nodes that recover, and has no other use here.
-            None if !self.model.scenario.loses_entries() => disk.forget_starts(),
+            // The number of starts is part of request ids, and has no other use here.
+            None if !self.model.scenario.uses_request_ids() => disk.forget_starts(),
             None => {}
         }
         match self.start_node(id, disk) {
@@ -199,7 +209,10 @@ impl<'a> Drive<'a> {
                     let read = LogRead { purpose: request.purpose, first: request.first, entries };
                     self.inputs.push_back((id, Time::ZERO, Input::LogRead(read)));
                 }
-                Action::Resolved(_, Outcome::Rejected(_)) => self.is_refused = true,
+                // A leader change rejects pending reads, and is a valid transition.
+                Action::Resolved(ticket, Outcome::Rejected(_)) => {
+                    self.is_refused |= ticket.get() < FIRST_READ_TICKET;
+                }
                 Action::InstallSnapshot(_) | Action::Compact(_) => {
                     unreachable!("no snapshot arrives, and no running node compacts its log")
                 }
@@ -237,7 +250,9 @@ impl<'a> Drive<'a> {
 
     fn send(&mut self, message: Message) {
         if let Body::Recover { id, .. } = message.body {
-            self.is_refused |= id & QUESTION_MASK > MAX_QUESTIONS;
+            // Reads take their ids from the same counter.
+            let reads = self.model.scenario.budget.reads - self.state.left.reads;
+            self.is_refused |= id & QUESTION_MASK > MAX_QUESTIONS + u64::from(reads);
         }
         let is_pre_vote = match message.body {
             Body::PreVote { .. } | Body::PreVoteReply { .. } => true,

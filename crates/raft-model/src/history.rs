@@ -9,6 +9,7 @@ use raft_core::{
 };
 
 use crate::disk::Stored;
+use crate::model::FIRST_READ_TICKET;
 use crate::node::Node;
 use crate::rules::{Judge, Rule};
 use crate::state::State;
@@ -22,11 +23,17 @@ pub(crate) struct History {
     committed: Arc<Vec<(Entry, Term)>>,
     /// The numbers of the commands that were said to be dead, as bits.
     refused: u64,
+    pub(crate) has_served_read: bool,
 }
 
 impl History {
     pub(crate) fn committed(&self) -> impl Iterator<Item = &Entry> {
         self.committed.iter().map(|(entry, _)| entry)
+    }
+
+    /// The ticket for a read that begins now. The ticket holds the index that the read must reach.
+    pub(crate) fn read_ticket(&self) -> Ticket {
+        Ticket::new(FIRST_READ_TICKET + self.committed.len() as u64)
     }
 
     /// In how many terms there was a leader.
@@ -188,6 +195,13 @@ fn is_reserved(state: &State, disk: &Stored, message: &Message) -> bool {
 }
 
 fn observe_outcome(history: &mut History, judge: &mut Judge<'_>, ticket: Ticket, outcome: Outcome) {
+    if let Some(required) = ticket.get().checked_sub(FIRST_READ_TICKET)
+        && let Outcome::ReadAt(index) = outcome
+    {
+        history.has_served_read = true;
+        return judge.require(index.get() >= required, Rule::ReadsAreCurrent);
+    }
+
     let Some(number) = ticket_number(ticket) else { return };
     let is_proposal = |entry: &Entry| self::number(&entry.payload) == Some(number);
     let is_true = match outcome {

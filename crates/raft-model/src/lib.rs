@@ -21,6 +21,7 @@
 //! * The same, and the end of its log is damaged: it starts as a node that recovers.
 //! * Any node starts again on an older copy of its disk. It votes and acknowledges only after a
 //!   message has shown it the loss: what it would do before that is a documented limit.
+//! * Any node that knows a leader is asked for a linearizable read.
 //! * The oldest write of any disk becomes durable (if disks take their time).
 //! * A leader is asked to append a command or to change the members, sends heartbeats, or finds
 //!   that it has not heard of a quorum for long.
@@ -64,7 +65,7 @@
 //! # What it does not do
 //!
 //! Nothing here says that something good happens in the end: that is the simulator's. There are no
-//! reads, hand-overs on request or snapshots, and entries never leave the memory of
+//! retries of reads, hand-overs on request or snapshots, and entries never leave the memory of
 //! a node that has not crashed.
 //!
 //! This crate is internal: its API may change in any release.

@@ -41,6 +41,9 @@ struct Bounds {
     /// Number of proposals, at most 16
     #[arg(long, value_parser = whole(0_u8..=16))]
     proposals: Option<u8>,
+    /// Number of linearizable reads
+    #[arg(long, value_parser = whole(0..=u8::MAX))]
+    reads: Option<u8>,
     /// Number of power losses
     #[arg(long, value_parser = whole(0..=u8::MAX))]
     crashes: Option<u8>,
@@ -75,6 +78,7 @@ impl Bounds {
         let budget = &mut scenario.budget;
         scenario.max_term = self.max_term.unwrap_or(scenario.max_term);
         budget.proposals = self.proposals.unwrap_or(budget.proposals);
+        budget.reads = self.reads.unwrap_or(budget.reads);
         budget.crashes = self.crashes.unwrap_or(budget.crashes);
         budget.damages = self.damages.unwrap_or(budget.damages);
         budget.rollbacks = self.rollbacks.unwrap_or(budget.rollbacks);

@@ -15,7 +15,10 @@ use crate::start::first_state;
 use crate::state::State;
 
 /// Tickets of proposals count from 0, those of changes from here.
-const FIRST_CHANGE_TICKET: u64 = 1000;
+pub(crate) const FIRST_CHANGE_TICKET: u64 = 1000;
+
+/// Tickets of reads count from here.
+pub(crate) const FIRST_READ_TICKET: u64 = 2000;
 
 #[derive(Clone, Debug)]
 pub struct ClusterModel {
@@ -53,6 +56,8 @@ pub enum Action {
     Propose(NodeId),
     /// This leader is asked for the next change of the members.
     Change(NodeId),
+    /// This node is asked for a linearizable read.
+    Read(NodeId),
 }
 
 impl ClusterModel {
@@ -107,20 +112,28 @@ impl ClusterModel {
             let entries = node.disk.durable.log().len();
             actions.extend((0..entries).map(|keep| Action::Damage(id, keep)));
         }
-        if left.rollbacks > 0 {
+
+        let may_read = self.scenario.reader.is_none_or(|reader| reader == id);
+        if left.rollbacks > 0 && may_read {
             let entries = node.disk.durable.log().len();
             actions.extend((0..entries).map(|keep| Action::RollBack(id, keep)));
         }
+        if left.reads > 0 && may_read && node.status.leader.is_some() {
+            actions.push(Action::Read(id));
+        }
+
+        let may_campaign = self.scenario.candidate.is_none_or(|candidate| candidate == id)
+            && !node.disk.is_outdated;
         if node.status.role == RoleKind::Leader {
             let has_changes = state.changes_begun < self.scenario.changes.len();
             let asked = [
                 (left.heartbeats > 0, Action::Heartbeat(id)),
                 (left.step_downs > 0, Action::StepDown(id)),
-                (left.proposals > 0, Action::Propose(id)),
+                (left.proposals > 0 && self.scenario.candidate != Some(id), Action::Propose(id)),
                 (has_changes, Action::Change(id)),
             ];
             actions.extend(asked.into_iter().filter_map(|(may, action)| may.then_some(action)));
-        } else if node.status.term.get() < self.scenario.max_term && !node.disk.is_outdated {
+        } else if node.status.term.get() < self.scenario.max_term && may_campaign {
             actions.push(Action::Campaign(id));
         }
     }
@@ -138,6 +151,7 @@ impl ClusterModel {
             Action::RollBack(id, keep) => drive.roll_back(*id, *keep),
             Action::Heartbeat(id) => drive.input(*id, SOON, Input::Wake),
             Action::StepDown(id) => drive.input(*id, LATE, Input::Wake),
+            Action::Read(id) => drive.read(*id),
             Action::Propose(id) => {
                 let number = self.scenario.budget.proposals - before.left.proposals;
                 let (ticket, command) = (Ticket::new(number.into()), [number].into());
@@ -163,10 +177,11 @@ impl ClusterModel {
 
 /// Takes what the action costs from what may still come from outside.
 fn spend(state: &mut State, action: &Action) {
-    let Budget { proposals, crashes, damages, rollbacks, repeats, heartbeats, step_downs } =
+    let Budget { proposals, reads, crashes, damages, rollbacks, repeats, heartbeats, step_downs } =
         &mut state.left;
     let left = match action {
         Action::Propose(_) => proposals,
+        Action::Read(_) => reads,
         Action::Crash(_) => crashes,
         Action::Damage(..) => damages,
         Action::RollBack(..) => rollbacks,
@@ -226,6 +241,10 @@ impl Model for ClusterModel {
                 |model, state: &State| state.left.crashes == 0 && is_all_committed(model, state),
             ));
         }
+        if self.scenario.budget.reads > 0 {
+            let is_served = |_: &Self, state: &State| state.history.has_served_read;
+            properties.push(Property::sometimes("a read is served", is_served));
+        }
         if self.scenario.loses_entries() {
             properties.push(Property::sometimes("all damaged logs are whole again", is_whole));
         }
@@ -249,7 +268,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
             state.broken != Some(Rule::ALL[RULE])
         })
     }
-    const { assert!(Rule::ALL.len() == 14, "each rule is listed below") };
+    const { assert!(Rule::ALL.len() == 15, "each rule is listed below") };
     vec![
         always::<0>(),
         always::<1>(),
@@ -265,6 +284,7 @@ fn rules() -> Vec<Property<ClusterModel>> {
         always::<11>(),
         always::<12>(),
         always::<13>(),
+        always::<14>(),
     ]
 }
 

@@ -72,7 +72,10 @@ pub(crate) fn is_spent(message: &Message, from: &Node, to: &Node) -> bool {
                 && !is_current(RoleKind::Candidate)
                 && !is_current(RoleKind::PreCandidate)
         }
-        Body::TimeoutNow { .. } | Body::RecoverReply { .. } => is_over,
+        Body::ReadIndex { .. }
+        | Body::TimeoutNow { .. }
+        | Body::RecoverReply { .. }
+        | Body::ReadIndexReply { .. } => is_over,
         // The answer would tell the sender of a later term than its own.
         Body::Vote { .. } | Body::Append { .. } | Body::Heartbeat { .. } => {
             is_over && lasting_term(from) > term

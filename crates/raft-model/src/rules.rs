@@ -32,10 +32,12 @@ pub enum Rule {
     ReplacementsAreJoint,
     /// A node stores every entry that a leader can commit by its acknowledgement.
     AcknowledgedIsStored,
+    /// A read covers every entry that any node had committed when the read began.
+    ReadsAreCurrent,
 }
 
 impl Rule {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::OwnInvariants,
         Self::OneLeaderATerm,
         Self::LogsMatch,
@@ -50,6 +52,7 @@ impl Rule {
         Self::NewVotersHaveCaughtUp,
         Self::ReplacementsAreJoint,
         Self::AcknowledgedIsStored,
+        Self::ReadsAreCurrent,
     ];
 
     /// Whether it holds even after a majority has lost committed entries.
@@ -80,6 +83,7 @@ impl Rule {
             Self::NewVotersHaveCaughtUp => "a new voter has all that is committed",
             Self::ReplacementsAreJoint => "a replacement needs the old majority and the new one",
             Self::AcknowledgedIsStored => "a node stores what it acknowledges",
+            Self::ReadsAreCurrent => "a read sees all that was committed before it",
         }
     }
 }

@@ -23,6 +23,7 @@ impl fmt::Display for Action {
             Self::Heartbeat(id) => write!(f, "{id} sends heartbeats"),
             Self::StepDown(id) => write!(f, "{id} has not heard of a quorum for long"),
             Self::Propose(id) => write!(f, "{id} is asked to append a command"),
+            Self::Read(id) => write!(f, "{id} is asked for a linearizable read"),
             Self::Change(id) => write!(f, "{id} is asked to change the members"),
         }
     }

@@ -99,3 +99,36 @@ fn evidence_of_lost_history_is_acted_on() {
         assert_eq!(report.counterexample.map(|(broken, _)| broken), Some(rule), "{mutation}");
     }
 }
+
+#[test]
+fn reads_break_no_rule_without_a_mistake() {
+    for name in ["reads", "read-crash", "read-copy", "read-five"] {
+        let scenario = Scenario::named(name).expect("a scenario of this name");
+        let report = explore(ClusterModel::new(scenario), Limits::default());
+
+        println!("{name}: {} states", report.unique_states);
+        assert!(report.is_complete && report.missing.is_empty(), "{name}: {report:?}");
+    }
+}
+
+#[test]
+fn a_read_in_one_round_trip_needs_its_conditions() {
+    let rule = Rule::ReadsAreCurrent;
+
+    for (mutation, name) in [
+        ("vouch-by-learner", "read-learner"),
+        ("vouch-at-follower", "read-crash"),
+        ("vouch-assumed", "read-copy"),
+        ("vouch-unconfirmed", "read-copy"),
+        ("read-before-commit", "reads"),
+        ("vouch-without-quorum", "read-five"),
+    ] {
+        let scenario = Scenario::named(name).expect("a scenario of this name");
+        let model = ClusterModel::with(scenario, None, vec![rule]).with_core_mutation(mutation);
+        let report = explore(model, Limits { is_breadth_first: true, ..Limits::default() });
+
+        let (broken, transcript) = report.counterexample.expect(mutation);
+        println!("{mutation}: {} states\n{transcript}", report.unique_states);
+        assert_eq!(broken, rule, "{mutation}");
+    }
+}
