@@ -53,11 +53,15 @@ impl<'a> Waiting<'a> {
         };
 
         self.since.get_or_insert_with(Instant::now);
-        self.lobby.wait_for(why, settings.filter(|_| self.is_long()));
+
+        // The clock is read once, so that the client ports are open when the log has the reason.
+        let is_long = self.is_long();
+        self.lobby.wait_for(why, settings.filter(|_| is_long));
+
         let is_due = self.logged.as_ref().is_none_or(|(line, at)| {
             at.elapsed() >= if line == why { REMINDER_PAUSE } else { QUIET_TIME }
         });
-        if is_due && self.is_long() {
+        if is_due && is_long {
             warn!("{why}");
             self.logged = Some((why.to_owned(), Instant::now()));
         }
@@ -150,4 +154,31 @@ pub(super) fn explain(reason: &Reason, settings: &Settings) -> String {
         _ => return format!("this node {state}: {reason}"),
     };
     format!("this node {state}: {reason}. {remedy}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+
+    use clap::Parser;
+
+    use super::*;
+    use crate::config::Options;
+
+    #[test]
+    fn the_client_port_is_open_when_the_reason_is_logged() {
+        let address = kv_testkit::free_address();
+        let options = Options::parse_from(["kv-server", "--client-bind", &address]);
+        let settings = Settings::try_from(options.node).unwrap();
+        let lobby = Lobby::open(&[]).unwrap();
+        let mut waiting = Waiting::new(&lobby);
+
+        // Without a pause between the calls, the quiet time ends in the middle of a call.
+        let reason = "a long reason ".repeat(100);
+        while waiting.logged.is_none() {
+            waiting.because(&reason, Some(&settings));
+        }
+
+        TcpStream::connect(address).unwrap();
+    }
 }
