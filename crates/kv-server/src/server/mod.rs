@@ -341,7 +341,7 @@ fn peer_settings(
     store: &kv_store::Store,
 ) -> PeerSettings {
     let mut network = network_config(settings, cluster_id, Some(directory(settings, log)));
-    follow_records(&mut network, store);
+    follow_records(&mut network, settings, store);
     let longest_round_trip = settings.timing.longest_round_trip();
     PeerSettings { listener, network, feature_level: FEATURE_LEVEL, longest_round_trip }
 }

@@ -1,7 +1,8 @@
 //! How this node listens for the other nodes, connects to them, and identifies itself.
 
-use kv_node::apply::member_names;
+use kv_node::apply::{member_names, membership};
 use kv_node::members::Members;
+use kv_node::peers;
 use kv_node::snapshots::position;
 use kv_store::{Store, Timeline};
 use raft_core::NodeId;
@@ -52,14 +53,20 @@ pub(crate) fn network_config(
     config
 }
 
-/// Starts with the recorded addresses. In a copy of a cluster, the first ones lead to the original.
-pub(crate) fn follow_records(config: &mut raft_net_tcp::Config, store: &Store) {
-    for (id, address) in &mut config.peers {
-        let record = store.member_records().0.get(&id.get());
-        if let Some(record) = record.filter(|it| !it.raft_address.is_empty()) {
-            address.clone_from(&record.raft_address);
-        }
-    }
+/// Applies the recorded moves and removals to the first peers, before the network dials them.
+///
+/// An outdated address may lead to the original of a copied cluster, or to a new cluster on the
+/// machine of a removed member. That cluster would conclude that it replaces a lost member.
+pub(crate) fn follow_records(
+    config: &mut raft_net_tcp::Config,
+    settings: &Settings,
+    store: &Store,
+) {
+    // Restoring the replica has decoded the same members.
+    let Ok(membership) = membership(store, &settings.members.to_config()) else { return };
+
+    let mut current = peers::addresses(settings.node_id, &settings.members, &membership);
+    config.peers = config.peers.iter().filter_map(|(id, _)| current.remove_entry(id)).collect();
 }
 
 /// Returns what the flags, the directory and the state say about the members.

@@ -1,6 +1,7 @@
 //! Restarts, losses and recovery in a cluster whose members are not its founders any more.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use kv_proto::{MemberCommand, NewMember};
@@ -147,6 +148,27 @@ fn a_removed_node_stops_although_only_one_other_node_can_tell_it() {
     cluster.kill(1);
     let (_, said) = rejected(&mut cluster.command(3));
     assert!(said.contains("n3 is no longer a member of its cluster"), "{said}");
+}
+
+#[test]
+fn a_restarted_member_does_not_dial_a_removed_one() {
+    let mut cluster = founded_alone(2);
+    cluster.restart_as(2, joiner(&cluster, 2, &[]));
+    wait_for_voters(&cluster, &[1, 2]);
+    let mut client = cluster.client_of(2);
+    client.change_members(MemberCommand::Remove { id: 1 }).unwrap();
+    wait_for("the removal", || (client.membership().ok()?.reply.voters == [2]).then_some(()));
+    cluster.kill(1);
+    cluster.stop(2);
+
+    let successor = TcpListener::bind(cluster.raft_address(1)).unwrap();
+    successor.set_nonblocking(true).unwrap();
+    for _ in 0..3 {
+        cluster.restart(2);
+        cluster.stop(2);
+    }
+
+    assert!(successor.accept().is_err(), "node 2 has dialled the removed member");
 }
 
 #[test]
