@@ -138,8 +138,7 @@ impl Job {
 
         let output = String::from_utf8_lossy(&output);
         let not_run = output.lines().filter(|it| it.contains(NOT_RUN)).map(str::to_owned).collect();
-        let lines: Vec<_> = output.lines().collect();
-        let tail = lines[lines.len().saturating_sub(REPEATED_LINES)..].join("\n");
+        let tail = excerpt(&output);
         Outcome { name: self.name, time: start.elapsed(), has_passed, not_run, tail }
     }
 
@@ -177,6 +176,21 @@ impl Job {
     }
 }
 
+/// Returns the last lines of a job's output, followed by the earlier panics.
+///
+/// A failed system test prints the logs of its nodes after its panic, which is the actual cause.
+fn excerpt(output: &str) -> String {
+    let lines: Vec<_> = output.lines().collect();
+    let tail_start = lines.len().saturating_sub(REPEATED_LINES);
+
+    // A panic has its location on one line, and its message on the next.
+    let panics = lines.windows(2).take(tail_start).filter(|pair| pair[0].contains(" panicked at "));
+
+    let mut excerpt = lines[tail_start..].to_vec();
+    excerpt.extend(panics.flatten().take(REPEATED_LINES));
+    excerpt.join("\n")
+}
+
 fn temporary_path() -> PathBuf {
     env::temp_dir().join(format!("xtask-{:016x}", RandomState::new().hash_one(process::id())))
 }
@@ -211,6 +225,13 @@ mod tests {
         let summary = report(jobs).summary(Duration::ZERO);
         assert!(summary.starts_with("=== the end of long, which failed\n951\n"), "{summary}");
         assert!(summary.contains("\n1000\n") && !summary.contains("quiet"), "{summary}");
+    }
+
+    #[test]
+    fn the_summary_repeats_a_panic_that_long_logs_follow() {
+        let script = "echo 'thread panicked at a.rs:1:'; echo the cause; seq 1000; exit 1";
+        let summary = report(vec![job("long", script)]).summary(Duration::ZERO);
+        assert!(summary.contains("1000\nthread panicked at a.rs:1:\nthe cause\n"), "{summary}");
     }
 
     #[test]
