@@ -1,4 +1,4 @@
-//! Keys and values of a bench, and the choice of a key for each request.
+//! The keys of a benchmark, and the choice of a key for each request.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 use rand_distr::Zipf;
 
 use crate::args::bench::{BenchArgs, Distribution};
+use crate::bench::values::scattered;
 use crate::failure::Failure;
 
 const PREFIX: &str = "bench/";
@@ -20,19 +21,17 @@ const NAME_LETTERS: (usize, usize) = (4, 8);
 /// Skew of `zipf`, as in YCSB. Of 10 000 keys, a hundred get half of the requests.
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// A fixed seed gives every run the same values and the same order of keys.
+/// A fixed seed gives every run the same order of keys.
 const SEED: u64 = 0x006b_765f_6265_6e63;
 
-/// Keys and values of a run. Each key always has the same value, so that a read can verify it.
+/// The keys of a run, which are numbered from zero, and the size of their values.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     count: u64,
     key_size: usize,
     /// Common part of all keys, up to the number.
     prefix: String,
-    /// Random letters that compress as poorly as base64. The key's number overwrites the first of
-    /// them.
-    template: Vec<u8>,
+    value_size: usize,
 }
 
 impl Keys {
@@ -47,9 +46,7 @@ impl Keys {
         }
         let room = if args.keep_keys { 0 } else { args.key_size - least };
         let prefix = format!("{PREFIX}{}", name(room.min(NAME_LETTERS.1)));
-        let mut random = SmallRng::seed_from_u64(SEED);
-        let template = (0..args.value_size).map(|_| b'0' + random.random_range(0..64)).collect();
-        Ok(Self { count: args.keys, key_size: args.key_size, prefix, template })
+        Ok(Self { count: args.keys, key_size: args.key_size, prefix, value_size: args.value_size })
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -58,7 +55,7 @@ impl Keys {
 
     /// Returns the size of each value, in bytes.
     pub(crate) fn value_size(&self) -> usize {
-        self.template.len()
+        self.value_size
     }
 
     pub(crate) fn key(&self, index: u64) -> Vec<u8> {
@@ -83,16 +80,6 @@ impl Keys {
     /// Returns whether the name is long enough to avoid collisions with other keys of the store.
     pub(crate) fn have_name(&self) -> bool {
         self.prefix.len() >= PREFIX.len() + NAME_LETTERS.0
-    }
-
-    /// Replaces `value` with the value of this key.
-    pub(crate) fn write_value(&self, index: u64, value: &mut Vec<u8>) {
-        if value.len() != self.template.len() {
-            value.clone_from(&self.template);
-        }
-        for (place, digit) in value.iter_mut().zip(format!("{index:016x}").into_bytes()) {
-            *place = digit;
-        }
     }
 }
 
@@ -156,13 +143,6 @@ impl Chooser {
     }
 }
 
-/// Maps a rank to a pseudo-random number, always the same one (the finalizer of SplitMix64).
-fn scattered(rank: u64) -> u64 {
-    let mixed = (rank ^ (rank >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -170,7 +150,7 @@ mod tests {
     use super::*;
 
     fn keys() -> Keys {
-        Keys { count: 1_000, key_size: 16, prefix: PREFIX.into(), template: vec![b'x'; 40] }
+        Keys { count: 1_000, key_size: 16, prefix: PREFIX.into(), value_size: 40 }
     }
 
     fn drawn(distribution: Distribution, draws: u64) -> BTreeMap<u64, u64> {
@@ -184,15 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_have_the_size_asked_for() {
+    fn keys_have_the_size_asked_for() {
         assert_eq!(keys().key(7), b"bench/0000000007");
-        let (mut seven, mut eight) = (Vec::new(), Vec::new());
-        keys().write_value(7, &mut seven);
-        keys().write_value(8, &mut eight);
-        assert_eq!(seven.len(), 40);
-        assert_ne!(seven, eight);
-        keys().write_value(7, &mut eight);
-        assert_eq!(seven, eight);
     }
 
     #[test]

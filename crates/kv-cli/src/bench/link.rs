@@ -11,6 +11,7 @@ use kv_client::kv_proto::{
 use kv_client::{Connection, ConnectionError, Deadline};
 
 use crate::bench::keys::Keys;
+use crate::bench::values::Values;
 
 /// Time beyond the timeout until a connection without answers counts as lost. The server itself
 /// reports a timeout earlier.
@@ -40,7 +41,7 @@ pub(crate) struct Link {
     store_time: Option<u64>,
     opened_at: Instant,
     command: Vec<u8>,
-    value: Vec<u8>,
+    values: Values,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +98,7 @@ impl Link {
             store_time,
             opened_at,
             command: Vec::new(),
-            value: Vec::new(),
+            values: Values::new(),
         })
     }
 
@@ -153,9 +154,9 @@ impl Link {
         let name = keys.key(key);
         let call = match operation {
             Operation::Put => {
-                keys.write_value(key, &mut self.value);
+                let value = self.values.generate(key, keys.value_size());
                 self.command.clear();
-                Command::Put(Put::new(&name, &self.value))
+                Command::Put(Put::new(&name, value))
                     .encode(&mut self.command)
                     .map_err(ConnectionError::Refused)?;
                 write_id = self.write_ids.as_mut().and_then(WriteIds::allocate);

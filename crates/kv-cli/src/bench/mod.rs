@@ -12,8 +12,8 @@
 //!    the leader replaces it. Requests in flight on the old one are errors, and requests that
 //!    become due meanwhile wait. The run ends if there is no connection for the timeout of a
 //!    command.
-//! 5. At the end, the bench reads back every key with an acknowledged write. The key must have its
-//!    value, at the revision of that write or a later one.
+//! 5. At the end, the bench reads back every key with an acknowledged write. The key must have one
+//!    of its [`values`], at the revision of that write or a later one.
 //! 6. The store may be in use: a run writes only keys of its own, and deletes them even if it is
 //!    interrupted.
 //!
@@ -35,6 +35,7 @@ mod remove;
 mod report;
 mod tally;
 mod threads;
+mod values;
 mod verify;
 
 use std::io::Write;

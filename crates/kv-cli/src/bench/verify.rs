@@ -4,6 +4,7 @@ use kv_client::Client;
 use kv_client::kv_proto::{Range, Revision};
 
 use crate::bench::keys::Keys;
+use crate::bench::values;
 use crate::failure::Failure;
 use crate::interrupt;
 
@@ -77,7 +78,6 @@ fn read_range(
     client: &mut Client,
 ) -> Result<Vec<bool>, Failure> {
     let mut there = vec![false; revisions.len()];
-    let mut value = Vec::new();
     let numbers = begin..begin + revisions.len() as u64;
     let mut wanted = numbers.clone().map(|index| keys.key(index)).zip(0_usize..);
     let mut next = wanted.next();
@@ -89,8 +89,8 @@ fn read_range(
             }
             let Some((key, place)) = &next else { break };
             if **key == *pair.key {
-                keys.write_value(begin + *place as u64, &mut value);
-                there[*place] = pair.mod_revision >= revisions[*place] && *pair.value == *value;
+                there[*place] = pair.mod_revision >= revisions[*place]
+                    && values::is_intact(&pair.value, begin + *place as u64, keys.value_size());
             }
         }
     }
