@@ -6,7 +6,9 @@
 //! ```
 
 use std::error::Error;
+use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
+use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -19,6 +21,10 @@ const APPENDS: u64 = 200_000;
 
 /// How many appends may be under way: half of what the outbox takes.
 const WINDOW: u64 = 2_000;
+
+/// The network compresses each large append, so no command may repeat within an append.
+static COMMANDS: LazyLock<Vec<Command>> =
+    LazyLock::new(|| (0..64).map(|_| random_command()).collect());
 
 fn main() -> Result<(), Box<dyn Error>> {
     let (one, two, arriving) = start_pair()?;
@@ -108,11 +114,17 @@ fn measure_throughput(
     Ok(())
 }
 
+fn random_command() -> Command {
+    let hasher = RandomState::new();
+    let bytes = (0_u64..).flat_map(|word| hasher.hash_one(word).to_le_bytes());
+    Command::from(bytes.take(COMMAND_BYTES).collect::<Vec<u8>>())
+}
+
 fn append(first: u64, entries: u64) -> Message {
     let term = Term::new(1);
-    let command = Command::from([7; COMMAND_BYTES]);
     let entries: Entries = (first..first + entries)
-        .map(|index| Entry {
+        .zip(COMMANDS.iter().cycle())
+        .map(|(index, command)| Entry {
             at: Position::new(term, Index::new(index)),
             payload: Payload::Command(command.clone()),
         })
