@@ -37,6 +37,10 @@ enum Bench {
     Storage(storage::Options),
     /// Benchmark three nodes with a million leases
     Leases,
+    /// Measure the memory of a member with a million keys (needs Go)
+    Memory(cluster::memory::Options),
+    /// Measure the daily disk writes and the memory of a small, quiet cluster (needs Go and root)
+    Quiet(cluster::quiet::Options),
     /// Benchmark a small put beside a slow disk, a dead leader and a flood (needs strace)
     BadDays(cluster::bad_days::Options),
     /// Benchmark long reads, watches and large deletions at 100 000 and at a million keys
@@ -55,6 +59,8 @@ fn main() -> ExitCode {
         Some(Bench::Instructions(options)) => instructions::run(options),
         Some(Bench::Storage(options)) => storage::run(&options),
         Some(Bench::Leases) => cluster::run_leases(),
+        Some(Bench::Memory(options)) => cluster::memory::run(&options),
+        Some(Bench::Quiet(options)) => cluster::quiet::run(&options),
         Some(Bench::BadDays(options)) => cluster::bad_days::run(&options),
         Some(Bench::Scale(options)) => cluster::scale::run(&options),
         Some(Bench::State(options)) => cluster::state::run(&options),

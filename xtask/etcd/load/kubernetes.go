@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
@@ -21,8 +22,6 @@ const (
 	pageObjects   = 500
 )
 
-var values = []byte(letters(4 << 20))
-
 // Returns the client that Kubernetes itself uses.
 func connectAsKubernetes(member string) kubernetes.Client {
 	return kubernetes.Client{Client: connect(member)}
@@ -32,8 +31,7 @@ func connectAsKubernetes(member string) kubernetes.Client {
 func store(ctx context.Context, client kubernetes.Client, number int, revision int64) int64 {
 	key := fmt.Sprintf("%steam-%03d-production-workloads/checkout-service-backend-7c9d5b6f48-%010d",
 		prefix, number*37%100, number)
-	value := values[rand.IntN(len(values)-maxValueBytes):]
-	value = value[:minValueBytes+rand.IntN(maxValueBytes-minValueBytes)]
+	value := newValue(minValueBytes + rand.IntN(maxValueBytes-minValueBytes))
 	options := kubernetes.PutOptions{GetOnFailure: revision > 0}
 	response := must(client.OptimisticPut(ctx, key, value, revision, options))
 	if !response.Succeeded {
@@ -85,6 +83,40 @@ func writers(members []string) (workers []worker) {
 		}
 	}
 	return workers
+}
+
+// Returns a worker that updates a small object once a second, at each member in turn. An idle
+// control plane renews its leases in this way.
+func quietWriter(members []string) worker {
+	const key = "/registry/leases/kube-system/kube-scheduler"
+
+	var clients []kubernetes.Client
+	for _, member := range members {
+		clients = append(clients, connectAsKubernetes(member))
+	}
+
+	// An earlier run may have created the object.
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	var revision int64
+	if object := must(clients[0].Get(ctx, key, kubernetes.GetOptions{})).KV; object != nil {
+		revision = object.ModRevision
+	}
+
+	ticks := time.Tick(time.Second)
+	turn := 0
+	return func(ctx context.Context) {
+		<-ticks
+		turn++
+
+		client := clients[turn%len(clients)]
+		options := kubernetes.PutOptions{GetOnFailure: revision > 0}
+		response := must(client.OptimisticPut(ctx, key, newValue(*valueSize), revision, options))
+		if !response.Succeeded {
+			log.Fatalf("%s does not have revision %d", key, revision)
+		}
+		revision = response.Revision
+	}
 }
 
 // Starts a watcher, which checks that no event is missing or out of order.

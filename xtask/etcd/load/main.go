@@ -1,11 +1,14 @@
 // Command load puts load on etcd's API with etcd's own client, for `cargo xtask bench --client go`.
 //
 // Its flags, workloads and output are those of the lean generator in xtask/peers/etcd, which
-// explains them.
+// explains them. Only this generator has TLS, and the workloads quiet and fill.
 package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -24,8 +27,9 @@ import (
 )
 
 var (
-	endpoints   = flag.String("endpoints", "", "the members, HOST:PORT, separated by commas")
-	workload    = flag.String("workload", "", "put, get, get-stale, update, create, list or list-paged")
+	endpoints = flag.String("endpoints", "", "the members, HOST:PORT, separated by commas")
+	workload  = flag.String("workload", "",
+		"put, get, get-stale, update, create, list, list-paged, quiet or fill")
 	connections = flag.Int("connections", 100, "number of connections")
 	inFlight    = flag.Int("in-flight", 10, "number of pending requests on each connection")
 	total       = flag.Int64("total", 0, "number of requests to measure, instead of --seconds")
@@ -33,6 +37,11 @@ var (
 	valueSize   = flag.Int("value-size", 256, "size of the values of puts and gets")
 	keys        = flag.Int("keys", 10_000, "number of keys")
 	watchers    = flag.Int("watchers", 0, "number of watchers, beside updates and creates")
+	keySize     = flag.Int("key-size", 60, "size of the keys of the workload fill")
+	follower    = flag.Bool("follower", false, "start at a follower instead of the leader")
+	caFile      = flag.String("cacert", "", "use mutual TLS, and trust the CA in this file")
+	certFile    = flag.String("cert", "", "the client's certificate, with --cacert")
+	keyFile     = flag.String("key", "", "the client's private key, with --cacert")
 )
 
 // Like those of an API server, all requests have a deadline, and so a grpc-timeout header.
@@ -45,7 +54,12 @@ func main() {
 	flag.Parse()
 	log.SetFlags(0)
 	log.SetPrefix("load: ")
+
 	members := leaderFirst(strings.Split(*endpoints, ","))
+	if *follower {
+		members = append(members[1:], members[0])
+	}
+
 	switch *workload {
 	case "put", "get", "get-stale":
 		measure(keyWorkers(members[0]))
@@ -53,6 +67,10 @@ func main() {
 		measure(writers(members))
 	case "list", "list-paged":
 		measure(listers(members[0]))
+	case "quiet":
+		measure([]worker{quietWriter(members)})
+	case "fill":
+		fillWithKeys(members[0])
 	default:
 		log.Fatalf("there is no workload %q: see --help", *workload)
 	}
@@ -66,7 +84,22 @@ func must[T any](value T, err error) T {
 }
 
 func connect(member string) *clientv3.Client {
-	return must(clientv3.New(clientv3.Config{Endpoints: []string{member}, Logger: zap.NewNop()}))
+	config := clientv3.Config{Endpoints: []string{member}, Logger: zap.NewNop()}
+	if *caFile != "" {
+		config.Endpoints = []string{"https://" + member}
+		config.TLS = mutualTLS()
+	}
+	return must(clientv3.New(config))
+}
+
+func mutualTLS() *tls.Config {
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(must(os.ReadFile(*caFile))) {
+		log.Fatalf("%s contains no certificate", *caFile)
+	}
+
+	identity := must(tls.LoadX509KeyPair(*certFile, *keyFile))
+	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{identity}}
 }
 
 // Waits until every member knows the leader, and returns all of them, beginning with that one.
@@ -88,12 +121,15 @@ func leaderFirst(members []string) []string {
 	return members
 }
 
-func letters(count int) string {
-	text := make([]byte, count)
-	for place := range text {
-		text[place] = '0' + byte(rand.IntN(64))
+// Returns random letters. Values share no text, so a server gains nothing by compressing them.
+func newValue(size int) []byte {
+	value := make([]byte, 0, size+7)
+	for len(value) < size {
+		// Eight letters from the 64 ASCII characters that start at '0'.
+		sixBitsEach := rand.Uint64() & 0x3f3f_3f3f_3f3f_3f3f
+		value = binary.LittleEndian.AppendUint64(value, sixBitsEach+0x3030_3030_3030_3030)
 	}
-	return string(text)
+	return value[:size]
 }
 
 // Calls write for each number below count, several at a time.
@@ -112,12 +148,25 @@ func prepare(count int, write func(context.Context, int)) {
 	running.Wait()
 }
 
+// Writes each key once, in roughly ascending order.
+func fillWithKeys(member string) {
+	const putsPerTxn = 100
+
+	client := connect(member)
+	prepare((*keys+putsPerTxn-1)/putsPerTxn, func(ctx context.Context, txn int) {
+		var puts []clientv3.Op
+		for key := txn * putsPerTxn; key < min(*keys, (txn+1)*putsPerTxn); key++ {
+			name := fmt.Sprintf("%0*d", *keySize, key)
+			puts = append(puts, clientv3.OpPut(name, string(newValue(*valueSize))))
+		}
+		must(client.Txn(ctx).Then(puts...).Commit())
+	})
+}
+
 func keyWorkers(leader string) (workers []worker) {
-	template := letters(*valueSize)
 	name := func(key int) string { return fmt.Sprintf("bench/%010d", key) }
 	put := func(ctx context.Context, client *clientv3.Client, key int) {
-		number := fmt.Sprintf("%016d", key)[:min(16, len(template))]
-		must(client.Put(ctx, name(key), number+template[len(number):]))
+		must(client.Put(ctx, name(key), string(newValue(*valueSize))))
 	}
 	var options []clientv3.OpOption
 	if *workload == "get-stale" {

@@ -10,15 +10,17 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use flags::whole;
 use kv_testkit::Cluster;
 use serde_json::Value;
 use xtask::failure::{Context, Failure};
-use xtask::workspace::{self, Profile};
+use xtask::workspace;
 
-use super::system::{EtcdLoad, Server, median, program, start_as_etcd};
-use super::{EtcdClient, new_folder, or_keep};
+use super::server::{Server, ServerOptions};
+use super::system::{Background, EtcdLoad, median};
+use super::{EtcdClient, new_folder, or_keep, values};
 
 /// The time limit for a request, and for a cluster to get a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,8 +33,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 /// How long a disk has been slow when the measurement begins.
 const SLOW_SINCE: Duration = Duration::from_secs(10);
-
-const PUT: (&str, &str) = ("kv/put", r#"{"key":"c21hbGw=","value":"dmFsdWU="}"#);
 
 /// Options of `cargo xtask bench bad-days`.
 #[derive(Clone, Debug, clap::Args)]
@@ -51,12 +51,11 @@ pub(crate) struct Options {
     /// Number of runs for each fault; the median is reported
     #[arg(long, default_value_t = 3, value_parser = whole(1_u32..=100))]
     rounds: u32,
-    /// Also measure this etcd
+    #[command(flatten)]
+    servers: ServerOptions,
+    /// Run this lean load generator instead of building one
     #[arg(long, value_name = "BINARY")]
-    peer_program: Option<PathBuf>,
-    /// Run this kv-server instead of building one
-    #[arg(long, value_name = "BINARY")]
-    server: Option<PathBuf>,
+    etcd_load: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -79,22 +78,16 @@ struct Trial {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let server = match &options.server {
-        Some(server) => server.clone(),
-        None => workspace::build_programs(Profile::Release)?.server,
-    };
-    let mut systems = vec![("ours", server, Some("etcd"))];
-    if let Some(etcd) = &options.peer_program {
-        systems.push(("etcd", program::named(etcd)?, None));
-    }
+    let systems = options.servers.find_or_build()?;
     let directory = workspace::target_directory()?;
     for fault in &options.faults {
         let mut results = vec![(Vec::new(), 0); systems.len()];
         for _ in 0..options.rounds {
-            for ((name, server, subcommand), (millis, terms)) in systems.iter().zip(&mut results) {
+            for (server, (millis, terms)) in systems.iter().zip(&mut results) {
+                let name = server.name();
                 let folder = new_folder(&directory)?;
-                let outcome = Trial::start(server, *subcommand, folder.path())
-                    .and_then(|it| it.suffer(*fault, options.seconds, folder.path()));
+                let outcome = Trial::start(server, folder.path())
+                    .and_then(|it| it.suffer(*fault, options, folder.path()));
                 let doing = |kept: &Path| format!("{name}, {fault:?}; see {}", kept.display());
                 let (latency, elections) = or_keep(outcome, folder, doing)?;
                 millis.push(latency);
@@ -102,7 +95,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             }
         }
         let fault = fault.to_possible_value().map(|it| it.get_name().to_owned());
-        for ((name, ..), (millis, terms)) in systems.iter().zip(results) {
+        for (server, (millis, terms)) in systems.iter().zip(results) {
+            let name = server.name();
             let (fault, each) = (fault.as_deref().unwrap_or_default(), format!("{millis:.1?}"));
             println!("{fault:<12} {name} {:>8.1} ms  of {each}, {terms} new terms", median(millis));
         }
@@ -111,8 +105,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 impl Trial {
-    fn start(server: &Path, subcommand: Option<&str>, folder: &Path) -> Result<Self, Failure> {
-        let cluster = start_as_etcd(server, subcommand, 3, folder);
+    fn start(server: &Server, folder: &Path) -> Result<Self, Failure> {
+        let cluster = server.start(3, folder, None)?;
         for address in &cluster.endpoints() {
             put_until_accepted(address)?;
         }
@@ -123,7 +117,13 @@ impl Trial {
     }
 
     /// Returns the client's median wait in milliseconds, and the number of new terms.
-    fn suffer(mut self, fault: Fault, seconds: u64, folder: &Path) -> Result<(f64, u64), Failure> {
+    fn suffer(
+        mut self,
+        fault: Fault,
+        options: &Options,
+        folder: &Path,
+    ) -> Result<(f64, u64), Failure> {
+        let seconds = options.seconds;
         let leader = self.cluster.client_address(self.leader);
         let follower = self.cluster.client_address(self.leader % self.cluster.size() + 1);
         let (first_term, duration) = (term(&follower)?, Duration::from_secs(seconds));
@@ -147,11 +147,12 @@ impl Trial {
             }
             Fault::Flood | Fault::FullLoad => {
                 let value_size = if fault == Fault::Flood { "65536" } else { "256" };
-                let mut load = EtcdLoad::new(EtcdClient::Lean, None)?.command();
+                let mut load =
+                    EtcdLoad::new(EtcdClient::Lean, options.etcd_load.as_deref())?.command();
                 load.args(["--endpoints", &leader, "--workload=put", "--value-size", value_size]);
                 load.args(["--keys=100", "--connections=10", "--in-flight=100"]);
                 load.arg(format!("--seconds={}", seconds + TIMEOUT.as_secs() * 2));
-                let load = Server::start(&mut load, &folder.join("load.log"))?;
+                let load = Background::start(&mut load, &folder.join("load.log"))?;
                 sleep(Duration::from_secs(2));
                 beside(vec![load], || puts(&leader, duration))?
             }
@@ -162,19 +163,19 @@ impl Trial {
 
 /// Measures while these processes run. A figure without them would be flattering.
 fn beside(
-    mut processes: Vec<Server>,
+    mut processes: Vec<Background>,
     measure: impl FnOnce() -> Result<f64, Failure>,
 ) -> Result<f64, Failure> {
     let millis = measure()?;
-    let all_run = processes.iter_mut().all(Server::is_running);
+    let all_run = processes.iter_mut().all(Background::is_running);
     all_run.then_some(millis).ok_or(Failure::new("the load or strace has exited early"))
 }
 
-fn slow_down(pid: u32, folder: &Path) -> Result<Server, Failure> {
+fn slow_down(pid: u32, folder: &Path) -> Result<Background, Failure> {
     let mut strace = Command::new("strace");
     strace.args(["-qq", "-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e"]);
     strace.args(["inject=fsync,fdatasync:delay_enter=200000", "-p", &pid.to_string()]);
-    Server::start(&mut strace, &folder.join("strace.log"))
+    Background::start(&mut strace, &folder.join("strace.log"))
 }
 
 /// Returns the median latency of puts in milliseconds. A put that fails counts with its retries.
@@ -182,7 +183,7 @@ fn puts(address: &str, duration: Duration) -> Result<f64, Failure> {
     let (ends_at, mut millis) = (Instant::now() + duration, Vec::new());
     while Instant::now() < ends_at {
         let began = Instant::now();
-        if post(address, PUT, TIMEOUT).is_err() {
+        if put(address, TIMEOUT).is_err() {
             put_until_accepted(address)?;
         }
         millis.push(began.elapsed().as_secs_f64() * 1e3);
@@ -194,11 +195,17 @@ fn puts(address: &str, duration: Duration) -> Result<f64, Failure> {
 fn put_until_accepted(address: &str) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
-        match post(address, PUT, RETRY_AFTER) {
+        match put(address, RETRY_AFTER) {
             Err(_) if began.elapsed() < TIMEOUT => sleep(PAUSE),
             done => return done.map(drop),
         }
     }
+}
+
+fn put(address: &str, timeout: Duration) -> Result<Value, Failure> {
+    let key = BASE64_STANDARD.encode("small");
+    let value = BASE64_STANDARD.encode(values::generate(5));
+    post(address, ("kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#)), timeout)
 }
 
 fn status(address: &str) -> Result<Value, Failure> {

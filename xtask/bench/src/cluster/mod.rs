@@ -10,20 +10,27 @@
 //!    Otherwise `kv-cli bench` fails, and so does this command.
 //!
 //! Reading order: `shape` lists the workloads and `system` the systems. `usage` measures the
-//! processes and `disk` the disk. `report` prints the table. `bad_days`, `leases` and `watches` are
-//! separate benchmarks.
+//! processes and `disk` the disk. `report` prints the table. `bad_days`, `leases`, `memory`,
+//! `quiet`, `scale`, `state` and `watches` are separate benchmarks.
 
 pub(crate) mod bad_days;
+mod certificates;
 mod client;
 mod disk;
 mod leases;
+pub(crate) mod memory;
 mod nodes;
+mod program;
+pub(crate) mod quiet;
 mod report;
 pub(crate) mod scale;
+mod server;
 mod shape;
 pub(crate) mod state;
 mod system;
 mod usage;
+mod values;
+mod volume;
 mod watches;
 
 use std::path::{Path, PathBuf};
@@ -37,8 +44,9 @@ use xtask::releases;
 use xtask::workspace::{self, Profile, Programs};
 
 use self::report::Report;
-use self::shape::{SHAPES, Shape};
-use self::system::{Etcd, EtcdLoad, Gateway, Ours, Protection, System};
+use self::server::Server;
+use self::shape::{SHAPES, Shape, Target, Transport};
+use self::system::{EtcdApi, EtcdLoad, Ours, Protection, System};
 
 /// Options of `cargo xtask bench`.
 #[derive(Clone, Debug, clap::Args)]
@@ -128,12 +136,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         return Ok(());
     }
     let shapes = chosen(&options.shapes)?;
-    let lacks_api = options.api == Api::Native || options.client == EtcdClient::Json;
-    if let Some(Shape { name, .. }) = shapes.iter().find(|it| it.workload.is_of_kubernetes())
-        && lacks_api
-        && !options.shapes.is_empty()
-    {
-        return Err(Failure::new(format!("{name} needs --api etcd, with --client lean or go")));
+    if !options.shapes.is_empty() {
+        for shape in &shapes {
+            check_client(shape, options.api, options.client)?;
+        }
     }
     let systems = systems(options)?;
     let directory = match &options.directory {
@@ -151,6 +157,23 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     }
     report.print_machine();
     options.json.as_deref().map_or(Ok(()), |path| report.write(path))
+}
+
+/// Fails if the client cannot send a workload, which would otherwise be skipped without a message.
+fn check_client(shape: &Shape, api: Api, client: EtcdClient) -> Result<(), Failure> {
+    let is_native = api == Api::Native;
+
+    let needed =
+        if shape.transport == Transport::MutualTls && (is_native || client != EtcdClient::Go) {
+            "--api etcd --client go"
+        } else if shape.workload.is_of_kubernetes() && (is_native || client == EtcdClient::Json) {
+            "--api etcd, with --client lean or go"
+        } else if shape.target == Target::Follower && is_native {
+            "--api etcd"
+        } else {
+            return Ok(());
+        };
+    Err(Failure::new(format!("{} needs {needed}", shape.name)))
 }
 
 /// Builds our system, and the one to compare it with.
@@ -177,13 +200,17 @@ fn systems(options: &Options) -> Result<Vec<Box<dyn System>>, Failure> {
             let has_none = matches!(options.peer, Some(Peer::Released | Peer::Identities));
             native("ours", server.clone(), !has_none)
         }
-        Api::Etcd => Box::new(Gateway { server: server.clone(), load: load()? }),
+        Api::Etcd => Box::new(EtcdApi { server: Server::Quorate(server.clone()), load: load()? }),
     }];
     let program = options.peer_program.as_deref();
     match options.peer {
         None => {}
         Some(Peer::Etcd) => {
-            systems.push(Box::new(Etcd::find(program, load()?)?));
+            let etcd = match program {
+                Some(etcd) => program::named(etcd)?,
+                None => program::installed("etcd", "etcd-server")?,
+            };
+            systems.push(Box::new(EtcdApi { server: Server::Etcd(etcd), load: load()? }));
         }
         Some(Peer::Released) => {
             let server = match program {

@@ -35,12 +35,19 @@ pub(super) fn usage(cluster: &Cluster) -> Result<Vec<Usage>, Failure> {
     pids(cluster).into_iter().map(usage::of).collect()
 }
 
+/// Returns the highest usage that any node has, of each resource.
+pub(super) fn largest_usage(cluster: &Cluster) -> Result<Usage, Failure> {
+    growth(cluster, &vec![Usage::default(); cluster.size()])
+}
+
 /// Returns the largest growth since `before` that any node has, of each resource.
 pub(super) fn growth(cluster: &Cluster, before: &[Usage]) -> Result<Usage, Failure> {
     let mut most = Usage::default();
     for (now, before) in usage(cluster)?.iter().zip(before) {
         most.cpu_micros = most.cpu_micros.max(now.cpu_micros - before.cpu_micros);
         most.memory_kib = most.memory_kib.max(now.memory_kib.saturating_sub(before.memory_kib));
+        most.anonymous_kib =
+            most.anonymous_kib.max(now.anonymous_kib.saturating_sub(before.anonymous_kib));
     }
     Ok(most)
 }

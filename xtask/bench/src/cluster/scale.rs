@@ -18,7 +18,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, Profile};
 
 use super::client::{Client, PREFIX, PREFIX_END, pod};
-use super::nodes;
+use super::{nodes, values};
 
 const LEASE: LeaseId = LeaseId::new(7);
 
@@ -224,9 +224,12 @@ impl Client {
     fn fill(&mut self, keys: u64) -> Result<(), Failure> {
         self.write(&Write::Lease(LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 3_600_000 }))?;
         for first in (0..keys).step_by(128) {
-            let names: Vec<_> = (first..keys.min(first + 128)).map(pod).collect();
+            let pairs: Vec<_> = (first..keys.min(first + 128))
+                .map(|number| (pod(number), values::generate(8)))
+                .collect();
             let lease = LeaseChange::Attach(LEASE);
-            let puts = names.iter().map(|name| Put { lease, ..Put::new(name, b"8 bytes.") }.into());
+            let puts =
+                pairs.iter().map(|(key, value)| Put { lease, ..Put::new(key, value) }.into());
             self.write(&Write::Transaction(Transaction::new(
                 [],
                 puts.collect::<Vec<Operation<'_>>>(),

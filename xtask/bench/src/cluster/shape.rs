@@ -6,6 +6,8 @@ pub(super) struct Shape {
     pub(super) meaning: &'static str,
     pub(super) workload: Workload,
     pub(super) nodes: u16,
+    pub(super) transport: Transport,
+    pub(super) target: Target,
     pub(super) connections: u32,
     /// Number of unanswered requests on each connection.
     pub(super) in_flight: u32,
@@ -20,6 +22,21 @@ pub(super) struct Shape {
     /// A second measurement on the same nodes. The first one then writes all keys before, and
     /// measures the load alone.
     pub(super) sequel: Option<Sequel>,
+}
+
+/// The protection of client and peer connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transport {
+    Plaintext,
+    MutualTls,
+}
+
+/// The member that receives the requests. Kubernetes' writers and watchers start at this member,
+/// and each further connection goes to the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Leader,
+    Follower,
 }
 
 /// A second measurement on the same nodes.
@@ -69,6 +86,8 @@ const USUAL: Shape = Shape {
     meaning: "puts: 100 connections, 10 in flight each, 256 bytes, 3 nodes",
     workload: Workload::Put,
     nodes: 3,
+    transport: Transport::Plaintext,
+    target: Target::Leader,
     connections: 100,
     in_flight: 10,
     value_size: 256,
@@ -103,7 +122,7 @@ const LIST: Shape = Shape {
 };
 
 /// All workloads, in the order in which they run.
-pub(super) const SHAPES: [Shape; 24] = [
+pub(super) const SHAPES: [Shape; 27] = [
     Shape {
         name: "put-1x1",
         meaning: "one client, one put at a time",
@@ -118,6 +137,12 @@ pub(super) const SHAPES: [Shape; 24] = [
         ..USUAL
     },
     USUAL,
+    Shape {
+        name: "put-follower",
+        meaning: "the same through a follower",
+        target: Target::Follower,
+        ..USUAL
+    },
     Shape {
         name: "put-1000x1",
         meaning: "a thousand clients, one put at a time each",
@@ -197,6 +222,23 @@ pub(super) const SHAPES: [Shape; 24] = [
         name: "k8s-create",
         meaning: "the same with new objects",
         workload: Workload::Create,
+        ..UPDATE
+    },
+    Shape {
+        name: "k8s-tls",
+        meaning: "updates at all members, with mutual TLS on both ports",
+        transport: Transport::MutualTls,
+        ..UPDATE
+    },
+    Shape {
+        name: "k8s-tls-1x1",
+        meaning: "one such update at a time, at a follower with one watcher",
+        transport: Transport::MutualTls,
+        target: Target::Follower,
+        connections: 1,
+        in_flight: 1,
+        keys: 100,
+        watchers: 1,
         ..UPDATE
     },
     Shape {

@@ -16,6 +16,7 @@ use xtask::workspace::{self, Profile, succeed};
 
 use super::client::{Client, PREFIX, PREFIX_END, pod};
 use super::nodes;
+use super::values::{self, scattered};
 
 const VALUE_BYTES: usize = 4096;
 
@@ -100,16 +101,13 @@ struct Bench {
 impl Bench {
     /// Puts as many values as there are keys. `key` has the number of the key for each.
     fn put_all(&self, key: impl Fn(u64) -> u64 + Sync) -> Result<(), Failure> {
-        // No value repeats within the reach of a compressor.
-        let bytes: Vec<u8> = (0..1 << 20).flat_map(|number| mixed(number).to_le_bytes()).collect();
-        let values = bytes.as_chunks::<VALUE_BYTES>().0;
         self.in_parallel(self.keys.div_ceil(PUTS_PER_WRITE), |client, turn| {
             let numbers = turn * PUTS_PER_WRITE..self.keys.min((turn + 1) * PUTS_PER_WRITE);
-            let first = usize::try_from(numbers.start).unwrap_or(0) % values.len();
             let mut names: Vec<_> = numbers.map(|number| pod(key(number))).collect();
             names.sort_unstable();
             names.dedup();
-            let puts = names.iter().zip(&values[first..]).map(|(key, value)| Put::new(key, value));
+            let values: Vec<_> = names.iter().map(|_| values::generate(VALUE_BYTES)).collect();
+            let puts = names.iter().zip(&values).map(|(key, value)| Put::new(key, value));
             let puts: Vec<Operation<'_>> = puts.map(Operation::from).collect();
             client.write(&Write::Transaction(Transaction::new([], puts))).map(drop)
         })
@@ -136,9 +134,9 @@ impl Bench {
     fn measure_overwrites(&self) -> Result<(), Failure> {
         let (keys, data_bytes) = (self.keys, self.keys * PAIR_BYTES);
         // The first round creates the usual amount of garbage.
-        self.put_all(|number| mixed(number) % keys)?;
+        self.put_all(|number| scattered(number) % keys)?;
         let (before, began) = (self.io_bytes(self.follower, "wchar"), Instant::now());
-        self.put_all(|number| mixed(keys + number) % keys)?;
+        self.put_all(|number| scattered(keys + number) % keys)?;
         println!(
             "overwrites: {} MB/s; a follower writes {} % of their size, and keeps {} % of the data",
             per_second(data_bytes, began) / 1_000_000,
@@ -181,7 +179,7 @@ impl Bench {
         let (gets, keys) = (40_000, self.keys);
         let (before, began) = (self.io_bytes(self.leader, "rchar"), Instant::now());
         self.in_parallel(gets, |client, turn| {
-            client.read(&Query::from(Range::key(pod(mixed(turn) % keys)))).map(drop)
+            client.read(&Query::from(Range::key(pod(scattered(turn) % keys)))).map(drop)
         })?;
         println!(
             "gets by {CLIENTS} clients: {} a second; {} % of their size is read",
@@ -216,9 +214,9 @@ impl Bench {
             let client_thread = scope.spawn(|| {
                 let (mut writes, mut longest) = (0_u64, Duration::ZERO);
                 while !is_over.load(Ordering::Relaxed) {
+                    let value = values::generate(VALUE_BYTES);
                     let began = Instant::now();
-                    client
-                        .write(&Write::Command(Command::Put(Put::new(b"a", &[7; VALUE_BYTES]))))?;
+                    client.write(&Write::Command(Command::Put(Put::new(b"a", &value))))?;
                     (writes, longest) = (writes + 1, longest.max(began.elapsed()));
                 }
                 Ok::<_, Failure>((writes, longest))
@@ -279,11 +277,4 @@ fn panicked() -> Failure {
 
 fn per_second(count: u64, since: Instant) -> u128 {
     u128::from(count) * 1000 / since.elapsed().as_millis().max(1)
-}
-
-/// Returns a number that looks random.
-fn mixed(number: u64) -> u64 {
-    let spread = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let folded = (spread ^ spread >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    folded ^ folded >> 29
 }

@@ -11,12 +11,18 @@ pub(super) struct Usage {
     pub(super) cpu_micros: u64,
     /// Current memory, in KiB.
     pub(super) memory_kib: u64,
+    /// The part of that memory that no file backs, in KiB.
+    pub(super) anonymous_kib: u64,
 }
 
 impl Usage {
     /// Returns the memory in millions of bytes.
     pub(super) fn megabytes(self) -> u64 {
         self.memory_kib * 1024 / 1_000_000
+    }
+
+    pub(super) fn anonymous_megabytes(self) -> u64 {
+        self.anonymous_kib * 1024 / 1_000_000
     }
 }
 
@@ -43,11 +49,16 @@ fn micros(ticks: u64, ticks_per_second: u64) -> u64 {
     ticks * 1_000_000 / ticks_per_second.max(1)
 }
 
+fn kibibytes(status: &str, label: &str) -> Option<u64> {
+    let amount = status.lines().find_map(|line| line.strip_prefix(label))?;
+    amount.trim().strip_suffix("kB")?.trim().parse().ok()
+}
+
 fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
-    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(Usage {
         cpu_micros: micros(ticks(stat)?, ticks_per_second),
-        memory_kib: memory.trim().strip_suffix("kB")?.trim().parse().ok()?,
+        memory_kib: kibibytes(status, "VmRSS:")?,
+        anonymous_kib: kibibytes(status, "RssAnon:")?,
     })
 }
 
@@ -58,9 +69,10 @@ mod tests {
     #[test]
     fn a_process_with_brackets_in_its_name_is_read_right() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 7 5 20 0 5 0 1 2 3";
-        let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nThreads:\t5\n";
+        let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nRssAnon:\t 512 kB\nThreads:\t5\n";
         let usage = parse(stat, status, 100).expect("it is right");
         assert_eq!((usage.cpu_micros, usage.memory_kib), (3_000_000, 2048));
+        assert_eq!(usage.anonymous_kib, 512);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use kv_testkit::{Cluster, TIMEOUT};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use xtask::failure::{Context, Failure};
 
-use super::nodes;
+use super::{nodes, values};
 
 /// The number of watchers of each kind.
 const HALF: usize = 5000;
@@ -57,7 +57,7 @@ fn key(number: usize) -> Vec<u8> {
 }
 
 fn put(kv: &Kv, number: usize) -> Result<Revision, Failure> {
-    kv.put(key(number), [b'v'; 256]).context(|| "cannot put".into())
+    kv.put(key(number), values::generate(256)).context(|| "cannot put".into())
 }
 
 fn watch(leader: &str, watch: Watch) -> Result<Connection, Failure> {

@@ -1,5 +1,4 @@
-//! The workloads of `kv-cli bench`: puts and gets of short keys. All go to the leader, where they
-//! are fastest.
+//! The workloads of `kv-cli bench`: puts and gets of short keys, all at one member.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,7 +7,8 @@ use serde_json::Value;
 
 use crate::closed_loop::{Worker, measure, prepare};
 use crate::frames::Client;
-use crate::{Flags, PUT, RANGE, Result, Workload, json, letters, scattered};
+use crate::values::{self, scattered};
+use crate::{Flags, PUT, RANGE, Result, Workload, json};
 
 const MISSING: &str = "a key that was written is missing";
 
@@ -16,39 +16,40 @@ const MISSING: &str = "a key that was written is missing";
 struct Caller<C> {
     client: C,
     workload: Workload,
-    template: &'static [u8],
+    value_size: usize,
     keys: usize,
     draws: usize,
 }
 
-pub async fn run(flags: &Flags, leader: &str) -> Result<Value> {
-    let template = letters(flags.value_size);
+pub async fn run(flags: &Flags, member: &str) -> Result<Value> {
+    let value_size = flags.value_size;
     if flags.workload != Workload::Put {
-        let client = Client::connect(leader).await?;
-        let write = async move |key| client.call::<()>(PUT, &put(key, template)).await;
+        let client = Client::connect(member).await?;
+        let write = async move |key| client.call::<()>(PUT, &put(key, value_size)).await;
         prepare(flags.keys, write).await?;
     }
     if flags.json {
         let mut callers = Vec::new();
         for number in 0..flags.connections * flags.in_flight {
-            let client = json::Client::connect(leader).await?;
-            callers.push(Caller::new(client, number, flags, template));
+            let client = json::Client::connect(member).await?;
+            callers.push(Caller::new(client, number, flags));
         }
         return measure(flags, callers).await;
     }
     let mut callers = Vec::new();
     for _ in 0..flags.connections {
-        let client = Client::connect(leader).await?;
+        let client = Client::connect(member).await?;
         for _ in 0..flags.in_flight {
-            callers.push(Caller::new(client.clone(), callers.len(), flags, template));
+            callers.push(Caller::new(client.clone(), callers.len(), flags));
         }
     }
     measure(flags, callers).await
 }
 
 impl<C> Caller<C> {
-    fn new(client: C, number: usize, flags: &Flags, template: &'static [u8]) -> Self {
-        Self { client, workload: flags.workload, template, keys: flags.keys, draws: number << 32 }
+    fn new(client: C, number: usize, flags: &Flags) -> Self {
+        let Flags { workload, value_size, keys, .. } = *flags;
+        Self { client, workload, value_size, keys, draws: number << 32 }
     }
 
     fn draw(&mut self) -> usize {
@@ -61,12 +62,12 @@ impl Worker for Caller<Client> {
     async fn step(&mut self) -> Result<()> {
         let key = self.draw();
         if self.workload == Workload::Put {
-            return self.client.call::<()>(PUT, &put(key, self.template)).await.map(drop);
+            return self.client.call::<()>(PUT, &put(key, self.value_size)).await.map(drop);
         }
         let serializable = self.workload == Workload::GetStale;
         let get = RangeRequest { key: name(key).into(), serializable, ..RangeRequest::default() };
         match self.client.call::<RangeResponse>(RANGE, &get).await?.kvs.first() {
-            Some(pair) if pair.value.len() == self.template.len() => Ok(()),
+            Some(pair) if pair.value.len() == self.value_size => Ok(()),
             _ => Err(MISSING.into()),
         }
     }
@@ -77,7 +78,7 @@ impl Worker for Caller<json::Client> {
         let number = self.draw();
         let key = BASE64_STANDARD.encode(name(number));
         if self.workload == Workload::Put {
-            let value = BASE64_STANDARD.encode(put(number, self.template).value);
+            let value = BASE64_STANDARD.encode(values::generate(self.value_size));
             let put = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
             return self.client.post("/v3/kv/put", &put).await.map(drop);
         }
@@ -94,11 +95,12 @@ fn name(key: usize) -> Vec<u8> {
     name
 }
 
-/// The key's number overwrites the first letters of the value.
-fn put(key: usize, template: &[u8]) -> PutRequest {
-    let mut value = template.to_vec();
-    write_digits(key, &mut value[..template.len().min(16)]);
-    PutRequest { key: name(key).into(), value: value.into(), ..PutRequest::default() }
+fn put(key: usize, value_size: usize) -> PutRequest {
+    PutRequest {
+        key: name(key).into(),
+        value: values::generate(value_size),
+        ..PutRequest::default()
+    }
 }
 
 /// `format!` would take a tenth of this client's time.

@@ -21,16 +21,14 @@ use tokio::task::JoinSet;
 
 use crate::closed_loop::{Worker, measure, prepare};
 use crate::frames::{Client, Responses};
-use crate::{Flags, RANGE, Result, TXN, WATCH, Workload, letters, scattered};
+use crate::values::{self, scattered};
+use crate::{Flags, RANGE, Result, TXN, WATCH, Workload};
 
 const PREFIX: &str = "/registry/pods/";
 const PREFIX_END: &str = "/registry/pods0";
 
 const MIN_VALUE_BYTES: usize = 4000;
 const MAX_VALUE_BYTES: usize = 20_000;
-
-/// Values are slices of this many letters: too many for a compressor to find repetitions.
-const LETTERS: usize = 4 << 20;
 
 /// The size of a page, as `kubectl` and the controllers ask for it.
 const PAGE_OBJECTS: i64 = 500;
@@ -39,7 +37,6 @@ const PAGE_OBJECTS: i64 = 500;
 #[derive(Clone)]
 struct Objects {
     client: Client,
-    letters: &'static [u8],
 }
 
 impl Objects {
@@ -52,8 +49,7 @@ impl Objects {
         );
         let (key, draw) = (Bytes::from(key), scattered(number << 32 | usize::try_from(revision)?));
         let length = MIN_VALUE_BYTES + draw % (MAX_VALUE_BYTES - MIN_VALUE_BYTES);
-        let value = &self.letters[(draw >> 32) % (LETTERS - MAX_VALUE_BYTES)..][..length];
-        let value = Bytes::from_static(value);
+        let value = values::generate(length);
         let put = PutRequest { key: key.clone(), value, ..Default::default() };
         // After a conflict, an update wants the current object.
         let get = (revision > 0).then(|| RangeRequest { key: key.clone(), ..Default::default() });
@@ -76,18 +72,18 @@ impl Objects {
     }
 
     /// Creates the first objects, and returns their revisions.
-    async fn fill(leader: &str, letters: &'static [u8], count: usize) -> Result<Vec<i64>> {
-        let objects = Self { client: Client::connect(leader).await?, letters };
+    async fn fill(leader: &str, count: usize) -> Result<Vec<i64>> {
+        let objects = Self { client: Client::connect(leader).await? };
         prepare(count, async move |number| objects.store(number, 0).await).await
     }
 }
 
 pub async fn write(flags: &Flags, members: &[String]) -> Result<Value> {
-    let (letters, count) = (letters(LETTERS), flags.connections * flags.in_flight);
+    let count = flags.connections * flags.in_flight;
     let is_update = flags.workload == Workload::Update;
     // No two writers share an object, so there are no conflicts.
     let existing = if is_update { flags.keys.max(count) } else { 0 };
-    let revisions = Objects::fill(&members[0], letters, existing).await?;
+    let revisions = Objects::fill(&members[0], existing).await?;
     let deliveries = Rc::new(Deliveries { watchers: flags.watchers, pending: RefCell::default() });
     let mut watchers = JoinSet::new();
     for member in members.iter().cycle().take(flags.watchers) {
@@ -96,7 +92,7 @@ pub async fn write(flags: &Flags, members: &[String]) -> Result<Value> {
     }
     let mut writers = Vec::new();
     for member in members.iter().cycle().take(flags.connections) {
-        let objects = Objects { client: Client::connect(member).await?, letters };
+        let objects = Objects { client: Client::connect(member).await? };
         for _ in 0..flags.in_flight {
             let first = writers.len();
             writers.push(Writer {
@@ -207,7 +203,7 @@ impl Deliveries {
 
 /// Measures lists of all objects. One list is one operation, whatever its number of pages.
 pub async fn list(flags: &Flags, leader: &str) -> Result<Value> {
-    Objects::fill(leader, letters(LETTERS), flags.keys).await?;
+    Objects::fill(leader, flags.keys).await?;
     let limit = if flags.workload == Workload::ListPaged { PAGE_OBJECTS } else { 0 };
     let mut listers = Vec::new();
     for _ in 0..flags.connections {

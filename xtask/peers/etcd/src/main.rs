@@ -9,6 +9,7 @@ mod frames;
 mod json;
 mod keys;
 mod kubernetes;
+mod values;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -56,6 +57,9 @@ struct Flags {
     /// Number of watchers of all objects, beside updates and creates
     #[arg(long, default_value_t = 0)]
     watchers: usize,
+    /// Start at a follower instead of the leader
+    #[arg(long)]
+    follower: bool,
     /// Send puts and gets as JSON, with a connection for each pending request
     #[arg(long)]
     json: bool,
@@ -89,7 +93,11 @@ fn main() -> ExitCode {
 }
 
 async fn run(flags: &Flags) -> Result<serde_json::Value> {
-    let members = leader_first(&flags.endpoints).await?;
+    let mut members = leader_first(&flags.endpoints).await?;
+    if flags.follower {
+        members.rotate_left(1);
+    }
+
     match flags.workload {
         Workload::Put | Workload::Get | Workload::GetStale => keys::run(flags, &members[0]).await,
         Workload::Update | Workload::Create => kubernetes::write(flags, &members).await,
@@ -123,19 +131,4 @@ async fn leads(address: &str) -> Result<bool> {
         }
         _ => Err(format!("{address} knows no leader").into()),
     }
-}
-
-/// Maps a number to a pseudo-random one, always the same (the finalizer of SplitMix64).
-#[expect(clippy::cast_possible_truncation, reason = "any of its bits will do")]
-fn scattered(number: usize) -> usize {
-    let number = number as u64;
-    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (mixed ^ (mixed >> 31)) as usize
-}
-
-/// Returns random letters, which hardly compress. They last as long as the program.
-fn letters(count: usize) -> &'static [u8] {
-    let letter = |place| b'0' + u8::try_from(scattered(place) % 64).unwrap_or(0);
-    (0..count).map(letter).collect::<Vec<_>>().leak()
 }

@@ -7,9 +7,10 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
 use super::{Figures, System, figures};
-use crate::cluster::EtcdClient;
-use crate::cluster::nodes;
-use crate::cluster::shape::Shape;
+use crate::cluster::certificates::Certificates;
+use crate::cluster::server::Server;
+use crate::cluster::shape::{Shape, Target, Transport};
+use crate::cluster::{EtcdClient, nodes, program};
 
 /// A load generator. It has the output format of `kv-cli bench`.
 pub(crate) struct EtcdLoad {
@@ -46,25 +47,13 @@ impl EtcdLoad {
         Command::new(&self.program)
     }
 
-    pub(super) fn understands(&self, shape: &Shape) -> bool {
-        let needs_grpc = shape.workload.is_of_kubernetes();
-        shape.idle == 0
-            && shape.sequel.is_none()
-            && !(needs_grpc && self.client == EtcdClient::Json)
-    }
-
-    /// Runs a workload on the nodes with these client addresses and process ids. The generator
-    /// waits until they have a leader.
-    pub(super) fn run(
-        &self,
-        shape: &Shape,
-        seconds: u64,
-        endpoints: &str,
-        pids: &[u32],
-    ) -> Result<Figures, Failure> {
+    /// Returns the command that runs a workload. The generator waits for a leader by itself.
+    fn command_for(&self, shape: &Shape, seconds: u64, endpoints: &str) -> Command {
         let mut load = self.command();
         load.args((self.client == EtcdClient::Json).then_some("--json"));
+        load.args((shape.target == Target::Follower).then_some("--follower"));
         load.args(["--endpoints", endpoints, "--workload", shape.workload.name()]);
+
         let numbers = [
             ("--connections", u64::from(shape.connections)),
             ("--in-flight", u64::from(shape.in_flight)),
@@ -76,29 +65,53 @@ impl EtcdLoad {
         for (flag, number) in numbers {
             load.arg(flag).arg(number.to_string());
         }
-        figures(&mut load, pids)
+        load
     }
 }
 
-/// Our own nodes, as a client of etcd sees them.
-pub(crate) struct Gateway {
-    pub(crate) server: PathBuf,
-    pub(crate) load: EtcdLoad,
+/// Quorate or etcd, as a client of etcd sees it.
+pub(in crate::cluster) struct EtcdApi {
+    pub(in crate::cluster) server: Server,
+    pub(in crate::cluster) load: EtcdLoad,
 }
 
-impl System for Gateway {
+impl System for EtcdApi {
     fn name(&self) -> &'static str {
-        "ours"
+        self.server.name()
+    }
+
+    fn version(&self) -> Result<Option<String>, Failure> {
+        match &self.server {
+            Server::Quorate(_) => Ok(None),
+            Server::Etcd(binary) => program::version(binary).map(Some),
+        }
     }
 
     fn understands(&self, shape: &Shape) -> bool {
-        self.load.understands(shape)
+        // Only `kv-cli bench` has idle connections, a fixed rate and a timeline.
+        if shape.idle > 0 || shape.sequel.is_some() {
+            return false;
+        }
+
+        let is_plaintext = shape.transport == Transport::Plaintext;
+        match self.load.client {
+            EtcdClient::Go => true,
+            EtcdClient::Lean => is_plaintext,
+            EtcdClient::Json => is_plaintext && !shape.workload.is_of_kubernetes(),
+        }
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {
-        let cluster = nodes::start(&self.server, shape.nodes, folder, &[])?;
-        // Before that, the gateway would save the cost of identities.
-        cluster.wait_for_features();
-        self.load.run(shape, seconds, &cluster.endpoints().join(","), &nodes::pids(&cluster))
+        let certificates = match shape.transport {
+            Transport::Plaintext => None,
+            Transport::MutualTls => Some(Certificates::create(folder)?),
+        };
+        let cluster = self.server.start(shape.nodes, folder, certificates.as_ref())?;
+
+        let mut load = self.load.command_for(shape, seconds, &cluster.endpoints().join(","));
+        if let Some(certificates) = &certificates {
+            certificates.add_client_flags(&mut load);
+        }
+        figures(&mut load, &nodes::pids(&cluster))
     }
 }

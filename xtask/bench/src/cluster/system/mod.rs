@@ -1,11 +1,9 @@
 //! The measured systems. Each one can start a cluster, measure it, and stop it.
 
 mod cpu;
-mod etcd;
 mod etcd_api;
 mod monitor;
 mod ours;
-pub(super) mod program;
 mod saves;
 mod stalls;
 mod timeline;
@@ -17,8 +15,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use cpu::{Cost, Sample};
-pub(super) use etcd::{Etcd, start_as_etcd};
-pub(super) use etcd_api::{EtcdLoad, Gateway};
+pub(super) use etcd_api::{EtcdApi, EtcdLoad};
 pub(super) use ours::{Ours, Protection};
 use serde_json::{Value, json};
 use stalls::Stalls;
@@ -219,14 +216,14 @@ fn figures(load: &mut Command, pids: &[u32]) -> Result<Figures, Failure> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
-fn figure(count: u64) -> f64 {
+pub(super) fn figure(count: u64) -> f64 {
     count as f64
 }
 
 /// A process in the background, stopped on drop.
-pub(crate) struct Server(Child);
+pub(crate) struct Background(Child);
 
-impl Server {
+impl Background {
     /// Starts the server, with its output in `log`.
     pub(super) fn start(command: &mut Command, log: &Path) -> Result<Self, Failure> {
         let program = command.get_program().to_string_lossy().into_owned();
@@ -242,7 +239,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for Background {
     fn drop(&mut self) {
         // Killing fails only if the process has already ended.
         let _ = self.0.kill();

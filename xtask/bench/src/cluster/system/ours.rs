@@ -11,7 +11,7 @@ use xtask::workspace::Programs;
 use super::stalls::Stalls;
 use super::{Figures, System, figures, monitor, saves};
 use crate::cluster::nodes;
-use crate::cluster::shape::{Sequel, Shape};
+use crate::cluster::shape::{Sequel, Shape, Target};
 
 /// Maximum duration of the measurement at full load, before the one at half load.
 const FULL_SECONDS: u64 = 20;
@@ -52,7 +52,7 @@ impl System for Ours {
     }
 
     fn understands(&self, shape: &Shape) -> bool {
-        !shape.workload.is_of_kubernetes()
+        !shape.workload.is_of_kubernetes() && shape.target == Target::Leader
     }
 
     fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {

@@ -1,0 +1,68 @@
+//! `cargo xtask bench memory`: the memory of one member that stores many keys.
+//!
+//! Each key is written once, with a value of 256 bytes. The table separates anonymous memory from
+//! all resident memory, which includes mapped files such as etcd's database. The kernel can evict
+//! the pages of those files, so anonymous memory is the fair comparison.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use flags::whole;
+use xtask::failure::Failure;
+use xtask::workspace::{self, succeed};
+
+use super::server::{Server, ServerOptions};
+use super::system::EtcdLoad;
+use super::usage::Usage;
+use super::{EtcdClient, new_folder, nodes, or_keep};
+
+/// The options of `cargo xtask bench memory`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Number of keys
+    #[arg(long, default_value_t = 1_000_000, value_parser = whole(1_u64..=10_000_000))]
+    keys: u64,
+    /// Size of each key in bytes
+    #[arg(long, default_value_t = 60, value_parser = whole(8_u32..=4096))]
+    key_size: u32,
+    #[command(flatten)]
+    servers: ServerOptions,
+    /// Run this Go load generator instead of building one
+    #[arg(long, value_name = "BINARY")]
+    etcd_load: Option<PathBuf>,
+}
+
+/// Prints one line for each system.
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let servers = options.servers.find_or_build()?;
+    let load = EtcdLoad::new(EtcdClient::Go, options.etcd_load.as_deref())?;
+
+    println!("one member with {} keys of {} bytes", options.keys, options.key_size);
+    println!("      anonymous MB  resident MB");
+    for server in &servers {
+        let name = server.name();
+        let folder = new_folder(&workspace::target_directory()?)?;
+        let usage = measure(server, &load, options, folder.path());
+        let usage = or_keep(usage, folder, |kept| format!("{name}; see {}", kept.display()))?;
+
+        println!("{name:<4}  {:>12}  {:>11}", usage.anonymous_megabytes(), usage.megabytes());
+    }
+    Ok(())
+}
+
+fn measure(
+    server: &Server,
+    load: &EtcdLoad,
+    options: &Options,
+    directory: &Path,
+) -> Result<Usage, Failure> {
+    let cluster = server.start(1, directory, None)?;
+
+    let mut fill = load.command();
+    fill.args(["--endpoints", &cluster.client_address(1), "--workload=fill", "--value-size=256"]);
+    fill.arg(format!("--keys={}", options.keys));
+    fill.arg(format!("--key-size={}", options.key_size));
+    succeed(fill.stdout(Stdio::null()))?;
+
+    nodes::largest_usage(&cluster)
+}
