@@ -13,8 +13,8 @@ use xtask::workspace::{self, succeed};
 /// Manifest of the comparison, relative to the root.
 const MANIFEST: &str = "xtask/peers/core/Cargo.toml";
 
-/// Its target folder, next to that of the workspace.
-const TARGET_FOLDER: &str = "peers-core";
+/// The comparison's target directory, inside that of the workspace.
+const TARGET_DIRECTORY: &str = "peers-core";
 
 /// The programs: the first measures time, the second counts allocations.
 const PROGRAMS: [&str; 2] = ["speed", "allocations"];
@@ -40,6 +40,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let programs = build()?;
     let json = options.json.as_deref().map(start_file).transpose()?;
+
     for program in PROGRAMS {
         let mut run = Command::new(programs.join(program));
         run.arg("--rounds").arg(options.rounds.to_string());
@@ -53,9 +54,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Builds the comparison and returns the folder of its programs.
+/// Builds the comparison and returns the directory of its programs.
 pub(super) fn build() -> Result<PathBuf, Failure> {
-    let target = workspace::target_directory()?.join(TARGET_FOLDER);
+    let target = workspace::target_directory()?.join(TARGET_DIRECTORY);
     let mut build = workspace::cargo(&["build", "--release", "--manifest-path"]);
     build.arg(MANIFEST).arg("--target-dir").arg(&target);
     succeed(&mut build)?;

@@ -23,7 +23,7 @@ enum Task {
         #[command(subcommand)]
         part: Option<Bench>,
         #[command(flatten)]
-        options: cluster::Options,
+        options: cluster::throughput::Options,
     },
 }
 
@@ -54,17 +54,17 @@ enum Bench {
 fn main() -> ExitCode {
     let Task::Bench { part, options } = Task::parse();
     failure::exit_code(match part {
-        None => cluster::run(&options),
+        None => cluster::throughput::run(&options),
         Some(Bench::Core(options)) => core::run(&options),
         Some(Bench::Instructions(options)) => instructions::run(options),
         Some(Bench::Storage(options)) => storage::run(&options),
-        Some(Bench::Leases) => cluster::run_leases(),
+        Some(Bench::Leases) => cluster::leases::run(),
         Some(Bench::Memory(options)) => cluster::memory::run(&options),
         Some(Bench::Quiet(options)) => cluster::quiet::run(&options),
         Some(Bench::BadDays(options)) => cluster::bad_days::run(&options),
         Some(Bench::Scale(options)) => cluster::scale::run(&options),
         Some(Bench::State(options)) => cluster::state::run(&options),
-        Some(Bench::Watches) => cluster::run_watches(),
+        Some(Bench::Watches) => cluster::watches::run(),
     })
 }
 

@@ -49,21 +49,23 @@ const PROGRAMS: [Program; 2] = [
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let target = workspace::target_directory()?;
     let directory = options.directory.clone().unwrap_or_else(|| target.clone());
-    let chosen =
-        |program: &&Program| matches!(options.part, Part::All) || options.part == program.part;
-    for program in PROGRAMS.iter().filter(chosen) {
-        measure(program, &target, &directory)?;
+
+    for program in &PROGRAMS {
+        if options.part == Part::All || options.part == program.part {
+            measure(program, &target, &directory)?;
+        }
     }
     Ok(())
 }
 
-fn measure(program: &Program, target: &Path, directory: &Path) -> Result<(), Failure> {
+fn measure(program: &Program, target: &Path, parent: &Path) -> Result<(), Failure> {
     let mut build = workspace::cargo(&["build", "--release", "--locked"]);
     build.args(["--package", program.package, "--example", program.example]);
     succeed(&mut build)?;
-    let folder = tempfile::tempdir_in(directory)
-        .context(|| format!("cannot make a folder in {}", directory.display()))?;
+
+    let directory = tempfile::tempdir_in(parent)
+        .context(|| format!("cannot make a folder in {}", parent.display()))?;
     println!("\n=== {} ({})", program.example, program.package);
     let mut run = Command::new(target.join("release/examples").join(program.example));
-    succeed(run.arg(folder.path()))
+    succeed(run.arg(directory.path()))
 }

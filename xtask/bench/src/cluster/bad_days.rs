@@ -18,9 +18,11 @@ use serde_json::Value;
 use xtask::failure::{Context, Failure};
 use xtask::workspace;
 
+use super::background::Background;
+use super::etcd_load::{EtcdClient, EtcdLoad};
+use super::numbers::median;
 use super::server::{Server, ServerOptions};
-use super::system::{Background, EtcdLoad, median};
-use super::{EtcdClient, new_folder, or_keep, values};
+use super::{run_dir, values};
 
 /// The time limit for a request, and for a cluster to get a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,74 +74,106 @@ enum Fault {
     FullLoad,
 }
 
+/// A new cluster, to which one fault is applied.
 struct Trial {
     cluster: Cluster,
     leader: usize,
 }
 
+/// What the client saw of one trial.
+struct Effect {
+    latency_ms: f64,
+    new_terms: u64,
+}
+
+/// Prints one line for each fault and system.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    let systems = options.servers.find_or_build()?;
-    let directory = workspace::target_directory()?;
-    for fault in &options.faults {
-        let mut results = vec![(Vec::new(), 0); systems.len()];
+    let servers = options.servers.find_or_build()?;
+
+    for &fault in &options.faults {
+        // The systems alternate, so that both see the same state of the machine.
+        let mut results: Vec<_> = servers.iter().map(|server| (server, Vec::new())).collect();
         for _ in 0..options.rounds {
-            for (server, (millis, terms)) in systems.iter().zip(&mut results) {
-                let name = server.name();
-                let folder = new_folder(&directory)?;
-                let outcome = Trial::start(server, folder.path())
-                    .and_then(|it| it.suffer(*fault, options, folder.path()));
-                let doing = |kept: &Path| format!("{name}, {fault:?}; see {}", kept.display());
-                let (latency, elections) = or_keep(outcome, folder, doing)?;
-                millis.push(latency);
-                *terms += elections;
+            for (server, effects) in &mut results {
+                effects.push(run_trial(server, fault, options)?);
             }
         }
-        let fault = fault.to_possible_value().map(|it| it.get_name().to_owned());
-        for (server, (millis, terms)) in systems.iter().zip(results) {
-            let name = server.name();
-            let (fault, each) = (fault.as_deref().unwrap_or_default(), format!("{millis:.1?}"));
-            println!("{fault:<12} {name} {:>8.1} ms  of {each}, {terms} new terms", median(millis));
+
+        for (server, effects) in &results {
+            print_line(fault, server, effects);
         }
     }
     Ok(())
 }
 
+fn run_trial(server: &Server, fault: Fault, options: &Options) -> Result<Effect, Failure> {
+    let directory = run_dir::create(&workspace::target_directory()?)?;
+    let effect = Trial::start(server, directory.path())
+        .and_then(|trial| trial.inject(fault, options, directory.path()));
+
+    run_dir::keep_on_failure(effect, directory, |kept| {
+        format!("{}, {fault:?}; see {}", server.name(), kept.display())
+    })
+}
+
+fn print_line(fault: Fault, server: &Server, effects: &[Effect]) {
+    let fault = fault.to_possible_value().unwrap_or_default();
+    let latencies: Vec<f64> = effects.iter().map(|effect| effect.latency_ms).collect();
+    let new_terms: u64 = effects.iter().map(|effect| effect.new_terms).sum();
+
+    println!(
+        "{:<12} {} {:>8.1} ms  of {latencies:.1?}, {new_terms} new terms",
+        fault.get_name(),
+        server.name(),
+        median(latencies.iter().copied())
+    );
+}
+
 impl Trial {
-    fn start(server: &Server, folder: &Path) -> Result<Self, Failure> {
-        let cluster = server.start(3, folder, None)?;
+    fn start(server: &Server, directory: &Path) -> Result<Self, Failure> {
+        let cluster = server.start(3, directory, None)?;
         for address in &cluster.endpoints() {
             put_until_accepted(address)?;
         }
+
         let leads = |status: Value| status["leader"] == status["header"]["member_id"];
         let leader =
             cluster.numbers().find(|node| status(&cluster.client_address(*node)).is_ok_and(leads));
         Ok(Self { cluster, leader: leader.ok_or(Failure::new("no member leads"))? })
     }
 
-    /// Returns the client's median wait in milliseconds, and the number of new terms.
-    fn suffer(
+    fn inject(
         mut self,
         fault: Fault,
         options: &Options,
-        folder: &Path,
-    ) -> Result<(f64, u64), Failure> {
-        let seconds = options.seconds;
+        directory: &Path,
+    ) -> Result<Effect, Failure> {
         let leader = self.cluster.client_address(self.leader);
         let follower = self.cluster.client_address(self.leader % self.cluster.size() + 1);
-        let (first_term, duration) = (term(&follower)?, Duration::from_secs(seconds));
-        let millis = match fault {
+        let first_term = term(&follower)?;
+        let duration = Duration::from_secs(options.seconds);
+
+        let latency_ms = match fault {
             Fault::SlowLeader => {
-                let slow = slow_down(self.cluster.pid(self.leader), folder)?;
-                beside(vec![slow], || puts(&follower, SLOW_SINCE).and(puts(&follower, duration)))?
+                let slow = delay_syncs(self.cluster.pid(self.leader), directory)?;
+                while_running(vec![slow], || {
+                    median_put_latency(&follower, SLOW_SINCE)
+                        .and(median_put_latency(&follower, duration))
+                })?
             }
             Fault::SlowDisks => {
-                let slow =
-                    self.cluster.numbers().map(|node| slow_down(self.cluster.pid(node), folder));
-                beside(slow.collect::<Result<_, _>>()?, || puts(&follower, duration))?
+                let slow = self
+                    .cluster
+                    .numbers()
+                    .map(|node| delay_syncs(self.cluster.pid(node), directory));
+                while_running(slow.collect::<Result<_, _>>()?, || {
+                    median_put_latency(&follower, duration)
+                })?
             }
             Fault::DeadLeader => {
-                // A follower's timer has a random phase, which a recent election would fix.
-                puts(&follower, Duration::from_secs(2))?;
+                // Right after an election, the followers' timers would always have the same phase.
+                median_put_latency(&follower, Duration::from_secs(2))?;
+
                 let killed_at = Instant::now();
                 self.cluster.kill(self.leader);
                 put_until_accepted(&follower)?;
@@ -147,40 +181,55 @@ impl Trial {
             }
             Fault::Flood | Fault::FullLoad => {
                 let value_size = if fault == Fault::Flood { "65536" } else { "256" };
-                let mut load =
-                    EtcdLoad::new(EtcdClient::Lean, options.etcd_load.as_deref())?.command();
-                load.args(["--endpoints", &leader, "--workload=put", "--value-size", value_size]);
-                load.args(["--keys=100", "--connections=10", "--in-flight=100"]);
-                load.arg(format!("--seconds={}", seconds + TIMEOUT.as_secs() * 2));
-                let load = Background::start(&mut load, &folder.join("load.log"))?;
+                let load = start_load(&leader, value_size, options, directory)?;
                 sleep(Duration::from_secs(2));
-                beside(vec![load], || puts(&leader, duration))?
+                while_running(vec![load], || median_put_latency(&leader, duration))?
             }
         };
-        Ok((millis, term(&follower)? - first_term))
+
+        Ok(Effect { latency_ms, new_terms: term(&follower)? - first_term })
     }
 }
 
+/// Keeps a thousand puts in flight, for longer than the measurement takes.
+fn start_load(
+    leader: &str,
+    value_size: &str,
+    options: &Options,
+    directory: &Path,
+) -> Result<Background, Failure> {
+    let mut load = EtcdLoad::new(EtcdClient::Lean, options.etcd_load.as_deref())?.command();
+    load.args(["--endpoints", leader, "--workload=put", "--value-size", value_size]);
+    load.args(["--keys=100", "--connections=10", "--in-flight=100"]);
+    load.arg(format!("--seconds={}", options.seconds + TIMEOUT.as_secs() * 2));
+
+    Background::start(&mut load, &directory.join("load.log"))
+}
+
 /// Measures while these processes run. A figure without them would be flattering.
-fn beside(
+fn while_running(
     mut processes: Vec<Background>,
     measure: impl FnOnce() -> Result<f64, Failure>,
 ) -> Result<f64, Failure> {
     let millis = measure()?;
-    let all_run = processes.iter_mut().all(Background::is_running);
-    all_run.then_some(millis).ok_or(Failure::new("the load or strace has exited early"))
+    if !processes.iter_mut().all(Background::is_running) {
+        return Err(Failure::new("the load or strace has exited early"));
+    }
+    Ok(millis)
 }
 
-fn slow_down(pid: u32, folder: &Path) -> Result<Background, Failure> {
+fn delay_syncs(pid: u32, directory: &Path) -> Result<Background, Failure> {
     let mut strace = Command::new("strace");
     strace.args(["-qq", "-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e"]);
     strace.args(["inject=fsync,fdatasync:delay_enter=200000", "-p", &pid.to_string()]);
-    Background::start(&mut strace, &folder.join("strace.log"))
+    Background::start(&mut strace, &directory.join("strace.log"))
 }
 
 /// Returns the median latency of puts in milliseconds. A put that fails counts with its retries.
-fn puts(address: &str, duration: Duration) -> Result<f64, Failure> {
-    let (ends_at, mut millis) = (Instant::now() + duration, Vec::new());
+fn median_put_latency(address: &str, duration: Duration) -> Result<f64, Failure> {
+    let ends_at = Instant::now() + duration;
+    let mut millis = Vec::new();
+
     while Instant::now() < ends_at {
         let began = Instant::now();
         if put(address, TIMEOUT).is_err() {
@@ -205,11 +254,11 @@ fn put_until_accepted(address: &str) -> Result<(), Failure> {
 fn put(address: &str, timeout: Duration) -> Result<Value, Failure> {
     let key = BASE64_STANDARD.encode("small");
     let value = BASE64_STANDARD.encode(values::generate(5));
-    post(address, ("kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#)), timeout)
+    post(address, "kv/put", &format!(r#"{{"key":"{key}","value":"{value}"}}"#), timeout)
 }
 
 fn status(address: &str) -> Result<Value, Failure> {
-    post(address, ("maintenance/status", "{}"), TIMEOUT)
+    post(address, "maintenance/status", "{}", TIMEOUT)
 }
 
 fn term(address: &str) -> Result<u64, Failure> {
@@ -218,16 +267,20 @@ fn term(address: &str) -> Result<u64, Failure> {
     term.ok_or_else(|| Failure::new(format!("a status without a term: {status}")))
 }
 
-fn post(address: &str, (call, body): (&str, &str), timeout: Duration) -> Result<Value, Failure> {
+/// Calls etcd's JSON API on a new connection.
+fn post(address: &str, call: &str, body: &str, timeout: Duration) -> Result<Value, Failure> {
     let head = format!("POST /v3/{call} HTTP/1.0\r\nHost: {address}");
     let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let (mut response, failed) = (String::new(), || format!("{call} has failed at {address}"));
+    let failed = || format!("{call} has failed at {address}");
+
+    let mut response = String::new();
     let exchanged = TcpStream::connect(address).and_then(|mut stream| {
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(request.as_bytes())?;
         stream.read_to_string(&mut response)
     });
     exchanged.context(failed)?;
+
     match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.contains(" 200 ") => serde_json::from_str(body).context(failed),
         _ => Err(Failure::new(format!("{}: {response}", failed()))),

@@ -10,17 +10,17 @@ use xtask::failure::{Context, Failure};
 
 /// The files of a CA, and of one certificate that all members and clients share.
 pub(super) struct Certificates {
-    ca_file: PathBuf,
-    cert_file: PathBuf,
-    key_file: PathBuf,
+    ca: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
 }
 
 impl Certificates {
     pub(super) fn create(directory: &Path) -> Result<Self, Failure> {
         let files = Self {
-            ca_file: directory.join("ca.crt"),
-            cert_file: directory.join("member.crt"),
-            key_file: directory.join("member.key"),
+            ca: directory.join("ca.crt"),
+            cert: directory.join("member.crt"),
+            key: directory.join("member.key"),
         };
         files
             .write()
@@ -33,37 +33,37 @@ impl Certificates {
         ca.distinguished_name.push(DnType::CommonName, "benchmark CA");
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
-        fs::write(&self.ca_file, ca.pem())?;
+        fs::write(&self.ca, ca.pem())?;
 
         let key = KeyPair::generate()?;
         let mut member = CertificateParams::new(["127.0.0.1".to_owned()])?;
         member.distinguished_name.push(DnType::CommonName, "member");
-        fs::write(&self.cert_file, member.signed_by(&key, &ca)?.pem())?;
-        fs::write(&self.key_file, key.serialize_pem())?;
+        fs::write(&self.cert, member.signed_by(&key, &ca)?.pem())?;
+        fs::write(&self.key, key.serialize_pem())?;
         Ok(())
     }
 
     /// Adds etcd's flags that require a certificate from clients and from peers.
     pub(super) fn add_server_flags(&self, server: &mut Command) {
         for prefix in ["--", "--peer-"] {
-            server.arg(format!("{prefix}trusted-ca-file")).arg(&self.ca_file);
-            server.arg(format!("{prefix}cert-file")).arg(&self.cert_file);
-            server.arg(format!("{prefix}key-file")).arg(&self.key_file);
+            server.arg(format!("{prefix}trusted-ca-file")).arg(&self.ca);
+            server.arg(format!("{prefix}cert-file")).arg(&self.cert);
+            server.arg(format!("{prefix}key-file")).arg(&self.key);
             server.arg(format!("{prefix}client-cert-auth=true"));
         }
     }
 
     /// Adds the flags of the Go load generator.
     pub(super) fn add_client_flags(&self, client: &mut Command) {
-        client.arg("--cacert").arg(&self.ca_file);
-        client.arg("--cert").arg(&self.cert_file);
-        client.arg("--key").arg(&self.key_file);
+        client.arg("--cacert").arg(&self.ca);
+        client.arg("--cert").arg(&self.cert);
+        client.arg("--key").arg(&self.key);
     }
 
     pub(super) fn client_tls(&self) -> Result<ClientTls, Failure> {
         let mut files = tls::Options::default();
-        files.trusted_ca_file = Some(self.ca_file.clone());
-        files.identity = Some(KeyFiles::new(&self.cert_file, &self.key_file));
+        files.trusted_ca_file = Some(self.ca.clone());
+        files.identity = Some(KeyFiles::new(&self.cert, &self.key));
         ClientTls::load(files).context(|| "cannot load the certificates".into())
     }
 }

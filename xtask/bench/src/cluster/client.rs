@@ -18,17 +18,18 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn open(address: &str) -> Result<Self, Failure> {
-        let connection = Connection::open(address, &Deadline::after(TIMEOUT));
-        Ok(Self {
-            connection: connection.context(|| "cannot connect".into())?,
-            address: address.to_owned(),
-        })
+        let connection = Connection::open(address, &Deadline::after(TIMEOUT))
+            .context(|| "cannot connect".into())?;
+        Ok(Self { connection, address: address.to_owned() })
     }
 
     pub(super) fn call(&mut self, call: Rpc<'_>) -> Result<(Revision, RpcReply), Failure> {
-        let (deadline, failed) = (Deadline::after(TIMEOUT), || "a request has failed".to_owned());
+        let deadline = Deadline::after(TIMEOUT);
+        let failed = || "a request has failed".to_owned();
+
         self.connection.queue(call, &deadline).context(failed)?;
         self.connection.flush(&deadline).context(failed)?;
+
         let response = self.connection.next_response(&deadline).context(failed)?;
         response.into_result().map(|(header, reply)| (header.revision, reply)).context(failed)
     }
@@ -36,10 +37,12 @@ impl Client {
     pub(super) fn write(&mut self, write: &Write<'_>) -> Result<Revision, Failure> {
         let mut bytes = Vec::new();
         write.encode(&mut bytes).context(|| "a write is too long".into())?;
-        Ok(self.call(Rpc::Write(&bytes))?.0)
+
+        let (revision, _) = self.call(Rpc::Write(&bytes))?;
+        Ok(revision)
     }
 
-    /// Makes a revision, and returns it.
+    /// Creates a revision with a put outside [`PREFIX`], and returns that revision.
     pub(super) fn touch(&mut self) -> Result<Revision, Failure> {
         self.write(&Write::Command(Command::Put(Put::new(b"bench", b"goes on"))))
     }
@@ -64,7 +67,8 @@ impl Client {
             self.address,
             body.len()
         );
-        let mut status = [0; 12];
+
+        let mut status = [0; "HTTP/1.0 200".len()];
         let exchanged = TcpStream::connect(&self.address).and_then(|mut stream| {
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(request.as_bytes())?;
@@ -72,8 +76,11 @@ impl Client {
             Ok(BufReader::new(stream))
         });
         let stream = exchanged.context(|| format!("{call} has failed"))?;
-        let failure = || Failure::new(format!("{call} has failed: {}", status.escape_ascii()));
-        status.ends_with(b" 200").then_some(stream).ok_or_else(failure)
+
+        if !status.ends_with(b" 200") {
+            return Err(Failure::new(format!("{call} has failed: {}", status.escape_ascii())));
+        }
+        Ok(stream)
     }
 }
 

@@ -11,10 +11,10 @@ use flags::whole;
 use xtask::failure::Failure;
 use xtask::workspace::{self, succeed};
 
+use super::etcd_load::{EtcdClient, EtcdLoad};
 use super::server::{Server, ServerOptions};
-use super::system::EtcdLoad;
 use super::usage::Usage;
-use super::{EtcdClient, new_folder, nodes, or_keep};
+use super::{nodes, run_dir};
 
 /// The options of `cargo xtask bench memory`.
 #[derive(Debug, clap::Args)]
@@ -41,9 +41,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     println!("      anonymous MB  resident MB");
     for server in &servers {
         let name = server.name();
-        let folder = new_folder(&workspace::target_directory()?)?;
-        let usage = measure(server, &load, options, folder.path());
-        let usage = or_keep(usage, folder, |kept| format!("{name}; see {}", kept.display()))?;
+        let directory = run_dir::create(&workspace::target_directory()?)?;
+        let usage = measure(server, &load, options, directory.path());
+        let usage = run_dir::keep_on_failure(usage, directory, |kept| {
+            format!("{name}; see {}", kept.display())
+        })?;
 
         println!("{name:<4}  {:>12}  {:>11}", usage.anonymous_megabytes(), usage.megabytes());
     }

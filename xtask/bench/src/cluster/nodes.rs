@@ -4,7 +4,9 @@ use std::path::Path;
 
 use kv_testkit::Cluster;
 use xtask::failure::{Context, Failure};
+use xtask::workspace::{self, Profile};
 
+use super::run_dir;
 use super::usage::{self, Usage};
 
 /// Starts nodes with the product's defaults, and waits until they accept a write.
@@ -14,12 +16,31 @@ pub(super) fn start(
     directory: &Path,
     flags: &[&str],
 ) -> Result<Cluster, Failure> {
-    let cluster = Cluster::unstarted(size.into()).with_product_defaults().in_directory(directory);
-    let mut cluster = cluster.with_program(server).with_flags(flags);
+    let mut cluster = Cluster::unstarted(size.into())
+        .with_product_defaults()
+        .in_directory(directory)
+        .with_program(server)
+        .with_flags(flags);
     cluster.start_all();
 
     cluster.client().put(b"bench", b"begins").context(|| "no node leads".into())?;
     Ok(cluster)
+}
+
+/// Builds the server, and runs a measurement on a new cluster.
+pub(super) fn with_three_nodes(
+    measure: fn(&Cluster) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let server = workspace::build_programs(Profile::Release)?.server;
+    let directory = run_dir::create(&workspace::target_directory()?)?;
+
+    let outcome = start(&server, 3, directory.path(), &[]).and_then(|cluster| {
+        cluster.wait_for_features();
+        measure(&cluster)
+    });
+    run_dir::keep_on_failure(outcome, directory, |kept| {
+        format!("the folder of the nodes is kept: {}", kept.display())
+    })
 }
 
 pub(super) fn leader_address(cluster: &Cluster) -> String {
@@ -42,12 +63,13 @@ pub(super) fn largest_usage(cluster: &Cluster) -> Result<Usage, Failure> {
 
 /// Returns the largest growth since `before` that any node has, of each resource.
 pub(super) fn growth(cluster: &Cluster, before: &[Usage]) -> Result<Usage, Failure> {
-    let mut most = Usage::default();
+    let mut largest = Usage::default();
     for (now, before) in usage(cluster)?.iter().zip(before) {
-        most.cpu_micros = most.cpu_micros.max(now.cpu_micros - before.cpu_micros);
-        most.memory_kib = most.memory_kib.max(now.memory_kib.saturating_sub(before.memory_kib));
-        most.anonymous_kib =
-            most.anonymous_kib.max(now.anonymous_kib.saturating_sub(before.anonymous_kib));
+        largest.cpu_micros = largest.cpu_micros.max(now.cpu_micros - before.cpu_micros);
+        largest.memory_kib =
+            largest.memory_kib.max(now.memory_kib.saturating_sub(before.memory_kib));
+        largest.anonymous_kib =
+            largest.anonymous_kib.max(now.anonymous_kib.saturating_sub(before.anonymous_kib));
     }
-    Ok(most)
+    Ok(largest)
 }

@@ -17,10 +17,11 @@ use xtask::failure::Failure;
 use xtask::workspace::{self, succeed};
 
 use super::certificates::Certificates;
+use super::etcd_load::{EtcdClient, EtcdLoad};
+use super::numbers::to_f64;
 use super::server::{Server, ServerOptions};
-use super::system::{EtcdLoad, figure};
 use super::volume::{Volume, Writes};
-use super::{EtcdClient, new_folder, nodes, or_keep};
+use super::{nodes, run_dir};
 
 const MEMBERS: usize = 3;
 
@@ -51,9 +52,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let mut runs = Vec::new();
         for server in &servers {
             runs.push(scope.spawn(|| {
-                let folder = new_folder(&workspace::target_directory()?)?;
-                let line = measure(server, &load, options.seconds, folder.path());
-                or_keep(line, folder, |kept| format!("{}; see {}", server.name(), kept.display()))
+                let directory = run_dir::create(&workspace::target_directory()?)?;
+                let line = measure(server, &load, options.seconds, directory.path());
+                run_dir::keep_on_failure(line, directory, |kept| {
+                    format!("{}; see {}", server.name(), kept.display())
+                })
             }));
         }
 
@@ -88,9 +91,9 @@ fn measure(
     send_updates(load, &cluster, &certificates, seconds)?;
     let after = total_writes(&volumes)?;
 
-    let updates = figure(seconds * MEMBERS as u64);
-    let bytes_per_update = figure(after.bytes - before.bytes) / updates;
-    let flushes_per_update = figure(after.flushes - before.flushes) / updates;
+    let updates = to_f64(seconds * MEMBERS as u64);
+    let bytes_per_update = to_f64(after.bytes - before.bytes) / updates;
+    let flushes_per_update = to_f64(after.flushes - before.flushes) / updates;
     let memory = nodes::largest_usage(&cluster)?;
     Ok(format!(
         "{:<4}  {:>10.1}  {flushes_per_update:>14.2}  {:>6.2}  {:>12}  {:>11}",

@@ -1,4 +1,4 @@
-//! Prints the table, and writes the JSON file.
+//! Collects the runs of `cargo xtask bench`, prints their table, and writes the JSON file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use xtask::failure::{Context, Failure};
 
+use crate::cluster::numbers::{quartiles, to_f64};
 use crate::cluster::shape::{Shape, Workload};
 use crate::cluster::system::{Figures, System};
 
@@ -29,18 +30,21 @@ struct Run {
 impl Run {
     /// Returns the median latency, in multiples of a disk sync.
     fn syncs(&self) -> f64 {
-        self.figures.p50_us / count(self.sync_micros.max(1))
+        self.figures.p50_us / to_f64(self.sync_micros.max(1))
     }
 }
 
 impl Report {
     pub(super) fn new(rounds: u32, systems: &[Box<dyn System>]) -> Result<Self, Failure> {
-        let versions: Result<Vec<Option<String>>, Failure> =
-            systems.iter().map(|system| system.version()).collect();
+        let mut versions = Vec::new();
+        for system in systems {
+            versions.extend(system.version()?);
+        }
+
         Ok(Self {
             rounds,
             systems: systems.iter().map(|system| system.name()).collect(),
-            versions: versions?.into_iter().flatten().collect(),
+            versions,
             runs: BTreeMap::new(),
             has_header: false,
         })
@@ -62,43 +66,20 @@ impl Report {
     /// others.
     pub(super) fn print(&mut self, shape: &Shape) {
         self.print_header();
-        let rows: Vec<(&str, &[Run], Figures)> = self
-            .systems
-            .iter()
-            .filter_map(|system| {
-                let rounds = self.runs.get(&(shape.name, *system))?;
-                Some((*system, &rounds[..], Figures::median(rounds.iter().map(|it| &it.figures))))
-            })
-            .collect();
-        for (system, _, it) in &rows {
-            println!(
-                "{:<16} {system:<6} {:>9.1} {:>9.0} {:>9.0} {:>9.0} {:>9.0} {:>9.1} {:>8.1}  {}",
-                shape.name,
-                it.ops_per_s,
-                it.slowest_second,
-                it.p50_us,
-                it.p99_us,
-                it.max_us,
-                it.cpu_us_per_op,
-                it.largest_mb,
-                it.by_process()
-            );
+
+        let mut rows = Vec::new();
+        for &system in &self.systems {
+            let Some(rounds) = self.runs.get(&(shape.name, system)) else { continue };
+            let median = Figures::median(rounds.iter().map(|run| &run.figures));
+            print_figures(shape, system, &median);
+            rows.push((system, rounds, median));
         }
+
         let Some(((first, _, ours), others)) = rows.split_first() else { return };
         for (system, _, other) in others {
-            println!(
-                "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>8}",
-                "",
-                format!("/{system}"),
-                ratio(ours.ops_per_s, other.ops_per_s),
-                ratio(ours.slowest_second, other.slowest_second),
-                ratio(ours.p50_us, other.p50_us),
-                ratio(ours.p99_us, other.p99_us),
-                ratio(ours.max_us, other.max_us),
-                ratio(ours.cpu_us_per_op, other.cpu_us_per_op),
-                ratio(ours.largest_mb, other.largest_mb)
-            );
+            print_ratios(ours, system, other);
         }
+
         for line in ours.by_thread() {
             println!("{:<16} {first:<6} threads of a node: {line}", "");
         }
@@ -111,6 +92,7 @@ impl Report {
         if std::mem::replace(&mut self.has_header, true) {
             return;
         }
+
         for version in &self.versions {
             println!("beside {version}");
         }
@@ -127,8 +109,10 @@ impl Report {
 
     /// Prints the speed of the disk itself.
     pub(super) fn print_machine(&self) {
-        let mut micros: Vec<u64> = self.runs.values().flatten().map(|it| it.sync_micros).collect();
+        let mut micros: Vec<u64> =
+            self.runs.values().flatten().map(|run| run.sync_micros).collect();
         micros.sort_unstable();
+
         if let (Some(best), Some(worst)) = (micros.first(), micros.last()) {
             let median = micros[micros.len() / 2];
             println!("\n4 KiB and fdatasync before each run, median, best and worst in us:");
@@ -137,23 +121,51 @@ impl Report {
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
-        let runs: Vec<Value> = self
-            .runs
-            .iter()
-            .flat_map(|((shape, system), rounds)| {
-                rounds.iter().map(move |it| {
-                    let mut run = it.figures.to_json();
-                    run["shape"] = json!(shape);
-                    run["system"] = json!(system);
-                    run["sync_us"] = json!(it.sync_micros);
-                    run
-                })
-            })
-            .collect();
+        let mut runs: Vec<Value> = Vec::new();
+        for ((shape, system), rounds) in &self.runs {
+            for round in rounds {
+                let mut run = round.figures.to_json();
+                run["shape"] = json!(shape);
+                run["system"] = json!(system);
+                run["sync_us"] = json!(round.sync_micros);
+                runs.push(run);
+            }
+        }
+
         let all = json!({ "beside": self.versions, "runs": runs });
         let text = format!("{all:#}\n");
         fs::write(path, text).context(|| format!("cannot write {}", path.display()))
     }
+}
+
+fn print_figures(shape: &Shape, system: &str, figures: &Figures) {
+    println!(
+        "{:<16} {system:<6} {:>9.1} {:>9.0} {:>9.0} {:>9.0} {:>9.0} {:>9.1} {:>8.1}  {}",
+        shape.name,
+        figures.ops_per_s,
+        figures.slowest_second,
+        figures.p50_us,
+        figures.p99_us,
+        figures.max_us,
+        figures.cpu_us_per_op,
+        figures.largest_mb,
+        figures.by_process()
+    );
+}
+
+fn print_ratios(ours: &Figures, system: &str, other: &Figures) {
+    println!(
+        "{:<16} {:<6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>8}",
+        "",
+        format!("/{system}"),
+        ratio(ours.ops_per_s, other.ops_per_s),
+        ratio(ours.slowest_second, other.slowest_second),
+        ratio(ours.p50_us, other.p50_us),
+        ratio(ours.p99_us, other.p99_us),
+        ratio(ours.max_us, other.max_us),
+        ratio(ours.cpu_us_per_op, other.cpu_us_per_op),
+        ratio(ours.largest_mb, other.largest_mb)
+    );
 }
 
 /// Formats a ratio, or a dash if a figure is missing.
@@ -163,32 +175,35 @@ fn ratio(ours: f64, other: f64) -> String {
 
 /// Prints figures for which the table has no column.
 fn print_notes(shape: &Shape, system: &str, rounds: &[Run], median: &Figures) {
-    let what = match shape.workload {
+    let note = match shape.workload {
         Workload::Put if shape.connections * shape.in_flight == 1 => {
             let [low, middle, high] = quartiles(rounds.iter().map(Run::syncs));
             format!("p50 in syncs, by quartiles: {low:.2} {middle:.2} {high:.2}")
         }
         Workload::Put => {
-            let values = median.ops_per_s * count(shape.value_size as u64);
-            let slowest = slowest(rounds.iter().map(|it| &it.figures));
+            let values = median.ops_per_s * to_f64(shape.value_size as u64);
+            let slowest = slowest(rounds.iter().map(|run| &run.figures));
             format!("{:.0} MB/s of values; {slowest}", values / 1e6)
         }
         _ => return,
     };
-    println!("{:<16} {system:<6} {what}", "");
-    for line in sequel(rounds, median) {
+
+    println!("{:<16} {system:<6} {note}", "");
+    for line in second_phase(rounds, median) {
         println!("{:<16} {system:<6} {line}", "");
     }
 }
 
 /// Formats the figures of the load alone, and those of the second measurement.
-fn sequel(rounds: &[Run], median: &Figures) -> Vec<String> {
+fn second_phase(rounds: &[Run], median: &Figures) -> Vec<String> {
     let Some(before) = &median.before else { return Vec::new() };
-    let slowest = slowest(rounds.iter().filter_map(|it| it.figures.before.as_deref()));
+
+    let slowest = slowest(rounds.iter().filter_map(|run| run.figures.before.as_deref()));
     let before = format!(
         "before, by itself: {:.0} ops/s, p50 {:.0}, p99 {:.0}, max {:.0}; {slowest}",
         before.ops_per_s, before.p50_us, before.p99_us, before.max_us
     );
+
     let during = match &median.stalls {
         Some(stalls) => stalls.lines(),
         None => during_each(rounds),
@@ -198,23 +213,30 @@ fn sequel(rounds: &[Run], median: &Figures) -> Vec<String> {
 
 /// Formats the highest latency during each snapshot, and in equally long intervals without one.
 fn during_each(rounds: &[Run]) -> [String; 2] {
-    let figures = rounds.iter().map(|it| &it.figures);
-    let (mut during, mut without) = (Vec::new(), Vec::new());
-    for (figures, before) in
-        figures.filter_map(|it| it.before.as_deref().map(|before| (it, before)))
-    {
+    let mut during = Vec::new();
+    let mut without = Vec::new();
+    for Run { figures, .. } in rounds {
+        let Some(before) = figures.before.as_deref() else { continue };
         during.extend(figures.slowest_each_in_medians(before));
         without.extend(before.slowest_each_in_medians(before));
     }
-    [(during, "during each of", "snapshots"), (without, "before, in each of", "stretches as long")]
-        .map(|(slowest, of, what)| {
-            let (number, worst) = (slowest.len(), slowest.iter().copied().fold(0.0, f64::max));
-            let [low, middle, high] = quartiles(slowest.into_iter());
-            format!(
-                "{of} {number} {what}: max in p50s of before, by quartiles: {low:.1} {middle:.1} \
-                 {high:.1}; of all: {worst:.1}"
-            )
-        })
+
+    [
+        format!("during each of {} snapshots: {}", during.len(), distribution(&during)),
+        format!(
+            "before, in each of {} stretches as long: {}",
+            without.len(),
+            distribution(&without)
+        ),
+    ]
+}
+
+fn distribution(slowest: &[f64]) -> String {
+    let [low, middle, high] = quartiles(slowest.iter().copied());
+    let worst = slowest.iter().copied().fold(0.0, f64::max);
+    format!(
+        "max in p50s of before, by quartiles: {low:.1} {middle:.1} {high:.1}; of all: {worst:.1}"
+    )
 }
 
 /// Formats the highest latencies, in multiples of the median.
@@ -223,36 +245,19 @@ fn slowest<'a>(rounds: impl Iterator<Item = &'a Figures>) -> String {
     format!("max in p50s, by quartiles: {low:.1} {middle:.1} {high:.1}")
 }
 
-/// Returns the first quartile, the median and the third quartile.
-fn quartiles(figures: impl Iterator<Item = f64>) -> [f64; 3] {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_unstable_by(f64::total_cmp);
-    [1, 2, 3].map(|quarter| figures.get(figures.len() * quarter / 4).copied().unwrap_or_default())
-}
-
-#[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
-fn count(number: u64) -> f64 {
-    number as f64
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_quarter_of_the_rounds_is_below_the_first_quartile_and_above_the_last() {
-        let rounds = (1..=20_u32).rev().map(f64::from);
-        assert_eq!(quartiles(rounds).map(|it| it.to_string()), ["6", "11", "16"]);
-        assert_eq!(quartiles([7.5].into_iter()).map(|it| it.to_string()), ["7.5"; 3]);
-    }
 
     #[test]
     fn the_slowest_beside_snapshots_is_compared_with_the_median_before_them() {
         let before = Figures { p50_us: 10.0, max_us: 25.0, ..Figures::default() };
         let figures = Figures { p50_us: 20.0, max_us: 40.0, ..Figures::default() };
         assert!(slowest([&figures].into_iter()).ends_with(" 2.0 2.0 2.0"));
+
         let figures = Figures { before: Some(Box::new(before)), ..figures };
         assert!(slowest([&figures].into_iter()).ends_with(" 4.0 4.0 4.0"));
+
         let median = Figures::median([&figures].into_iter());
         let before = median.before.expect("there was one");
         assert!(slowest([&*before].into_iter()).ends_with(" 2.5 2.5 2.5"));
@@ -267,7 +272,9 @@ mod tests {
             Run { sync_micros: 60, figures: Figures { before, slowest_us, ..Figures::default() } }
         };
         let rounds = [round(10.0, vec![20, 25, 90]), round(20.0, vec![80])];
+
         let [during, without] = during_each(&rounds);
+
         assert!(during.starts_with("during each of 4 snapshots: "), "{during}");
         assert!(during.ends_with(" 2.5 4.0 9.0; of all: 9.0"), "{during}");
         assert!(without.starts_with("before, in each of 2 stretches as long: "), "{without}");

@@ -1,15 +1,15 @@
-//! The workloads.
+//! The workloads of `cargo xtask bench`, which its flags call shapes.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) name: &'static str,
-    pub(super) meaning: &'static str,
+    pub(super) description: &'static str,
     pub(super) workload: Workload,
     pub(super) nodes: u16,
     pub(super) transport: Transport,
     pub(super) target: Target,
     pub(super) connections: u32,
-    /// Number of unanswered requests on each connection.
+    /// Number of pending requests on each connection.
     pub(super) in_flight: u32,
     pub(super) value_size: usize,
     pub(super) keys: u64,
@@ -21,7 +21,7 @@ pub(super) struct Shape {
     pub(super) watchers: u32,
     /// A second measurement on the same nodes. The first one then writes all keys before, and
     /// measures the load alone.
-    pub(super) sequel: Option<Sequel>,
+    pub(super) second_phase: Option<SecondPhase>,
 }
 
 /// The protection of client and peer connections.
@@ -41,7 +41,7 @@ pub(super) enum Target {
 
 /// A second measurement on the same nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sequel {
+pub(super) enum SecondPhase {
     /// The same load while snapshots are saved, one after the other.
     Snapshots,
     /// An open loop with half of the measured rate.
@@ -74,16 +74,16 @@ impl Workload {
     }
 
     /// Returns true for the requests of an API server, which exist only for etcd's API.
-    pub(super) fn is_of_kubernetes(self) -> bool {
+    pub(super) fn is_kubernetes(self) -> bool {
         !matches!(self, Self::Put | Self::Get | Self::GetStale)
     }
 }
 
 /// Three nodes, a hundred connections with ten requests in flight each, and 256 bytes for each of
 /// ten thousand keys.
-const USUAL: Shape = Shape {
+const DEFAULT: Shape = Shape {
     name: "put",
-    meaning: "puts: 100 connections, 10 in flight each, 256 bytes, 3 nodes",
+    description: "puts: 100 connections, 10 in flight each, 256 bytes, 3 nodes",
     workload: Workload::Put,
     nodes: 3,
     transport: Transport::Plaintext,
@@ -95,144 +95,149 @@ const USUAL: Shape = Shape {
     total: None,
     idle: 0,
     watchers: 0,
-    sequel: None,
+    second_phase: None,
 };
 
 /// Three API servers, each with a member of its own. The load generator chooses the size of each
 /// object.
 const UPDATE: Shape = Shape {
     name: "k8s-update",
-    meaning: "Kubernetes' updates of objects of 4 to 20 KB: 3 x 32 in flight, 3 watchers",
+    description: "Kubernetes' updates of objects of 4 to 20 KB: 3 x 32 in flight, 3 watchers",
     workload: Workload::Update,
     connections: 3,
     in_flight: 32,
     keys: 2000,
     watchers: 3,
-    ..USUAL
+    ..DEFAULT
 };
 
 const LIST: Shape = Shape {
     name: "k8s-list",
-    meaning: "lists of 10 000 such objects, 120 MB, in one response",
+    description: "lists of 10 000 such objects, 120 MB, in one response",
     workload: Workload::List,
     connections: 1,
     in_flight: 1,
     total: Some(10),
-    ..USUAL
+    ..DEFAULT
 };
 
 /// All workloads, in the order in which they run.
 pub(super) const SHAPES: [Shape; 27] = [
     Shape {
         name: "put-1x1",
-        meaning: "one client, one put at a time",
+        description: "one client, one put at a time",
         connections: 1,
         in_flight: 1,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "put-100x1",
-        meaning: "a hundred clients, one put at a time each",
+        description: "a hundred clients, one put at a time each",
         in_flight: 1,
-        ..USUAL
+        ..DEFAULT
     },
-    USUAL,
+    DEFAULT,
     Shape {
         name: "put-follower",
-        meaning: "the same through a follower",
+        description: "the same through a follower",
         target: Target::Follower,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "put-1000x1",
-        meaning: "a thousand clients, one put at a time each",
+        description: "a thousand clients, one put at a time each",
         connections: 1000,
         in_flight: 1,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "put-1m",
-        meaning: "a million puts to a million keys",
+        description: "a million puts to a million keys",
         keys: 1_000_000,
         total: Some(1_000_000),
-        ..USUAL
+        ..DEFAULT
     },
-    Shape { name: "put-16b", meaning: "values of 16 bytes", value_size: 16, ..USUAL },
-    Shape { name: "put-4k", meaning: "values of 4 KiB", value_size: 4 << 10, ..USUAL },
+    Shape { name: "put-16b", description: "values of 16 bytes", value_size: 16, ..DEFAULT },
+    Shape { name: "put-4k", description: "values of 4 KiB", value_size: 4 << 10, ..DEFAULT },
     Shape {
         name: "put-64k",
-        meaning: "values of 64 KiB over a thousand keys",
+        description: "values of 64 KiB over a thousand keys",
         value_size: 64 << 10,
         keys: 1000,
-        ..USUAL
+        ..DEFAULT
     },
-    Shape { name: "put-1-node", meaning: "a single node", nodes: 1, ..USUAL },
-    Shape { name: "put-5-nodes", meaning: "five nodes", nodes: 5, ..USUAL },
+    Shape { name: "put-1-node", description: "a single node", nodes: 1, ..DEFAULT },
+    Shape { name: "put-5-nodes", description: "five nodes", nodes: 5, ..DEFAULT },
     Shape {
         name: "get-1x1",
-        meaning: "one client, one linearizable get at a time",
+        description: "one client, one linearizable get at a time",
         workload: Workload::Get,
         connections: 1,
         in_flight: 1,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "get-100x1",
-        meaning: "a hundred clients, one linearizable get at a time each",
+        description: "a hundred clients, one linearizable get at a time each",
         workload: Workload::Get,
         in_flight: 1,
-        ..USUAL
+        ..DEFAULT
     },
-    Shape { name: "get", meaning: "linearizable gets", workload: Workload::Get, ..USUAL },
+    Shape { name: "get", description: "linearizable gets", workload: Workload::Get, ..DEFAULT },
     Shape {
         name: "get-stale",
-        meaning: "stale gets, served locally",
+        description: "stale gets, served locally",
         workload: Workload::GetStale,
-        ..USUAL
+        ..DEFAULT
     },
-    Shape { name: "put-10-idle", meaning: "puts with ten idle connections", idle: 10, ..USUAL },
+    Shape {
+        name: "put-10-idle",
+        description: "puts with ten idle connections",
+        idle: 10,
+        ..DEFAULT
+    },
     Shape {
         name: "put-1000-idle",
-        meaning: "puts with a thousand idle connections",
+        description: "puts with a thousand idle connections",
         idle: 1000,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "put-10000-idle",
-        meaning: "puts with ten thousand idle connections",
+        description: "puts with ten thousand idle connections",
         idle: 10_000,
-        ..USUAL
+        ..DEFAULT
     },
     Shape {
         name: "put-snapshot",
-        meaning: "puts to a million keys, first without and then during snapshots",
+        description: "puts to a million keys, first without and then during snapshots",
         keys: 1_000_000,
-        sequel: Some(Sequel::Snapshots),
-        ..USUAL
+        second_phase: Some(SecondPhase::Snapshots),
+        ..DEFAULT
     },
     Shape {
         name: "put-half",
-        meaning: "puts to a million keys, first at the maximum rate and then at half of it",
+        description: "puts to a million keys, first at the maximum rate and then at half of it",
         keys: 1_000_000,
-        sequel: Some(Sequel::Half),
-        ..USUAL
+        second_phase: Some(SecondPhase::Half),
+        ..DEFAULT
     },
     UPDATE,
     Shape {
         name: "k8s-create",
-        meaning: "the same with new objects",
+        description: "the same with new objects",
         workload: Workload::Create,
         ..UPDATE
     },
     Shape {
         name: "k8s-tls",
-        meaning: "updates at all members, with mutual TLS on both ports",
+        description: "updates at all members, with mutual TLS on both ports",
         transport: Transport::MutualTls,
         ..UPDATE
     },
     Shape {
         name: "k8s-tls-1x1",
-        meaning: "one such update at a time, at a follower with one watcher",
+        description: "one such update at a time, at a follower with one watcher",
         transport: Transport::MutualTls,
         target: Target::Follower,
         connections: 1,
@@ -243,7 +248,7 @@ pub(super) const SHAPES: [Shape; 27] = [
     },
     Shape {
         name: "k8s-fan-out",
-        meaning: "updates with 100 watchers: 3 x 4 in flight",
+        description: "updates with 100 watchers: 3 x 4 in flight",
         in_flight: 4,
         watchers: 100,
         ..UPDATE
@@ -251,7 +256,7 @@ pub(super) const SHAPES: [Shape; 27] = [
     LIST,
     Shape {
         name: "k8s-list-paged",
-        meaning: "the same in pages of 500",
+        description: "the same in pages of 500",
         workload: Workload::ListPaged,
         ..LIST
     },

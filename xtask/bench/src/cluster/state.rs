@@ -1,7 +1,7 @@
 //! `cargo xtask bench state`: what three nodes read, write and keep for a large state.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command as Program, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -57,34 +57,33 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Some(dir) => dir.join("kv-server"),
         None => workspace::build_programs(Profile::Release)?.server,
     };
-    let folder = tempfile::tempdir().context(|| "cannot create a directory".into())?;
-    let cluster = nodes::start(&server, 3, folder.path(), &FLAGS)?;
+    let directory = tempfile::tempdir().context(|| "cannot create a directory".into())?;
+    let cluster = nodes::start(&server, 3, directory.path(), &FLAGS)?;
     cluster.wait_for_features();
+
     let leader = cluster.leader();
     let keys = options.gigabytes * 1_000_000_000 / PAIR_BYTES;
     let mut bench = Bench { cluster, leader, follower: leader % 3 + 1, keys };
+
     let began = Instant::now();
     bench.put_all(|number| number)?;
     println!("fill: {} MB/s", per_second(keys * PAIR_BYTES, began) / 1_000_000);
+
     if options.overwrite {
         bench.measure_overwrites()?;
     }
     bench.measure_start()?;
-    bench.measure_reads()?;
+    bench.measure_gets()?;
+    bench.measure_list()?;
 
-    // The backup takes the place of the follower on the disk.
+    // The backup reuses the follower's disk space.
     bench.cluster.kill(bench.follower);
     fs::remove_dir_all(bench.cluster.data_dir(bench.follower))
         .context(|| "cannot remove it".into())?;
-    let (backup, began) = (folder.path().join("backup"), Instant::now());
-    let mut save = Program::new(server.with_file_name("kv-cli"));
-    save.args(["--endpoints", &bench.cluster.client_address(bench.leader), "snapshot", "save"])
-        .arg(&backup);
-    succeed(save.stdout(Stdio::null()))?;
-    println!("backup: {:.1} s", began.elapsed().as_secs_f64());
-    fs::remove_file(backup).context(|| "cannot remove the backup".into())?;
+    bench.measure_backup(&server.with_file_name("kv-cli"), &directory.path().join("backup"))?;
     bench.measure_replacement()?;
     bench.measure_deletion()?;
+
     let memory_kib = nodes::usage(&bench.cluster)?.iter().map(|usage| usage.memory_kib).max();
     println!("memory of the largest node: {} MB", memory_kib.unwrap_or(0) / 1000);
     Ok(())
@@ -99,13 +98,19 @@ struct Bench {
 }
 
 impl Bench {
-    /// Puts as many values as there are keys. `key` has the number of the key for each.
+    fn leader_address(&self) -> String {
+        self.cluster.client_address(self.leader)
+    }
+
+    /// Puts as many values as there are keys. `key` maps the number of a put to that of its key.
     fn put_all(&self, key: impl Fn(u64) -> u64 + Sync) -> Result<(), Failure> {
         self.in_parallel(self.keys.div_ceil(PUTS_PER_WRITE), |client, turn| {
             let numbers = turn * PUTS_PER_WRITE..self.keys.min((turn + 1) * PUTS_PER_WRITE);
             let mut names: Vec<_> = numbers.map(|number| pod(key(number))).collect();
+            // A transaction may change each key only once.
             names.sort_unstable();
             names.dedup();
+
             let values: Vec<_> = names.iter().map(|_| values::generate(VALUE_BYTES)).collect();
             let puts = names.iter().zip(&values).map(|(key, value)| Put::new(key, value));
             let puts: Vec<Operation<'_>> = puts.map(Operation::from).collect();
@@ -119,24 +124,35 @@ impl Bench {
         turns: u64,
         work: impl Fn(&mut Client, u64) -> Result<(), Failure> + Sync,
     ) -> Result<(), Failure> {
-        let (next, leader) = (AtomicU64::new(0), &self.cluster.client_address(self.leader));
-        let run = || {
-            let mut client = Client::open(leader)?;
-            let mine = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            mine.take_while(|turn| *turn < turns).try_for_each(|turn| work(&mut client, turn))
+        let next_turn = AtomicU64::new(0);
+        let leader = self.leader_address();
+        let run = || -> Result<(), Failure> {
+            let mut client = Client::open(&leader)?;
+            loop {
+                let turn = next_turn.fetch_add(1, Ordering::Relaxed);
+                if turn >= turns {
+                    return Ok(());
+                }
+                work(&mut client, turn)?;
+            }
         };
         thread::scope(|scope| {
             let threads: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(run)).collect();
-            threads.into_iter().try_for_each(|it| it.join().map_err(|_| panicked())?)
+            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| panicked())?)
         })
     }
 
     fn measure_overwrites(&self) -> Result<(), Failure> {
-        let (keys, data_bytes) = (self.keys, self.keys * PAIR_BYTES);
+        let keys = self.keys;
+        let data_bytes = keys * PAIR_BYTES;
+
         // The first round creates the usual amount of garbage.
         self.put_all(|number| scattered(number) % keys)?;
-        let (before, began) = (self.io_bytes(self.follower, "wchar"), Instant::now());
+
+        let before = self.io_bytes(self.follower, "wchar");
+        let began = Instant::now();
         self.put_all(|number| scattered(keys + number) % keys)?;
+
         println!(
             "overwrites: {} MB/s; a follower writes {} % of their size, and keeps {} % of the data",
             per_second(data_bytes, began) / 1_000_000,
@@ -151,7 +167,9 @@ impl Bench {
         thread::sleep(Duration::from_secs(2));
         self.cluster.kill(self.follower);
         let [state, log] = ["state.", ".log"].map(|name| self.file_bytes(self.follower, name));
+
         let seconds = self.restart_follower()?.as_secs_f64();
+
         println!(
             "start after a kill: {seconds:.2} s; reads {} MB; the log has {} MB, the state {} MB",
             self.io_bytes(self.follower, "rchar") / 1_000_000,
@@ -161,10 +179,12 @@ impl Bench {
         Ok(())
     }
 
-    /// Returns the time until the follower answers a stale read, for which it needs a whole state.
+    /// Returns the time until the follower serves a stale read, which needs a complete state.
     fn restart_follower(&mut self) -> Result<Duration, Failure> {
-        let (began, address) = (Instant::now(), self.cluster.client_address(self.follower));
+        let began = Instant::now();
+        let address = self.cluster.client_address(self.follower);
         self.cluster.spawn(self.follower);
+
         let stale = r#"{"key":"YQ==","serializable":true}"#;
         while Client::open(&address).and_then(|client| client.post("kv/range", stale)).is_err() {
             if began.elapsed() > Duration::from_hours(1) {
@@ -175,29 +195,39 @@ impl Bench {
         Ok(began.elapsed())
     }
 
-    fn measure_reads(&self) -> Result<(), Failure> {
-        let (gets, keys) = (40_000, self.keys);
-        let (before, began) = (self.io_bytes(self.leader, "rchar"), Instant::now());
+    fn measure_gets(&self) -> Result<(), Failure> {
+        let gets = 40_000;
+        let keys = self.keys;
+
+        let before = self.io_bytes(self.leader, "rchar");
+        let began = Instant::now();
         self.in_parallel(gets, |client, turn| {
             client.read(&Query::from(Range::key(pod(scattered(turn) % keys)))).map(drop)
         })?;
+
         println!(
             "gets by {CLIENTS} clients: {} a second; {} % of their size is read",
             per_second(gets, began),
             100 * (self.io_bytes(self.leader, "rchar") - before) / (gets * PAIR_BYTES)
         );
-        let (mut client, mut query) = (
-            Client::open(&self.cluster.client_address(self.leader))?,
-            Query::from(Range::prefix(PREFIX)),
-        );
+        Ok(())
+    }
+
+    fn measure_list(&self) -> Result<(), Failure> {
+        let mut client = Client::open(&self.leader_address())?;
+        let mut query = Query::from(Range::prefix(PREFIX));
         query.range.options.limit = Some(500);
-        let (before, began, mut bytes) = (self.io_bytes(self.leader, "rchar"), Instant::now(), 0);
+
+        let before = self.io_bytes(self.leader, "rchar");
+        let began = Instant::now();
+        let mut bytes = 0;
         while bytes < 120_000_000 {
             let page = client.read(&query)?;
             bytes += page.kvs.len() as u64 * PAIR_BYTES;
             let next = page.next_key.ok_or_else(|| Failure::new("the list ends early"))?;
             query.range.key = next.to_vec();
         }
+
         println!(
             "a list of 120 MB: {:.2} s; {} % of its size is read",
             began.elapsed().as_secs_f64(),
@@ -206,24 +236,29 @@ impl Bench {
         Ok(())
     }
 
+    fn measure_backup(&self, cli: &Path, backup: &Path) -> Result<(), Failure> {
+        let mut save = Program::new(cli);
+        save.args(["--endpoints", &self.leader_address(), "snapshot", "save"]).arg(backup);
+
+        let began = Instant::now();
+        succeed(save.stdout(Stdio::null()))?;
+        println!("backup: {:.1} s", began.elapsed().as_secs_f64());
+
+        fs::remove_file(backup).context(|| "cannot remove the backup".into())
+    }
+
     /// Starts the follower on an empty directory, while one client writes.
     fn measure_replacement(&mut self) -> Result<(), Failure> {
-        let (mut client, is_over) =
-            (Client::open(&self.cluster.client_address(self.leader))?, AtomicBool::new(false));
+        let mut client = Client::open(&self.leader_address())?;
+        let is_over = AtomicBool::new(false);
+
         thread::scope(|scope| {
-            let client_thread = scope.spawn(|| {
-                let (mut writes, mut longest) = (0_u64, Duration::ZERO);
-                while !is_over.load(Ordering::Relaxed) {
-                    let value = values::generate(VALUE_BYTES);
-                    let began = Instant::now();
-                    client.write(&Write::Command(Command::Put(Put::new(b"a", &value))))?;
-                    (writes, longest) = (writes + 1, longest.max(began.elapsed()));
-                }
-                Ok::<_, Failure>((writes, longest))
-            });
+            let client_thread = scope.spawn(|| write_until(&mut client, &is_over));
+
             let took = self.restart_follower();
             is_over.store(true, Ordering::Relaxed);
             let (writes, longest) = client_thread.join().map_err(|_| panicked())??;
+
             println!(
                 "replacing a member: {:.1} s, beside {writes} writes, the slowest of {} ms",
                 took?.as_secs_f64(),
@@ -235,18 +270,20 @@ impl Bench {
 
     /// Deletes nine of ten keys, which are spread over all files.
     fn measure_deletion(&self) -> Result<(), Failure> {
-        let (mut client, key) = (
-            Client::open(&self.cluster.client_address(self.leader))?,
-            [PREFIX, b"namespace-050"].concat(),
-        );
+        let mut client = Client::open(&self.leader_address())?;
+        let key = [PREFIX, b"namespace-050"].concat();
         let delete = Delete { key: &key, range_end: PREFIX_END, prev: false };
         client.write(&Write::Command(Command::Delete(delete)))?;
         client.write(&Write::Command(Command::Compact(Compact::Keep(0))))?;
-        let (began, left_bytes) = (Instant::now(), self.keys / 10 * PAIR_BYTES);
+
+        // Garbage collection shrinks the states in the background.
+        let began = Instant::now();
+        let left_bytes = self.keys / 10 * PAIR_BYTES;
         let size_bytes = || (1..=3).map(|node| self.file_bytes(node, "state.")).max().unwrap_or(0);
         while size_bytes() > left_bytes * 3 / 2 + 128_000_000 && began.elapsed().as_secs() < 300 {
             thread::sleep(Duration::from_millis(100));
         }
+
         println!(
             "{:.1} s after deleting and compacting all but {} MB, the largest state has {} MB",
             began.elapsed().as_secs_f64(),
@@ -269,6 +306,22 @@ impl Bench {
         let files = files.filter(|file| file.file_name().to_string_lossy().contains(part));
         files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
     }
+}
+
+/// Puts one value at a time. Returns the number of puts, and their highest latency.
+fn write_until(client: &mut Client, is_over: &AtomicBool) -> Result<(u64, Duration), Failure> {
+    let mut writes = 0;
+    let mut longest = Duration::ZERO;
+
+    while !is_over.load(Ordering::Relaxed) {
+        let value = values::generate(VALUE_BYTES);
+        let began = Instant::now();
+        client.write(&Write::Command(Command::Put(Put::new(b"a", &value))))?;
+
+        writes += 1;
+        longest = longest.max(began.elapsed());
+    }
+    Ok((writes, longest))
 }
 
 fn panicked() -> Failure {

@@ -7,9 +7,9 @@ use xtask::failure::{Context, Failure};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// Processor time since the start, in microseconds, with a resolution of ten thousand.
+    /// CPU time since the start, in microseconds. Its resolution is one clock tick, usually 10 ms.
     pub(super) cpu_micros: u64,
-    /// Current memory, in KiB.
+    /// Resident memory, in KiB.
     pub(super) memory_kib: u64,
     /// The part of that memory that no file backs, in KiB.
     pub(super) anonymous_kib: u64,
@@ -32,7 +32,9 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
         let path = format!("/proc/{pid}/{file}");
         fs::read_to_string(&path).context(|| format!("cannot read {path}"))
     };
-    let (stat, status) = (read("stat")?, read("status")?);
+    let stat = read("stat")?;
+    let status = read("status")?;
+
     let usage = parse(&stat, &status, clock_ticks_per_second());
     usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
 }
@@ -40,9 +42,12 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
 /// Returns the user and system time of a process together, in clock ticks.
 fn ticks(stat: &str) -> Option<u64> {
     // The second field is the name of the program in brackets, which can contain spaces.
-    let (_, behind_the_name) = stat.rsplit_once(')')?;
-    let mut fields = behind_the_name.split_whitespace().skip(11).map(str::parse::<u64>);
-    Some(fields.next()?.ok()? + fields.next()?.ok()?)
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11).map(str::parse::<u64>);
+
+    let user = fields.next()?.ok()?;
+    let system = fields.next()?.ok()?;
+    Some(user + system)
 }
 
 fn micros(ticks: u64, ticks_per_second: u64) -> u64 {

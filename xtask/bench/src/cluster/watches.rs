@@ -14,24 +14,30 @@ use xtask::failure::{Context, Failure};
 use super::{nodes, values};
 
 /// The number of watchers of each kind.
-const HALF: usize = 5000;
+const WATCHERS_PER_KIND: usize = 5000;
 
 /// How often each key is put for one measurement.
 const ROUNDS: usize = 4;
 
-pub(super) fn measure(cluster: &Cluster) -> Result<(), Failure> {
+pub(crate) fn run() -> Result<(), Failure> {
+    nodes::with_three_nodes(measure)
+}
+
+fn measure(cluster: &Cluster) -> Result<(), Failure> {
     let kv = cluster.kv();
     let leader = nodes::leader_address(cluster);
 
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // If this fails, the first connection above the limit says so.
+    // If raising the limit fails, the first connection above the limit reports the error.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+
     // Fills the buffers that a node has for puts, so that they do not count for the watchers.
-    for number in (0..HALF).cycle().take(ROUNDS * HALF) {
+    for number in (0..WATCHERS_PER_KIND).cycle().take(ROUNDS * WATCHERS_PER_KIND) {
         put(&kv, number)?;
     }
     let empty = nodes::usage(cluster)?;
-    let readers = (0..HALF).map(|number| watch(&leader, Watch::key(key(number))));
+
+    let readers = (0..WATCHERS_PER_KIND).map(|number| watch(&leader, Watch::key(key(number))));
     let mut readers = readers.collect::<Result<Vec<_>, _>>()?;
     let mut report = |what: &str| {
         let delays = delays(&kv, &mut readers)?;
@@ -44,10 +50,12 @@ pub(super) fn measure(cluster: &Cluster) -> Result<(), Failure> {
         Ok::<_, Failure>(())
     };
     report("5000 watchers")?;
-    let stalled = (0..HALF).map(|_| watch(&leader, Watch::prefix(b"watched/")));
+
+    let stalled = (0..WATCHERS_PER_KIND).map(|_| watch(&leader, Watch::prefix(b"watched/")));
     let stalled = stalled.collect::<Result<Vec<_>, _>>()?;
     report("and 5000 more, while their sockets fill")?;
     report("when these have stalled")?;
+
     drop(stalled);
     report("when these have left")
 }
@@ -63,9 +71,11 @@ fn put(kv: &Kv, number: usize) -> Result<Revision, Failure> {
 fn watch(leader: &str, watch: Watch) -> Result<Connection, Failure> {
     let deadline = Deadline::after(TIMEOUT);
     let failed = || "cannot begin a watch".to_owned();
+
     let mut connection = Connection::open(leader, &deadline).context(failed)?;
     connection.queue(Rpc::Watch(watch), &deadline).context(failed)?;
     connection.flush(&deadline).context(failed)?;
+
     match connection.next_response(&deadline).context(failed)? {
         RpcResponse::Done { reply: RpcReply::Watch(WatchReply::Created), .. } => Ok(connection),
         other => Err(Failure::new(format!("a watch was refused: {other:?}"))),
@@ -75,11 +85,12 @@ fn watch(leader: &str, watch: Watch) -> Result<Connection, Failure> {
 /// Puts one key after the other. Returns the times until their watchers had the event, sorted.
 fn delays(kv: &Kv, readers: &mut [Connection]) -> Result<Vec<Duration>, Failure> {
     let mut delays = Vec::new();
-    for number in (0..HALF).cycle().take(ROUNDS * HALF) {
+    for number in (0..WATCHERS_PER_KIND).cycle().take(ROUNDS * WATCHERS_PER_KIND) {
         let began = Instant::now();
         let put = put(kv, number)?;
-        let answer = readers[number].next_response(&Deadline::after(TIMEOUT));
-        match answer.context(|| "a watcher got no event".into())? {
+
+        let response = readers[number].next_response(&Deadline::after(TIMEOUT));
+        match response.context(|| "a watcher got no event".into())? {
             RpcResponse::Done {
                 reply: RpcReply::Watch(WatchReply::Events { events, .. }), ..
             } if events.iter().map(|event| event.kv.mod_revision).eq([put]) => {}
@@ -87,6 +98,7 @@ fn delays(kv: &Kv, readers: &mut [Connection]) -> Result<Vec<Duration>, Failure>
         }
         delays.push(began.elapsed());
     }
+
     delays.sort_unstable();
     Ok(delays)
 }

@@ -33,8 +33,10 @@ impl Callgrind {
         run.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
         run.args(within.map(|function| format!("--toggle-collect={function}")));
         run.arg(program).args(arguments);
+
         let shown = format!("{run:?}");
         let output = run.output().context(|| format!("cannot run {shown}"))?;
+
         let report = String::from_utf8_lossy(&output.stderr);
         let count = read_count(&report).filter(|count| output.status.success() && *count > 0);
         count.ok_or_else(|| Failure::new(format!("{shown} counted nothing: {report}")))

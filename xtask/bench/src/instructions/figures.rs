@@ -5,7 +5,7 @@ use std::path::Path;
 
 use xtask::failure::{Context, Failure};
 
-const HEAD: &str = "\
+const HEADER: &str = "\
 # Instructions a step of each path in xtask/hot-paths, on x86-64: the program lists what a step is.
 # Counted and written by `cargo xtask bench instructions --store`, and compared by `cargo xtask ci`.
 ";
@@ -22,7 +22,7 @@ impl Figures {
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), Failure> {
-        fs::write(path, self.show()).context(|| format!("cannot write {}", path.display()))
+        fs::write(path, self.to_text()).context(|| format!("cannot write {}", path.display()))
     }
 
     /// Returns the figure of a path, if it is stored.
@@ -30,7 +30,7 @@ impl Figures {
         self.all().find(|(known, _)| *known == name).map(|(_, count)| count)
     }
 
-    pub(super) fn note(&mut self, name: &str, count: u64) {
+    pub(super) fn push(&mut self, name: &str, count: u64) {
         self.0.push((name.to_owned(), count));
     }
 
@@ -39,14 +39,18 @@ impl Figures {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
-        let figures: Result<_, _> = lines.map(|line| parse_line(line).ok_or(line)).collect();
-        figures.map(Self).map_err(|line| format!("`{line}` is no path with its figure"))
+        let mut figures = Vec::new();
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let figure =
+                parse_line(line).ok_or_else(|| format!("`{line}` is no path with its figure"))?;
+            figures.push(figure);
+        }
+        Ok(Self(figures))
     }
 
-    fn show(&self) -> String {
+    fn to_text(&self) -> String {
         let rows = self.all().map(|(name, count)| format!("{name:<14} {count:>9}\n"));
-        HEAD.to_owned() + &rows.collect::<String>()
+        HEADER.to_owned() + &rows.collect::<String>()
     }
 }
 
@@ -63,9 +67,9 @@ mod tests {
     #[test]
     fn what_was_written_is_read_again() {
         let mut figures = Figures::default();
-        figures.note("core-1", 5815);
-        figures.note("append-read", 20);
-        assert_eq!(Figures::parse(&figures.show()), Ok(figures));
+        figures.push("core-1", 5815);
+        figures.push("append-read", 20);
+        assert_eq!(Figures::parse(&figures.to_text()), Ok(figures));
     }
 
     #[test]

@@ -49,24 +49,27 @@ pub(crate) fn run(options: Options) -> Result<(), Failure> {
     if options.peers {
         return peers::run(&callgrind);
     }
+
     let file = figures_file();
     let stored = Figures::read(&file)?;
     let program = build()?;
+
     let mut counted = Figures::default();
     println!("{:<14} {:>9} {:>9} {:>9}  what it is", "path", "stored", "measured", "change");
     for path in list(&program)? {
         let all = callgrind.count(&program, &[&path.name], Some(COUNTED))?;
         let count = all.div_ceil(u64::from(path.steps));
         println!("{}", row(&path, stored.of(&path.name), count));
-        counted.note(&path.name, count);
+        counted.push(&path.name, count);
     }
+
     if options.store {
         return counted.write(&file);
     }
     if !cfg!(target_arch = "x86_64") {
         return Err(Failure::not_run("the comparison with the stored figures", "x86-64"));
     }
-    judge(&stored, &counted)
+    check_for_regressions(&stored, &counted)
 }
 
 fn figures_file() -> PathBuf {
@@ -88,7 +91,7 @@ struct HotPath {
     name: String,
     steps: u32,
     /// Description of one step.
-    meaning: String,
+    description: String,
 }
 
 impl HotPath {
@@ -96,26 +99,30 @@ impl HotPath {
         let mut words = line.splitn(3, ' ');
         let name = words.next()?.to_owned();
         let steps = words.next()?.parse().ok().filter(|steps| *steps > 0)?;
-        Some(Self { name, steps, meaning: words.next()?.to_owned() })
+        Some(Self { name, steps, description: words.next()?.to_owned() })
     }
 }
 
 fn list(program: &Path) -> Result<Vec<HotPath>, Failure> {
-    let listed = std::process::Command::new(program).output();
-    let listed = listed.context(|| format!("cannot run {}", program.display()))?;
-    let paths = String::from_utf8_lossy(&listed.stdout);
-    let paths: Option<Vec<_>> = paths.lines().map(HotPath::parse).collect();
-    let paths = paths.filter(|paths| !paths.is_empty());
-    paths.ok_or_else(|| Failure::new(format!("{} does not list its paths", program.display())))
+    let output = std::process::Command::new(program)
+        .output()
+        .context(|| format!("cannot run {}", program.display()))?;
+    let listing = String::from_utf8_lossy(&output.stdout);
+
+    let paths: Option<Vec<_>> = listing.lines().map(HotPath::parse).collect();
+    match paths {
+        Some(paths) if !paths.is_empty() => Ok(paths),
+        _ => Err(Failure::new(format!("{} does not list its paths", program.display()))),
+    }
 }
 
 fn row(path: &HotPath, stored: Option<u64>, count: u64) -> String {
-    let HotPath { name, meaning, .. } = path;
+    let HotPath { name, description, .. } = path;
     let (stored, change) = match stored {
         Some(stored) => (stored.to_string(), format!("{:+.1} %", change_percent(stored, count))),
         None => ("-".to_owned(), "-".to_owned()),
     };
-    format!("{name:<14} {stored:>9} {count:>9} {change:>9}  {meaning}")
+    format!("{name:<14} {stored:>9} {count:>9} {change:>9}  {description}")
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a rounded figure is what is wanted")]
@@ -126,13 +133,14 @@ fn change_percent(stored: u64, counted: u64) -> f64 {
 /// Fails if a path needs clearly more instructions, or has no stored figure. A clearly shorter path
 /// is no failure, but its figure should be stored. Otherwise a later regression up to the old
 /// figure would go unnoticed.
-fn judge(stored: &Figures, counted: &Figures) -> Result<(), Failure> {
+fn check_for_regressions(stored: &Figures, counted: &Figures) -> Result<(), Failure> {
     let mut problems = Vec::new();
     for (name, count) in counted.all() {
         let Some(stored) = stored.of(name) else {
             problems.push(format!("`{name}` has no stored figure"));
             continue;
         };
+
         let change = change_percent(stored, count);
         if change > TOLERANCE_PERCENT {
             problems.push(format!(
@@ -142,6 +150,7 @@ fn judge(stored: &Figures, counted: &Figures) -> Result<(), Failure> {
             println!("`{name}` has become shorter: store its figure with `{STORE}`");
         }
     }
+
     if problems.is_empty() {
         return Ok(());
     }
@@ -157,23 +166,25 @@ mod tests {
 
     fn figures(count: u64) -> Figures {
         let mut figures = Figures::default();
-        figures.note("core-1", count);
+        figures.push("core-1", count);
         figures
     }
 
     #[test]
     fn a_path_that_became_clearly_longer_is_a_failure_and_no_other() {
         let stored = figures(1000);
-        assert_eq!(judge(&stored, &figures(1049)), Ok(()));
-        assert_eq!(judge(&stored, &figures(500)), Ok(()));
-        let failure = judge(&stored, &figures(1100)).expect_err("a tenth more");
+        assert_eq!(check_for_regressions(&stored, &figures(1049)), Ok(()));
+        assert_eq!(check_for_regressions(&stored, &figures(500)), Ok(()));
+
+        let failure = check_for_regressions(&stored, &figures(1100)).expect_err("a tenth more");
         let said = "`core-1` takes 1100 instructions, 10.0 % more than the stored 1000: find out";
         assert!(failure.to_string().starts_with(said), "{failure}");
     }
 
     #[test]
     fn a_path_without_a_figure_is_a_failure() {
-        let failure = judge(&Figures::default(), &figures(1)).expect_err("nothing is stored");
+        let failure =
+            check_for_regressions(&Figures::default(), &figures(1)).expect_err("nothing is stored");
         assert!(failure.to_string().starts_with("`core-1` has no stored figure: find out"));
     }
 
@@ -181,7 +192,7 @@ mod tests {
     fn a_path_is_listed_with_its_steps_and_its_meaning() {
         let path = HotPath::parse("core-1 200 one command, three nodes").expect("a path");
         assert_eq!((path.name.as_str(), path.steps), ("core-1", 200));
-        assert_eq!(path.meaning, "one command, three nodes");
+        assert_eq!(path.description, "one command, three nodes");
         assert_eq!(HotPath::parse("core-1 0 of nothing"), None);
         assert_eq!(HotPath::parse("core-1"), None);
     }

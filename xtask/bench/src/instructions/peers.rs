@@ -10,7 +10,7 @@ use crate::core;
 /// A measurement with three nodes and commands of 16 bytes.
 #[derive(Clone, Copy, Debug)]
 struct Case {
-    /// Number of commands proposed at once.
+    /// Number of commands that are proposed together.
     depth: u32,
     /// Number of batches for warming up. The same number again is counted, when all queues have
     /// reached their size.
@@ -26,11 +26,12 @@ const CASES: [Case; 3] = [
 /// Counts every case and prints the table.
 pub(super) fn run(callgrind: &Callgrind) -> Result<(), Failure> {
     let program = core::build()?.join("work");
+
     println!("Instructions a command, three nodes, 16 bytes\n");
     println!("{:>8} {:>12} {:>12}", "depth", "raft-core", "raft-rs");
     for case in CASES {
-        let count = |library| count(callgrind, &program, library, case);
-        let (ours, peer) = (count("raft-core")?, count("raft-rs")?);
+        let ours = count(callgrind, &program, "raft-core", case)?;
+        let peer = count(callgrind, &program, "raft-rs", case)?;
         println!("{:>8} {ours:>12} {peer:>12}", case.depth);
     }
     Ok(())
@@ -46,6 +47,8 @@ fn count(
     let collected = |batches: u32| {
         callgrind.count(program, &[library, &depth.to_string(), &batches.to_string()], None)
     };
-    let (first, both) = (collected(batches)?, collected(2 * batches)?);
-    Ok(both.saturating_sub(first) / u64::from(batches * depth))
+
+    let warm_up = collected(batches)?;
+    let total = collected(2 * batches)?;
+    Ok(total.saturating_sub(warm_up) / u64::from(batches * depth))
 }

@@ -25,17 +25,17 @@ use xtask::failure::{Context, Failure};
 use super::timeline::now_us;
 
 /// Sleep time of a processor monitor.
-const NAP: Duration = Duration::from_millis(1);
+const PROCESSOR_PAUSE: Duration = Duration::from_millis(1);
 
 /// Minimum standstill of a processor to report. A running processor never delays the thread with
 /// the highest priority for so long.
-const LEAST_OF_PROCESSOR: Duration = Duration::from_millis(5);
+const MIN_PROCESSOR_STANDSTILL: Duration = Duration::from_millis(5);
 
 /// Minimum standstill of the disk to report, above the usual wait for other writes.
-const LEAST_OF_DISK: Duration = Duration::from_millis(20);
+const MIN_DISK_STANDSTILL: Duration = Duration::from_millis(20);
 
 /// Pause of the disk monitor after a sync.
-const REST: Duration = Duration::from_millis(20);
+const DISK_PAUSE: Duration = Duration::from_millis(20);
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -44,7 +44,7 @@ const BLOCK_BYTES: usize = 4096;
 pub(super) struct Standstill {
     /// In microseconds since 1970.
     pub(super) span: Range<u64>,
-    pub(super) of: Part,
+    pub(super) part: Part,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,82 +54,89 @@ pub(super) enum Part {
 }
 
 impl Part {
-    fn least(self) -> Duration {
+    fn min_standstill(self) -> Duration {
         match self {
-            Self::Processor(_) => LEAST_OF_PROCESSOR,
-            Self::Disk => LEAST_OF_DISK,
+            Self::Processor(_) => MIN_PROCESSOR_STANDSTILL,
+            Self::Disk => MIN_DISK_STANDSTILL,
         }
     }
 }
 
 impl Standstill {
     /// Creates a standstill of this length that ends now.
-    fn ended(of: Part, took: Duration) -> Self {
+    fn ended(part: Part, took: Duration) -> Self {
         let until = now_us();
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        Self { span: until.saturating_sub(took)..until, of }
+        Self { span: until.saturating_sub(took)..until, part }
     }
 
-    pub(super) fn took_us(&self) -> u64 {
+    pub(super) fn duration_us(&self) -> u64 {
         self.span.end - self.span.start
     }
 }
 
-/// Runs `work`, and monitors the processors and the disk of `folder` meanwhile.
+/// Runs `work`, and monitors the processors and the disk of `directory` meanwhile.
 ///
 /// Prints a message if the user may not monitor the processors.
 pub(super) fn during<T>(
-    folder: &Path,
+    directory: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<(T, Vec<Standstill>), Failure> {
-    let processors = sched_getaffinity(None).map_err(io::Error::from);
-    let processors = processors.context(|| "cannot ask for the processors".into())?;
-    let path = folder.join("monitor");
-    let about_disk = || format!("cannot watch the disk with {}", path.display());
-    let file = OpenOptions::new().create_new(true).write(true).open(&path);
-    let file = file.context(about_disk)?;
+    let processors = sched_getaffinity(None)
+        .map_err(io::Error::from)
+        .context(|| "cannot ask for the processors".into())?;
+
+    let path = directory.join("monitor");
+    let disk_failed = || format!("cannot watch the disk with {}", path.display());
+    let file = OpenOptions::new().create_new(true).write(true).open(&path).context(disk_failed)?;
+
     let is_over = AtomicBool::new(false);
-    let done = thread::scope(|scope| {
+    let result = thread::scope(|scope| {
         let watched = (0..CpuSet::MAX_CPU).filter(|number| processors.is_set(*number));
         let is_over = &is_over;
         let processors: Vec<_> =
             watched.map(|number| scope.spawn(move || watch_processor(number, is_over))).collect();
-        let disk = scope.spawn(|| watch_disk(&file, is_over).context(about_disk));
-        let done = work();
+        let disk = scope.spawn(|| watch_disk(&file, is_over).context(disk_failed));
+
+        let result = work();
         is_over.store(true, Ordering::Relaxed);
-        let mut seen = joined(disk)?;
+
+        let mut standstills = join(disk)?;
         for processor in processors {
-            match joined(processor) {
-                Ok(mut more) => seen.append(&mut more),
+            match join(processor) {
+                Ok(mut more) => standstills.append(&mut more),
                 Err(failure) => eprintln!("{failure}"),
             }
         }
-        Ok((done?, seen))
+        Ok((result?, standstills))
     });
-    std::fs::remove_file(&path).context(about_disk)?;
-    done
+
+    std::fs::remove_file(&path).context(disk_failed)?;
+    result
 }
 
-fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn watch_processor(number: usize, is_over: &AtomicBool) -> Result<Vec<Standstill>, Failure> {
-    go_first_on(number).context(|| format!("cannot watch processor {number}"))?;
-    let mut seen = Vec::new();
+    pin_with_top_priority(number).context(|| format!("cannot watch processor {number}"))?;
+
+    let mut standstills = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
         let began = Instant::now();
-        thread::sleep(NAP);
-        note(&mut seen, Part::Processor(number), began.elapsed());
+        thread::sleep(PROCESSOR_PAUSE);
+        record_if_long(&mut standstills, Part::Processor(number), began.elapsed());
     }
-    Ok(seen)
+    Ok(standstills)
 }
 
 /// Binds this thread to the processor, and gives it priority over all others.
-fn go_first_on(number: usize) -> io::Result<()> {
+fn pin_with_top_priority(number: usize) -> io::Result<()> {
     let mut only = CpuSet::new();
     only.set(number);
     sched_setaffinity(None, &only)?;
+
     let thread = gettid().as_raw_nonzero().to_string();
     // `rustix` has no function for scheduling priorities.
     let chrt = Command::new("chrt")
@@ -144,22 +151,23 @@ fn go_first_on(number: usize) -> io::Result<()> {
 
 fn watch_disk(file: &File, is_over: &AtomicBool) -> io::Result<Vec<Standstill>> {
     let block = [0x5a; BLOCK_BYTES];
-    let mut seen = Vec::new();
+    let mut standstills = Vec::new();
     file.write_all_at(&block, 0)?;
     file.sync_all()?;
+
     while !is_over.load(Ordering::Relaxed) {
         let began = Instant::now();
         file.write_all_at(&block, 0)?;
         file.sync_data()?;
-        note(&mut seen, Part::Disk, began.elapsed());
-        thread::sleep(REST);
+        record_if_long(&mut standstills, Part::Disk, began.elapsed());
+        thread::sleep(DISK_PAUSE);
     }
-    Ok(seen)
+    Ok(standstills)
 }
 
-fn note(seen: &mut Vec<Standstill>, of: Part, took: Duration) {
-    if took >= of.least() {
-        seen.push(Standstill::ended(of, took));
+fn record_if_long(standstills: &mut Vec<Standstill>, part: Part, took: Duration) {
+    if took >= part.min_standstill() {
+        standstills.push(Standstill::ended(part, took));
     }
 }
 
@@ -169,27 +177,28 @@ mod tests {
 
     #[test]
     fn only_what_is_worth_telling_is_told_with_its_time() {
-        let mut seen = Vec::new();
-        note(&mut seen, Part::Disk, Duration::from_millis(19));
-        note(&mut seen, Part::Processor(1), Duration::from_millis(4));
-        note(&mut seen, Part::Processor(1), Duration::from_millis(7));
-        let [it] = &seen[..] else { panic!("one of them: {seen:?}") };
-        assert_eq!((it.of, it.took_us()), (Part::Processor(1), 7_000));
-        assert!(it.span.end <= now_us());
+        let mut standstills = Vec::new();
+        record_if_long(&mut standstills, Part::Disk, Duration::from_millis(19));
+        record_if_long(&mut standstills, Part::Processor(1), Duration::from_millis(4));
+        record_if_long(&mut standstills, Part::Processor(1), Duration::from_millis(7));
+
+        let [standstill] = &standstills[..] else { panic!("one of them: {standstills:?}") };
+        assert_eq!((standstill.part, standstill.duration_us()), (Part::Processor(1), 7_000));
+        assert!(standstill.span.end <= now_us());
     }
 
     #[test]
     fn what_is_watched_comes_back_and_nothing_stays_in_the_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let work = || {
             thread::sleep(Duration::from_millis(5));
             Ok("done")
         };
-        let (done, _) = during(folder.path(), work).expect("the disk works");
-        assert_eq!(done, "done");
-        assert_eq!(std::fs::read_dir(folder.path()).expect("a folder").count(), 0);
-        let failed = during(folder.path(), || Err::<(), _>(Failure::new("no")));
+        let (result, _) = during(directory.path(), work).expect("the disk works");
+        assert_eq!(result, "done");
+        assert_eq!(std::fs::read_dir(directory.path()).expect("a folder").count(), 0);
+        let failed = during(directory.path(), || Err::<(), _>(Failure::new("no")));
         assert_eq!(failed.expect_err("it failed").to_string(), "no");
-        assert_eq!(std::fs::read_dir(folder.path()).expect("a folder").count(), 0);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("a folder").count(), 0);
     }
 }

@@ -29,11 +29,13 @@ pub(super) fn during<T>(
                 }
             }
         });
-        let done = work();
+
+        let result = work();
         is_over.store(true, Ordering::Relaxed);
+
         let saves: Result<Vec<Range<u64>>, Failure> =
             client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        Ok((done?, saves?))
+        Ok((result?, saves?))
     })
 }
 
@@ -47,12 +49,13 @@ pub(super) fn save(cli: &Path, endpoints: &str, file: &Path) -> Command {
 
 fn run(command: &mut Command) -> Result<(), Failure> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let ran = command.output().context(|| format!("cannot run {program}"))?;
-    if ran.status.success() {
+    let output = command.output().context(|| format!("cannot run {program}"))?;
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&ran.stderr);
-    Err(Failure::new(format!("{program} ended with {}: {}", ran.status, said.trim())))
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::new(format!("{program} ended with {}: {}", output.status, stderr.trim())))
 }
 
 #[cfg(test)]
@@ -69,8 +72,8 @@ mod tests {
 
     #[test]
     fn snapshots_follow_each_other_until_the_work_is_done() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("file");
+        let directory = tempfile::tempdir().expect("a folder");
+        let file = directory.path().join("file");
         let mut save = Command::new("sh");
         save.args(["-c", "echo >> \"$0\""]).arg(&file);
         let lines = || std::fs::read(&file).map_or(0, |bytes| bytes.len());
@@ -78,8 +81,10 @@ mod tests {
             until(|| lines() >= 3);
             Ok("done")
         };
-        let (done, saves) = during(save, work).expect("both are fine");
-        assert_eq!((done, saves.len()), ("done", lines()));
+
+        let (result, saves) = during(save, work).expect("both are fine");
+
+        assert_eq!((result, saves.len()), ("done", lines()));
         assert!(saves.is_sorted_by(|one, next| one.end <= next.start), "{saves:?}");
     }
 

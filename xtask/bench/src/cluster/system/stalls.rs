@@ -33,6 +33,7 @@ impl Stalls {
             if slowest <= LIMIT_US {
                 continue;
             }
+
             // The slowest request may have begun this early.
             let waited = tenth.start.saturating_sub(slowest)..tenth.end;
             if slowest.saturating_sub(stood_still_us(standstills, &waited)) <= LIMIT_US {
@@ -41,18 +42,23 @@ impl Stalls {
                 stalls.ours_us.push(slowest);
             }
         }
-        stalls.machine_us = standstills.iter().map(|it| (it.of, it.took_us())).collect();
+
+        stalls.machine_us = standstills
+            .iter()
+            .map(|standstill| (standstill.part, standstill.duration_us()))
+            .collect();
         stalls
     }
 
-    pub(super) fn of_all<'a>(rounds: impl Iterator<Item = &'a Self>) -> Self {
-        rounds.fold(Self::default(), |mut all, it| {
-            all.tenths += it.tenths;
-            all.ours_us.extend(&it.ours_us);
-            all.explained_us.extend(&it.explained_us);
-            all.machine_us.extend(&it.machine_us);
-            all
-        })
+    pub(super) fn merged<'a>(rounds: impl Iterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        for round in rounds {
+            all.tenths += round.tenths;
+            all.ours_us.extend(&round.ours_us);
+            all.explained_us.extend(&round.explained_us);
+            all.machine_us.extend(&round.machine_us);
+        }
+        all
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -63,16 +69,20 @@ impl Stalls {
     }
 
     fn processors_us(&self) -> Vec<u64> {
-        self.machine_us.iter().filter(|it| it.0 != Part::Disk).map(|it| it.1).collect()
+        let processors = self.machine_us.iter().filter(|(part, _)| *part != Part::Disk);
+        processors.map(|(_, micros)| *micros).collect()
     }
 
     fn disk_us(&self) -> Vec<u64> {
-        self.machine_us.iter().filter(|it| it.0 == Part::Disk).map(|it| it.1).collect()
+        let disk = self.machine_us.iter().filter(|(part, _)| *part == Part::Disk);
+        disk.map(|(_, micros)| *micros).collect()
     }
 
     pub(crate) fn lines(&self) -> [String; 2] {
-        let (processors, disk) = (self.processors_us(), self.disk_us());
+        let processors = self.processors_us();
+        let disk = self.disk_us();
         let longest_ms = |micros: &[u64]| micros.iter().max().copied().unwrap_or_default() / 1000;
+
         [
             format!(
                 "{} of {} tenths of a second had a request that waited longer than {} ms: {} of \
@@ -98,11 +108,11 @@ impl Stalls {
 /// with the longest standstill.
 fn stood_still_us(standstills: &[Standstill], waited: &Range<u64>) -> u64 {
     let mut by_part: BTreeMap<Part, u64> = BTreeMap::new();
-    for it in standstills {
+    for standstill in standstills {
         // At half of the maximum load, working off the backlog takes as long again.
-        let until = it.span.end + it.took_us();
-        if it.span.start < waited.end && waited.start < until {
-            *by_part.entry(it.of).or_default() += it.took_us();
+        let until = standstill.span.end + standstill.duration_us();
+        if standstill.span.start < waited.end && waited.start < until {
+            *by_part.entry(standstill.part).or_default() += standstill.duration_us();
         }
     }
     by_part.into_values().max().unwrap_or(0)
@@ -123,7 +133,7 @@ mod tests {
 
     /// Returns a standstill, in milliseconds after the start of the timeline.
     fn standstill(from: u64, until: u64) -> Standstill {
-        Standstill { span: 1_000_000 + from * 1000..1_000_000 + until * 1000, of: Part::Disk }
+        Standstill { span: 1_000_000 + from * 1000..1_000_000 + until * 1000, part: Part::Disk }
     }
 
     fn counts(slowest_ms: &[u64], standstills: &[Standstill]) -> (usize, usize) {
@@ -152,11 +162,11 @@ mod tests {
 
     #[test]
     fn standstills_of_one_part_add_up_and_those_of_two_do_not() {
-        let of = |of: Part, from, until| Standstill { of, ..standstill(from, until) };
+        let part = |part: Part, from, until| Standstill { part, ..standstill(from, until) };
         let slow = [10, 10, 70, 10];
-        let one = of(Part::Processor(0), 210, 222);
-        let next = of(Part::Processor(0), 240, 248);
-        let other = of(Part::Processor(1), 240, 248);
+        let one = part(Part::Processor(0), 210, 222);
+        let next = part(Part::Processor(0), 240, 248);
+        let other = part(Part::Processor(1), 240, 248);
         assert_eq!(counts(&slow, &[one.clone(), next]), (1, 1));
         assert_eq!(counts(&slow, &[one, other]), (1, 0), "perhaps at the same time");
     }
@@ -165,7 +175,7 @@ mod tests {
     fn rounds_are_counted_together() {
         let one = Stalls::at_half(&timeline(&[60, 10]), &[standstill(0, 40)]);
         let other = Stalls::at_half(&timeline(&[70]), &[]);
-        let all = Stalls::of_all([&one, &other].into_iter());
+        let all = Stalls::merged([&one, &other].into_iter());
         let [slow, machine] = all.lines();
         assert!(slow.starts_with("2 of 3 tenths"), "{slow}");
         assert!(slow.ends_with(": 1 of them while the machine ran"), "{slow}");

@@ -37,18 +37,23 @@ impl Timeline {
     /// Returns the highest latency during `span`, or `None` if the span is not entirely within the
     /// run. Tenths that are partly in the span count fully.
     pub(super) fn during(&self, span: &Range<u64>) -> Option<u64> {
-        let first = span.start.checked_sub(self.from_us)? / TENTH_US;
-        let last = span.end.checked_sub(self.from_us)? / TENTH_US;
-        let (first, last) = (usize::try_from(first).ok()?, usize::try_from(last).ok()?);
+        let first = self.index_at(span.start)?;
+        let last = self.index_at(span.end)?;
         self.slowest.get(first..=last)?.iter().max().copied()
     }
 
-    /// Returns the highest latency in each interval that is as long as the median of `like`.
-    pub(super) fn in_stretches(&self, like: &[Range<u64>]) -> Vec<u64> {
+    fn index_at(&self, time_us: u64) -> Option<usize> {
+        let tenth = time_us.checked_sub(self.from_us)? / TENTH_US;
+        usize::try_from(tenth).ok()
+    }
+
+    /// Returns the highest latency in each interval that is as long as the median of `spans`.
+    pub(super) fn in_intervals_like(&self, spans: &[Range<u64>]) -> Vec<u64> {
         let mut lengths: Vec<u64> =
-            like.iter().map(|span| span.end.saturating_sub(span.start)).collect();
+            spans.iter().map(|span| span.end.saturating_sub(span.start)).collect();
         lengths.sort_unstable();
         let Some(length) = lengths.get(lengths.len() / 2) else { return Vec::new() };
+
         // Average number of tenths that such an interval overlaps.
         let tenths = usize::try_from(length / TENTH_US + 1).unwrap_or(usize::MAX);
         self.slowest
@@ -90,8 +95,12 @@ mod tests {
 
     #[test]
     fn stretches_are_as_long_as_the_middle_one() {
-        let like = [0..900_000, 0..150_000, 0..20_000];
-        assert_eq!(timeline().in_stretches(&like), [7, 4], "the last tenth is too short for one");
-        assert_eq!(timeline().in_stretches(&[]), [0; 0]);
+        let spans = [0..900_000, 0..150_000, 0..20_000];
+        assert_eq!(
+            timeline().in_intervals_like(&spans),
+            [7, 4],
+            "the last tenth is too short for one"
+        );
+        assert_eq!(timeline().in_intervals_like(&[]), [0; 0]);
     }
 }

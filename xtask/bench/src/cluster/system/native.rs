@@ -1,6 +1,6 @@
-//! `kv-server`, measured by `kv-cli bench`.
+//! Load through the native protocol: `kv-server`, measured by `kv-cli bench`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kv_client::Client;
@@ -9,17 +9,18 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::Programs;
 
 use super::stalls::Stalls;
-use super::{Figures, System, figures, monitor, saves};
+use super::{Figures, System, monitor, saves};
 use crate::cluster::nodes;
-use crate::cluster::shape::{Sequel, Shape, Target};
+use crate::cluster::shape::{SecondPhase, Shape, Target};
 
 /// Maximum duration of the measurement at full load, before the one at half load.
 const FULL_SECONDS: u64 = 20;
 
-pub(crate) struct Ours {
+pub(crate) struct Native {
     pub(crate) name: &'static str,
-    pub(crate) programs: Programs,
-    pub(crate) has_identities: bool,
+    pub(crate) server: PathBuf,
+    pub(crate) cli: PathBuf,
+    pub(crate) has_write_ids: bool,
     pub(crate) protection: Option<Protection>,
 }
 
@@ -42,36 +43,39 @@ fn require_login(client: &mut Client) -> Result<(), kv_client::Error> {
         client.change_auth(AuthCommand::AddRole { name: name.into() })?;
         client.change_auth(AuthCommand::GrantRole { user: name.into(), role: name.into() })?;
     }
+
     client.change_auth(AuthCommand::GrantPermission { role: USER.into(), permission })?;
     client.change_auth(AuthCommand::Enable).map(drop)
 }
 
-impl System for Ours {
+impl System for Native {
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn understands(&self, shape: &Shape) -> bool {
-        !shape.workload.is_of_kubernetes() && shape.target == Target::Leader
+    fn supports(&self, shape: &Shape) -> bool {
+        !shape.workload.is_kubernetes() && shape.target == Target::Leader
     }
 
-    fn run(&self, shape: &Shape, seconds: u64, folder: &Path) -> Result<Figures, Failure> {
-        // At this step the nodes encrypt, but also serve the plaintext client that waits for them.
+    fn run(&self, shape: &Shape, seconds: u64, directory: &Path) -> Result<Figures, Failure> {
+        // With `--tls=dial`, the nodes also serve the plaintext client that waits for them.
         let tls = ["--auto-tls", "--peer-auto-tls", "--tls=dial"];
         let flags = if self.protection == Some(Protection::Tls) { &tls[..] } else { &[] };
-        let cluster = nodes::start(&self.programs.server, shape.nodes, folder, flags)?;
-        if self.has_identities {
+        let cluster = nodes::start(&self.server, shape.nodes, directory, flags)?;
+
+        if self.has_write_ids {
             cluster.wait_for_features();
         }
         if self.protection == Some(Protection::Users) {
             require_login(&mut cluster.client()).context(|| "cannot add users".into())?;
         }
+
         let endpoints = cluster.endpoints().join(",");
         let measurement = Measurement {
-            bench: self,
+            system: self,
             shape,
             seconds,
-            folder,
+            directory,
             endpoints: &endpoints,
             pids: nodes::pids(&cluster),
         };
@@ -81,34 +85,36 @@ impl System for Ours {
 
 /// A running cluster with a leader, and the workload.
 struct Measurement<'a> {
-    bench: &'a Ours,
+    system: &'a Native,
     shape: &'a Shape,
     seconds: u64,
-    folder: &'a Path,
+    directory: &'a Path,
     endpoints: &'a str,
     pids: Vec<u32>,
 }
 
 impl Measurement<'_> {
     fn run(&self) -> Result<Figures, Failure> {
-        match self.shape.sequel {
+        match self.shape.second_phase {
             None => self.measure(),
-            Some(Sequel::Snapshots) => self.beside_snapshots(),
-            Some(Sequel::Half) => self.at_half(),
+            Some(SecondPhase::Snapshots) => self.beside_snapshots(),
+            Some(SecondPhase::Half) => self.at_half(),
         }
     }
 
     fn measure(&self) -> Result<Figures, Failure> {
-        figures(&mut self.load(self.seconds), &self.pids)
+        Figures::measure(&mut self.load(self.seconds), &self.pids)
     }
 
     fn beside_snapshots(&self) -> Result<Figures, Failure> {
         self.write_all()?;
         let mut before = self.measure()?;
-        let file = self.folder.join("snapshot");
-        let save = saves::save(&self.bench.programs.cli, self.endpoints, &file);
+
+        let file = self.directory.join("snapshot");
+        let save = saves::save(&self.system.cli, self.endpoints, &file);
         let (figures, snapshots) = saves::during(save, || self.measure())?;
-        before.slowest_us = before.timeline.in_stretches(&snapshots);
+
+        before.slowest_us = before.timeline.in_intervals_like(&snapshots);
         let during = snapshots.iter().filter_map(|span| figures.timeline.during(span));
         let slowest_us = during.collect();
         Ok(Figures { before: Some(Box::new(before)), slowest_us, ..figures })
@@ -116,23 +122,25 @@ impl Measurement<'_> {
 
     fn at_half(&self) -> Result<Figures, Failure> {
         self.write_all()?;
-        let before = figures(&mut self.load(self.seconds.min(FULL_SECONDS)), &self.pids)?;
+        let before = Figures::measure(&mut self.load(self.seconds.min(FULL_SECONDS)), &self.pids)?;
+
         let mut load = self.load(self.seconds);
         load.arg(format!("--rate={:.0}", before.ops_per_s / 2.0));
-        let work = || figures(&mut load, &self.pids);
-        let (figures, standstills) = monitor::during(self.folder, work)?;
+        let (figures, standstills) =
+            monitor::during(self.directory, || Figures::measure(&mut load, &self.pids))?;
+
         let stalls = Some(Stalls::at_half(&figures.timeline, &standstills));
         Ok(Figures { before: Some(Box::new(before)), stalls, ..figures })
     }
 
     fn write_all(&self) -> Result<(), Failure> {
-        let mut load = self.bench.bench(self.shape, self.endpoints);
+        let mut load = self.system.command(self.shape, self.endpoints);
         load.arg("--distribution=sequential").arg(format!("--total={}", self.shape.keys));
-        figures(&mut load, &self.pids).map(|_| ())
+        Figures::measure(&mut load, &self.pids).map(|_| ())
     }
 
     fn load(&self, seconds: u64) -> Command {
-        let mut load = self.bench.bench(self.shape, self.endpoints);
+        let mut load = self.system.command(self.shape, self.endpoints);
         match self.shape.total {
             Some(total) => load.arg("--total").arg(total.to_string()),
             None => load.arg("--warm-up=1s").arg(format!("--duration={seconds}s")),
@@ -141,19 +149,33 @@ impl Measurement<'_> {
     }
 }
 
-impl Ours {
-    fn bench(&self, shape: &Shape, endpoints: &str) -> Command {
-        let mut load = Command::new(&self.programs.cli);
+impl Native {
+    /// Returns a system with write IDs, and without security features.
+    pub(crate) fn new(name: &'static str, programs: &Programs) -> Self {
+        Self {
+            name,
+            server: programs.server.clone(),
+            cli: programs.cli.clone(),
+            has_write_ids: true,
+            protection: None,
+        }
+    }
+
+    /// Returns the `kv-cli bench` of a workload, without the length of the run.
+    fn command(&self, shape: &Shape, endpoints: &str) -> Command {
+        let mut load = Command::new(&self.cli);
         load.args(["--endpoints", endpoints, "--output", "json", "--timeout", "30s"]);
         match self.protection {
             Some(Protection::Tls) => load.arg("--insecure-skip-tls-verify"),
             Some(Protection::Users) => load.args(["--user", USER]).env("KV_PASSWORD", USER),
             None => &mut load,
         };
+
         // The next run reads the keys of this one.
         load.args(["bench", "--keep-keys"]);
-        load.args(self.has_identities.then_some("--identities"));
+        load.args(self.has_write_ids.then_some("--identities"));
         load.args(["--workload", shape.workload.name()]);
+
         let numbers = [
             ("--connections", u64::from(shape.connections)),
             ("--in-flight", u64::from(shape.in_flight)),
