@@ -33,9 +33,13 @@ pub const RESERVE_FILE: &str = "reserve";
 /// The name of the reserve while it is being created.
 pub(crate) const NEW_RESERVE_FILE: &str = "reserve.tmp";
 
-/// How many bytes are written or read at once. Each chunk of zeros is synced before the next one is
+/// How many bytes are synced or read together. Each chunk of zeros is synced before the next one is
 /// written: the syncs of the log go to the same disk, and would queue behind all unsynced zeros.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// The size of one write of zeros. Linux may cache a write as one folio, and then charges the whole
+/// folio to the process for each later change of it. `iotop` shows that figure.
+const WRITE_BYTES: usize = 16 << 10;
 
 /// The open file of a segment that is durable under its name.
 #[derive(Debug)]
@@ -189,12 +193,12 @@ fn fill<F: DiskFile>(file: &F, size_bytes: u64, urgency: Option<&Urgency>) -> io
     // File systems that cannot reserve space leave the size as it was. There, only writing the
     // zeros proves that the space exists, so the loop must not stop early.
     let is_reserved = file.size_bytes()? >= size_bytes;
-    let zeros = vec![0; CHUNK_BYTES.min(usize::try_from(size_bytes).unwrap_or(usize::MAX))];
-    let mut written = 0;
+    let zeros = vec![0; WRITE_BYTES];
+    let mut written = 0_u64;
     while written < size_bytes && !(is_reserved && urgency.is_some_and(Urgency::is_set)) {
         let now = zeros.len().min(usize::try_from(size_bytes - written).unwrap_or(usize::MAX));
         // Only a running log gains from small syncs. The caller syncs the last chunk.
-        if written > 0 && urgency.is_some() {
+        if written > 0 && written.is_multiple_of(CHUNK_BYTES as u64) && urgency.is_some() {
             file.sync()?;
         }
         file.write_at(&zeros[..now], written)?;
@@ -216,6 +220,7 @@ mod tests {
         written: Cell<usize>,
         unsynced: Cell<usize>,
         most_unsynced: Cell<usize>,
+        largest_write: Cell<usize>,
         /// Whether the file system can reserve space.
         reserves: bool,
         /// Sets the flag as soon as this many bytes are written.
@@ -236,6 +241,7 @@ mod tests {
             self.written.set(self.written.get() + bytes.len());
             self.unsynced.set(self.unsynced.get() + bytes.len());
             self.most_unsynced.set(self.most_unsynced.get().max(self.unsynced.get()));
+            self.largest_write.set(self.largest_write.get().max(bytes.len()));
             self.urgency.1.set(self.written.get() >= self.urgency.0);
             Ok(())
         }
@@ -263,6 +269,13 @@ mod tests {
             assert_eq!(file.written.get() as u64, size_bytes);
             assert_eq!(file.most_unsynced.get(), expected);
         }
+    }
+
+    #[test]
+    fn zeros_are_written_in_small_pieces() {
+        let file = Counts::default();
+        fill(&file, 16 << 20, None).expect("it takes all");
+        assert_eq!(file.largest_write.get(), 16 << 10);
     }
 
     /// With values of 64 KiB, a segment fills up before the next one is ready. Waiting for its
