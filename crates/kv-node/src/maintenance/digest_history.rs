@@ -12,7 +12,11 @@ const STEP: u64 = 64;
 /// caught up.
 const MAX_DIGESTS: usize = 1 << 16;
 
-const MAX_IN_REPLY: usize = 128;
+/// The distance between the oldest checkpoints of a reply.
+const MAX_STEP: u64 = 4096;
+
+/// Going back from the applied index, the step doubles each time the distance reaches this many.
+const STEPS_PER_DOUBLING: u64 = 4;
 
 /// The digests of a state after each of its latest entries.
 #[derive(Clone, Debug)]
@@ -41,17 +45,19 @@ impl DigestHistory {
         self.digests.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 
-    /// Returns the reply to another node; the argument is the current index and digest. If there
-    /// are too many digests, the reply has only those at multiples of a larger step, so that nodes
-    /// whose indexes are far apart still have some in common.
+    /// Returns the reply to another node; the argument is the current index and digest.
+    ///
+    /// Idle nodes exchange replies too, so older checkpoints are further apart. A node that is
+    /// behind uses the same or a smaller step at each index, so it has those checkpoints as well.
     pub(crate) fn reply(&self, (index, digest): (u64, u64)) -> DigestsReply {
-        let multiples = |step: u64| self.first.max(1).div_ceil(step)..=index / step;
-        let mut step = STEP;
-        while multiples(step).count() > MAX_IN_REPLY {
-            step *= 2;
-        }
+        let is_selected = |earlier: &u64| {
+            let step = ((index - earlier) / STEPS_PER_DOUBLING).next_power_of_two();
+            earlier.is_multiple_of(step.min(MAX_STEP))
+        };
         let checkpoint = |index| Some(StateDigest { index, digest: self.at(index)? });
-        let selected = multiples(step).filter_map(|nth| checkpoint(nth * step)).collect();
+
+        let multiples = (self.first.max(1).div_ceil(STEP)..=index / STEP).map(|nth| nth * STEP);
+        let selected = multiples.filter(is_selected).filter_map(checkpoint).collect();
         let applied = StateDigest { index, digest };
         DigestsReply { applied, checkpoints: selected, difference: None }
     }
@@ -72,9 +78,22 @@ mod tests {
         for (ahead, behind) in [(70, 65), (100_000, 99_000), (100_000, 40_000), (1 << 20, 1 << 20)]
         {
             let (one, other) = (up_to(ahead).reply((ahead, 0)), up_to(behind).reply((behind, 0)));
-            assert!(one.checkpoints.len() <= MAX_IN_REPLY);
+            assert!(one.checkpoints.len() <= 29);
             let shared = one.checkpoints.iter().filter(|at| other.checkpoints.contains(at)).count();
             assert!(shared > 0, "{ahead} and {behind}");
+        }
+    }
+
+    #[test]
+    fn close_nodes_share_a_recent_checkpoint() {
+        let history = up_to(100_000);
+        let ahead = history.reply((100_000, 0)).checkpoints;
+
+        for lag in (0..60_000).step_by(97) {
+            let index = 100_000 - lag;
+            let behind = history.reply((index, 0)).checkpoints;
+            let shared = behind.iter().rfind(|it| ahead.contains(it)).expect("a shared one");
+            assert!(index - shared.index <= lag.clamp(STEP, MAX_STEP), "a lag of {lag}");
         }
     }
 
