@@ -598,6 +598,25 @@ impl Store {
         self.values.durable()
     }
 
+    /// Has everything that was applied committed in half a second, instead of within a minute. Does
+    /// not wait for the disk.
+    pub fn commit_soon(&self) {
+        if let Some(disk) = self.disk() {
+            disk.sources.queue.commit_soon();
+        }
+    }
+
+    /// Returns whether applied entries may stay uncommitted for up to a minute, because nothing
+    /// depends on their commit.
+    pub fn is_commit_deferred(&self) -> bool {
+        self.disk().is_some_and(|disk| disk.sources.queue.is_commit_deferred())
+    }
+
+    /// Returns what the listeners of [`on_full_disk`](Self::on_full_disk) were told last.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk().is_some_and(|disk| disk.sources.listeners.is_short())
+    }
+
     /// Waits until the state file holds everything that was applied, up to the first deletion that
     /// is not [swept](Self::sweep).
     ///
@@ -809,6 +828,7 @@ impl Store {
         // Every entry does a bounded part of the work, so that none takes long.
         let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
         let retention = if is_by_log { Retention::ALL } else { self.retention };
+        let history_bytes = self.links.size_bytes();
         let mut deletions = 0;
         for _ in 0..steps {
             let old = match self.links.pop(retention, self.revision) {
@@ -826,6 +846,10 @@ impl Store {
                     self.note_incomplete(self.links.intact());
                 }
             }
+        }
+
+        if let Values::Disk(disk) = &mut self.values {
+            disk.note_discarded(history_bytes.saturating_sub(self.links.size_bytes()));
         }
         if deletions > 0 {
             self.index.purge(&self.links, PURGED_PER_DELETION * deletions);

@@ -46,7 +46,7 @@ impl Store {
     pub fn sweep_compacted(&mut self) {
         // The deletions of many small keys may not fit into the reserve of a full disk, and deleted
         // keys keep their memory. In both cases no later revision may be possible to compact to.
-        let is_short = self.disk().is_some_and(|disk| disk.sources.listeners.is_short());
+        let is_short = self.is_disk_full();
         self.is_short_of_space = is_short;
         // The rest of them serves no watch.
         let has_begun = self.tables.incomplete_revision() >= self.links.compacted();

@@ -2,6 +2,7 @@
 
 mod behind;
 mod cluster;
+mod commits;
 mod crash;
 mod damage;
 mod feed;

@@ -3,7 +3,8 @@
 //!
 //! `queries` executes the queries, `notices` keeps the event loop informed, `completeness` knows
 //! whether the state may be shown, `removals` delays the response to a removal until it is final,
-//! `archive` serves continuous backups, and `host` is the way to everything slow.
+//! `archive` serves continuous backups, `replay_limit` requests commits of the state, and `host` is
+//! the way to everything slow.
 
 mod archive;
 mod change_log;
@@ -12,6 +13,7 @@ mod host;
 mod notices;
 mod queries;
 mod removals;
+mod replay_limit;
 mod revision_times;
 
 use std::collections::BTreeMap;
@@ -36,6 +38,7 @@ pub use self::completeness::Completeness;
 pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
 use self::notices::Notices;
 use self::removals::Removals;
+use self::replay_limit::ReplayLimit;
 pub use self::revision_times::SavedTimes;
 use self::revision_times::{Moment, RevisionTimes};
 use crate::maintenance::{MemoryLimit, Policy, Upkeep};
@@ -45,7 +48,7 @@ use crate::replica::{Event, Notice, RequestId};
 use crate::reply::{Replies, Reply};
 use crate::settings::CacheSizes;
 use crate::shared::Shared;
-use crate::snapshots::{Received, offer, read_members};
+use crate::snapshots::{Received, offer, prepare, read_members};
 use crate::state_machine::{StateMachine, command};
 use crate::watches::Watches;
 
@@ -115,6 +118,7 @@ pub struct Applier<H> {
     batch: Vec<Reply>,
     reads: Reads,
     removals: Removals,
+    replay_limit: ReplayLimit,
     upkeep: Upkeep,
     memory_limit: MemoryLimit,
     change_log: ChangeLog,
@@ -147,6 +151,7 @@ impl<H: Host> Applier<H> {
             batch: Vec::new(),
             reads: Reads::new(&shared, Arc::clone(&replies), parts.readers, thresholds.reads),
             removals: Removals::new(replies, Arc::clone(&shared.clock)),
+            replay_limit: ReplayLimit::default(),
             upkeep: Upkeep::new(parts.policy, shared.settings.clone(), shared.clock.now()),
             memory_limit: MemoryLimit::new(parts.identity.node_id, parts.policy.memory_bytes),
             change_log: ChangeLog::default(),
@@ -192,7 +197,12 @@ impl<H: Host> Applier<H> {
 
         let started = self.shared.clock.now();
         self.state.apply(entries, waiters, &mut self.batch)?;
-        self.state.operations.note_apply(self.shared.clock.now().since(started));
+        let took = self.shared.clock.now().since(started);
+        self.state.operations.note_apply(took);
+
+        if self.replay_limit.add(entries.len(), entries.size_bytes(), took) {
+            self.store().commit_soon();
+        }
 
         if self.store().member_changes() != member_changes {
             self.removals.hold(entries, waiters, &mut self.batch);
@@ -257,7 +267,14 @@ impl<H: Host> Applier<H> {
 
     pub fn is_storing(&self) -> bool {
         // The pause while storing is too long for work that is due, and replaces `next_check_in`.
-        self.stored() < self.applied() && self.work_due_in().is_none()
+        self.stored() < self.applied()
+            && !self.store().is_commit_deferred()
+            && self.work_due_in().is_none()
+    }
+
+    /// Returns false while the request must wait for a commit of the state.
+    pub fn prepare_snapshot(&self, request: &SendSnapshot) -> bool {
+        prepare(request, self.store())
     }
 
     pub fn snapshot(
@@ -389,7 +406,8 @@ impl<H: Host> Applier<H> {
         let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));
         self.archive.configure(self.shared.clock.now(), value(Setting::BackupMaxAge));
         self.retain_for_archive(self.shared.clock.now());
-        self.notices.send(Notice::LogRetention(LogRetention { entries, bytes }));
+        self.replay_limit.retention = LogRetention { entries, bytes };
+        self.notices.send(Notice::LogRetention(self.replay_limit.retention));
         // A follower keeps the last report until it leads, and it may be about other limits.
         self.notices.send(Notice::ExcessHistory(None));
         self.host.follow_settings(&values);
@@ -418,6 +436,9 @@ impl<H: Host> Applier<H> {
 
     /// Lets stale reads and watches use the state from now on.
     fn finish_state(&mut self) {
+        // After a crash, the log may not show that the entries of the catch-up are committed.
+        self.store().commit_soon();
+
         if std::mem::take(&mut self.completeness) == Completeness::CatchingUp {
             self.host.caught_up();
         }
@@ -459,6 +480,15 @@ impl<H: Host> Applier<H> {
         }
     }
 
+    /// Tells the event loop how far the state is, if no commit is about to tell it.
+    fn report_applied(&mut self) {
+        if self.store().is_commit_deferred() {
+            // The loop concludes that it has the member records up to this index.
+            self.follow_cluster();
+            self.notices.send(Notice::AppliedIndex(self.applied()));
+        }
+    }
+
     fn check_state(&mut self, now: Time) -> Result<(), StoreError> {
         self.store().check()?;
         self.removals.expire(now);
@@ -471,6 +501,7 @@ impl<H: Host> Applier<H> {
             if let Ok(membership) = self.membership() {
                 self.follow_memory_limit(&membership.voters);
             }
+            self.report_applied();
             self.report_quota(true);
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {

@@ -83,6 +83,11 @@ impl MemberChanges {
         self.removal.take_if(|removal| *removal.log_end.get_or_insert(last) <= stored);
     }
 
+    /// Notes that the records include the log up to `applied`.
+    pub(super) fn learn_applied_index(&mut self, applied: Index) {
+        self.removal.take_if(|removal| removal.log_end.is_some_and(|end| end <= applied));
+    }
+
     /// Notes that the records include an entry of this term.
     pub(super) fn learn_applied_term(&mut self, term: u64) {
         self.applied_term = term;

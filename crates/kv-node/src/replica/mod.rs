@@ -115,6 +115,8 @@ pub enum Notice {
     Members(Arc<MemberRecords>),
     /// The first entry of this term was applied, and the members up to it were reported.
     AppliedTerm(u64),
+    /// The reported members include the log up to this index, although the durable state does not.
+    AppliedIndex(Index),
     /// The clock of the store after the last applied entry.
     Clock(Clock),
     /// The revision before which there is too much history, if any. The leader compacts it.
@@ -540,6 +542,7 @@ impl Application for KvApplication {
                 self.changes.note_records();
             }
             Notice::AppliedTerm(term) => self.changes.learn_applied_term(term),
+            Notice::AppliedIndex(index) => self.changes.learn_applied_index(index),
             Notice::Clock(clock) => self.ticks.learn(clock),
             Notice::ExcessHistory(oldest) => self.excess = oldest,
             Notice::TokenKey(key) => self.token_key = key,

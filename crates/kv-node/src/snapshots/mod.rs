@@ -10,6 +10,17 @@ use raft_storage::Recovered;
 
 pub use members::{read_members, write_members};
 
+/// Returns false, and requests a commit, if the durable state is too old for `request`. That
+/// happens when a member repairs its state, because its log may start later than this node's.
+pub(crate) fn prepare(request: &SendSnapshot, store: &Store) -> bool {
+    // On a full disk the commit may never come. A failed offer lets the member ask another node.
+    let must_wait = store.durable().index < request.at_least.get() && !store.is_disk_full();
+    if must_wait {
+        store.commit_soon();
+    }
+    !must_wait
+}
+
 /// Returns a snapshot for another node: where it ends, and its content. If the state has no
 /// members, the snapshot has `bootstrap_members`.
 pub(crate) fn offer(
@@ -79,4 +90,33 @@ pub fn boot(
 /// Converts a position of the store into one of the core.
 pub fn position(at: StorePosition) -> Position {
     Position::new(Term::new(at.term), Index::new(at.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::Options;
+    use raft_core::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_request_beyond_the_durable_state_waits_for_a_commit() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = Store::open(directory.path(), &Options::default()).unwrap();
+        // In the term of the empty state, so that the entry itself causes no commit.
+        store.skip(StorePosition { term: 0, index: 1 }).unwrap();
+        let request = SendSnapshot {
+            from: NodeId::new(1),
+            to: NodeId::new(2),
+            term: Term::ZERO,
+            at_least: Index::new(1),
+        };
+
+        assert!(!prepare(&request, &store));
+        assert!(!store.is_commit_deferred());
+
+        store.flush().unwrap();
+        assert!(prepare(&request, &store));
+        offer(&request, &store, &ClusterConfig::default()).unwrap();
+    }
 }

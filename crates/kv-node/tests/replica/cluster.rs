@@ -123,6 +123,11 @@ impl Cluster {
         self
     }
 
+    /// Reports to a node that it has applied its log up to `index`.
+    pub(crate) fn applied(&mut self, node: u64, index: u64) {
+        self.event(node, Event::Notice(Notice::AppliedIndex(Index::new(index))));
+    }
+
     /// Reports to a node that its state up to `index` is durable.
     pub(crate) fn stored(&mut self, node: u64, index: u64) {
         self.event(node, Event::Stored(Index::new(index)));

@@ -107,6 +107,25 @@ fn a_removal_that_was_rejected_holds_up_no_other_once_the_log_is_stored() {
 }
 
 #[test]
+fn a_rejected_removal_does_not_wait_for_a_commit_of_the_state() {
+    let mut cluster = Cluster::with_leader(1);
+    cluster.cut_off(3);
+    cluster.transfer(1, 1, 3);
+    cluster.remove(1, 2, 2);
+    assert_eq!(cluster.error(1, 2).outcome(), Outcome::NotApplied);
+    cluster.pass(Duration::from_secs(10));
+    let log_end = cluster.store(1).applied_index();
+
+    cluster.applied(1, log_end - 1);
+    cluster.remove(1, 3, 3);
+    assert_eq!(cluster.error(1, 3), RpcError::Busy);
+
+    cluster.applied(1, log_end);
+    cluster.remove(1, 4, 3);
+    cluster.answer(1, 4).expect("it is recorded");
+}
+
+#[test]
 fn no_voter_is_removed_if_the_quorum_would_need_one_that_stores_nothing() {
     let faults: [fn(&mut Cluster); 2] = [|it| it.set_room(3, Room::Scarce), |it| it.hold_disk(3)];
     for fault in faults {

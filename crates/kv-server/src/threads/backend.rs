@@ -249,6 +249,10 @@ impl Backend for KvBackend {
         store.revision() == Revision::FRESH && store.auth().changes() == 0
     }
 
+    fn prepare_snapshot(&mut self, request: &SendSnapshot) -> Result<bool, Problem> {
+        Ok(self.applier.prepare_snapshot(request))
+    }
+
     fn snapshot(&mut self, request: &SendSnapshot) -> Result<(Snapshot, Pieces), String> {
         let (snapshot, content) = self.applier.snapshot(request)?;
         Ok((snapshot, self.applier.host_mut().outbound.pieces(request.to, content)))

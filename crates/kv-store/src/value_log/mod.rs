@@ -14,6 +14,7 @@
 //!
 //! * [`ValueLog`], here: the side of the apply thread. `values` also has a variant without files.
 //! * `queue`: changes on their way to the disk. `recent`: the latest records, in memory.
+//! * `schedule`: when the changes are committed.
 //! * `held`: changes that wait for the records of a large deletion.
 //! * `writer`: the thread that writes. `collection`: how it drops garbage. `scrub`: how it finds
 //!   damage. `defragmentation` and `chores`: what other threads ask of it. `listeners`: whom it
@@ -66,6 +67,7 @@ mod record;
 mod remains;
 mod reserve;
 mod retired;
+mod schedule;
 mod scrub;
 mod segment;
 mod segments;
@@ -151,6 +153,11 @@ impl ValueLog {
 
     pub(crate) fn discard(&mut self, seq: u64) {
         self.changes.garbage.push(seq);
+    }
+
+    /// Notes the approximate size of the records that were just discarded.
+    pub(crate) fn note_discarded(&mut self, bytes: u64) {
+        self.changes.garbage_bytes += bytes;
     }
 
     /// Replaces the tables, as part of the current entry.

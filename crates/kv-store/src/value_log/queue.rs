@@ -16,6 +16,7 @@ use super::held::Held;
 use super::lineage::Lineage;
 use super::recent::{Chunk, Recent};
 use super::record::Record;
+use super::schedule::Schedule;
 use super::steps::Steps;
 use crate::error::StoreError;
 use crate::store::Options;
@@ -33,11 +34,6 @@ const BATCH_RECORDS: usize = 2048;
 
 /// A row of the journal takes no more changes at this size.
 const JOURNAL_ROW_BYTES: usize = 256 << 10;
-
-/// The longest time that a change waits for more to come. After a crash, about this much of the log
-/// is replayed. A shorter pause would cost more syncs, which delay those of the log on the same
-/// disk.
-const PAUSE: Duration = Duration::from_millis(500);
 
 /// The factor by which the memory limit is higher while the disk is full.
 ///
@@ -64,6 +60,8 @@ pub(crate) struct Changes {
     pub(crate) superseded: Vec<(Revision, Option<u64>)>,
     /// The number of each record that became garbage. It may be one of this entry.
     pub(crate) garbage: Vec<u64>,
+    /// The approximate size of those records.
+    pub(crate) garbage_bytes: u64,
     /// The oldest revision of which no change is garbage. A pin may keep it below the compacted
     /// one.
     pub(crate) oldest_kept: Revision,
@@ -132,8 +130,7 @@ struct Inner {
     journal: Vec<JournalRow>,
     /// The state after the last waiting entry; `None` if there is none.
     checkpoint: Option<Checkpoint>,
-    /// When they are written at the latest, once the writer has seen them.
-    due_at: Option<Instant>,
+    schedule: Schedule,
     /// The size of the waiting changes.
     waiting_bytes: usize,
     waiting_records: usize,
@@ -141,7 +138,7 @@ struct Inner {
     writing_bytes: usize,
     /// The state that is durable in the file.
     durable: Checkpoint,
-    /// Whether a thread waits for the disk, so that the writer should not wait for more changes.
+    /// Whether the writer must not wait for more changes, as when a thread waits for the disk.
     is_urgent: bool,
     /// Whether the writer waits for disk space.
     has_no_room: bool,
@@ -171,7 +168,7 @@ impl Queue {
             tables: None,
             journal: Vec::new(),
             checkpoint: None,
-            due_at: None,
+            schedule: Schedule::default(),
             waiting_bytes: 0,
             waiting_records: 0,
             writing_bytes: 0,
@@ -201,6 +198,9 @@ impl Queue {
     ) -> Result<(), StoreError> {
         let mut inner = self.lock();
         let was_waiting = inner.checkpoint.replace(checkpoint).is_some();
+        let was_soon = inner.schedule.is_soon();
+        inner.schedule_commit(changes, checkpoint);
+
         // Written values leave memory only here, between two entries. A reader opens its view of
         // the file when it does not find the first value in memory. Any value that it looks for
         // later was in memory at that time or in that view. So it must stay in memory until the
@@ -226,7 +226,7 @@ impl Queue {
             add_journal(&mut inner.journal, &changes.journal);
             changes.journal.clear();
         }
-        if !was_waiting || inner.is_due() {
+        if !was_waiting || inner.is_due() || inner.schedule.is_soon() != was_soon {
             self.to_writer.notify_one();
         }
         while inner.failure.is_none() && inner.unwritten_bytes() > self.max_bytes(&inner) {
@@ -318,6 +318,27 @@ impl Queue {
         if std::mem::replace(&mut self.lock().has_no_room, has_no_room) != has_no_room {
             self.to_store.notify_all();
         }
+    }
+
+    /// Sets whether the disk is nearly full. Only the writer calls this, so it needs no wake-up.
+    pub(super) fn set_space_low(&self, is_low: bool) {
+        self.lock().schedule.is_space_low = is_low;
+    }
+
+    /// Has the waiting changes committed after the short delay.
+    pub(crate) fn commit_soon(&self) {
+        let mut inner = self.lock();
+        if inner.checkpoint.is_some() && !inner.schedule.is_soon() {
+            inner.schedule.request();
+            self.to_writer.notify_one();
+        }
+    }
+
+    /// Returns whether the writer is idle, and leaves changes waiting for the long delay.
+    pub(crate) fn is_commit_deferred(&self) -> bool {
+        let inner = self.lock();
+        let is_near = inner.is_due() || inner.schedule.is_soon() || self.steps.is_some();
+        inner.checkpoint.is_some() && inner.writing_bytes == 0 && !is_near
     }
 
     /// Returns the number of a new defragmentation, which begins after the next batch.
@@ -447,7 +468,10 @@ impl Queue {
         let Some(checkpoint) = inner.checkpoint.take_if(|_| is_due || blocked.is_some()) else {
             return (blocked, inner.is_closing);
         };
-        (inner.is_urgent, inner.due_at, inner.waiting_records) = (false, None, 0);
+        inner.is_urgent = false;
+        inner.waiting_records = 0;
+        inner.schedule.begin_batch();
+
         // At least one byte: `flush` takes 0 for no batch under way.
         inner.writing_bytes += std::mem::take(&mut inner.waiting_bytes).max(1);
         let records = inner.recent.take_new(checkpoint.next_seq);
@@ -469,7 +493,7 @@ impl Queue {
                 break;
             }
             if inner.checkpoint.is_some() && matches!(wait, Wait::ForBatch(_)) {
-                let due_at = *inner.due_at.get_or_insert(now + PAUSE);
+                let due_at = inner.schedule.due_at(now);
                 if inner.is_due() || due_at <= now {
                     break;
                 }
@@ -551,6 +575,25 @@ impl Changes {
 }
 
 impl Inner {
+    /// Brings the commit forward if something depends on the entry that is about to be added.
+    fn schedule_commit(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
+        // The tables hold the users, the members and the feature level. A restarted node acts on
+        // them before it learns that the last entries of its log are committed.
+        self.is_urgent |= changes.tables.is_some();
+
+        // A restarted node also tells from its state whether its cluster has had a leader, or data.
+        let is_new_term = checkpoint.position.term != self.applied.position.term;
+        let is_first_write =
+            self.applied.revision == Revision::FRESH && checkpoint.revision != Revision::FRESH;
+        // No garbage is collected while records that have gone ahead lack their commit.
+        let ends_large_deletion = changes.held.is_some();
+        if is_new_term || is_first_write || ends_large_deletion {
+            self.schedule.request();
+        }
+
+        self.schedule.add_garbage(std::mem::take(&mut changes.garbage_bytes));
+    }
+
     /// Adds the lineage of the records of an entry, before the records themselves.
     fn add_lineage(&mut self, changes: &mut Changes, checkpoint: Checkpoint) {
         self.applied = checkpoint;

@@ -362,6 +362,8 @@ impl Writer {
         let spare_bytes = if self.is_short { 0 } else { free_bytes.saturating_sub(bytes / 4) };
         self.reserve.fill(part_bytes, spare_bytes);
         self.sources.queue.set_has_no_room(is_blocked);
+        // Beside a small state, the Raft log runs out of space first.
+        self.sources.queue.set_space_low(self.is_short || free_bytes < SHORT_BYTES);
         self.sources.listeners.set_short(self.is_short);
         Ok(())
     }

@@ -7,6 +7,7 @@ mod failing_disk;
 mod full_disk;
 mod history;
 mod interrupted;
+mod lagging_state;
 mod memory;
 mod names;
 mod ownership;
