@@ -13,10 +13,11 @@ use crate::failure::Failure;
 
 const PREFIX: &str = "bench/";
 
-/// After the prefix, each run adds a random name to its keys. It has as many letters as fit, up to
-/// the second number. With fewer letters than the first number, the name could collide with other
-/// keys.
-const NAME_LETTERS: (usize, usize) = (4, 8);
+/// After the prefix, each run adds a random name to its keys, with as many letters as fit.
+const MAX_NAME_LETTERS: usize = 8;
+
+/// A name with fewer letters could collide with other keys of the store.
+const UNIQUE_NAME_LETTERS: usize = 4;
 
 /// Skew of `zipf`, as in YCSB. Of 10 000 keys, a hundred get half of the requests.
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -37,15 +38,17 @@ pub(crate) struct Keys {
 impl Keys {
     pub(crate) fn new(args: &BenchArgs) -> Result<Self, Failure> {
         let digits = (args.keys - 1).to_string().len();
-        let least = PREFIX.len() + digits;
-        if args.key_size < least {
+        let minimum = PREFIX.len() + digits;
+        if args.key_size < minimum {
             return Err(Failure::Usage(format!(
-                "{} keys need {least} bytes each: raise --key-size above {}, or use fewer --keys",
+                "{} keys need {minimum} bytes each: raise --key-size above {}, or use fewer --keys",
                 args.keys, args.key_size
             )));
         }
-        let room = if args.keep_keys { 0 } else { args.key_size - least };
-        let prefix = format!("{PREFIX}{}", name(room.min(NAME_LETTERS.1)));
+
+        // Keys that are kept have no name, so that a later run finds them.
+        let spare_bytes = if args.keep_keys { 0 } else { args.key_size - minimum };
+        let prefix = format!("{PREFIX}{}", random_letters(spare_bytes.min(MAX_NAME_LETTERS)));
         Ok(Self { count: args.keys, key_size: args.key_size, prefix, value_size: args.value_size })
     }
 
@@ -78,13 +81,12 @@ impl Keys {
     }
 
     /// Returns whether the name is long enough to avoid collisions with other keys of the store.
-    pub(crate) fn have_name(&self) -> bool {
-        self.prefix.len() >= PREFIX.len() + NAME_LETTERS.0
+    pub(crate) fn have_unique_prefix(&self) -> bool {
+        self.prefix.len() >= PREFIX.len() + UNIQUE_NAME_LETTERS
     }
 }
 
-/// Returns random letters.
-fn name(letters: usize) -> String {
+fn random_letters(letters: usize) -> String {
     let seed = RandomState::new().build_hasher().finish();
     let mut random = SmallRng::seed_from_u64(seed);
     (0..letters).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect()
@@ -92,7 +94,7 @@ fn name(letters: usize) -> String {
 
 /// Chooses the keys for the requests of one thread.
 #[derive(Debug)]
-pub(crate) struct Chooser {
+pub(crate) struct KeyChooser {
     count: u64,
     random: SmallRng,
     zipf: Option<Zipf<f64>>,
@@ -102,7 +104,7 @@ pub(crate) struct Chooser {
     distribution: Distribution,
 }
 
-impl Chooser {
+impl KeyChooser {
     /// Creates the chooser of thread `thread` out of `threads`.
     pub(crate) fn new(distribution: Distribution, keys: &Keys, thread: u32, threads: u32) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "there are far fewer keys than 2^52")]
@@ -110,9 +112,15 @@ impl Chooser {
             Distribution::Zipf => Zipf::new(keys.count as f64, ZIPF_EXPONENT).ok(),
             Distribution::Uniform | Distribution::Sequential => None,
         };
-        let random = SmallRng::seed_from_u64(SEED + 1 + u64::from(thread));
-        let (next, step) = (u64::from(thread), u64::from(threads));
-        Self { count: keys.count, random, zipf, next, step, distribution }
+
+        Self {
+            count: keys.count,
+            random: SmallRng::seed_from_u64(SEED + 1 + u64::from(thread)),
+            zipf,
+            next: u64::from(thread),
+            step: u64::from(threads),
+            distribution,
+        }
     }
 
     /// Returns the number of the next key.
@@ -154,7 +162,7 @@ mod tests {
     }
 
     fn drawn(distribution: Distribution, draws: u64) -> BTreeMap<u64, u64> {
-        let mut chooser = Chooser::new(distribution, &keys(), 0, 1);
+        let mut chooser = KeyChooser::new(distribution, &keys(), 0, 1);
         let mut times = BTreeMap::new();
         for _ in 0..draws {
             *times.entry(chooser.choose()).or_insert(0) += 1;
@@ -192,7 +200,7 @@ mod tests {
     #[test]
     fn sequential_takes_one_after_the_other_over_all_threads() {
         let mut two =
-            [0, 1].map(|thread| Chooser::new(Distribution::Sequential, &keys(), thread, 2));
+            [0, 1].map(|thread| KeyChooser::new(Distribution::Sequential, &keys(), thread, 2));
         let drawn: Vec<u64> = (0..4).map(|turn| two[turn % 2].choose()).collect();
         assert_eq!(drawn, [0, 1, 2, 3]);
     }

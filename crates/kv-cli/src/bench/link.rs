@@ -1,4 +1,4 @@
-//! A connection of a bench, with its unanswered requests.
+//! One connection of a benchmark: encodes its requests, and matches responses to them.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,11 +11,12 @@ use kv_client::kv_proto::{
 use kv_client::{Connection, ConnectionError, Deadline};
 
 use crate::bench::keys::Keys;
+use crate::bench::plan::Plan;
 use crate::bench::values::Values;
 
-/// Time beyond the timeout until a connection without answers counts as lost. The server itself
+/// Time beyond the timeout until a connection without responses counts as lost. The server itself
 /// reports a timeout earlier.
-const ANSWER_GRACE: Duration = Duration::from_secs(2);
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -23,29 +24,32 @@ pub(crate) enum Operation {
     Get(Consistency),
 }
 
-/// A connection with its unanswered requests.
+/// A connection with its pending requests.
 pub(crate) struct Link {
     connection: Connection,
+    /// The maximum number of pending requests.
     window: usize,
-    /// In the order of sending, which is nearly the order of the answers.
-    waiting: VecDeque<Waiting>,
+    /// In the order of sending, which is nearly the order of the responses.
+    pending: VecDeque<PendingRequest>,
     timeout: Duration,
-    /// The node is no longer the right one: wait for the remaining answers and send nothing more.
+    /// Whether another node must serve the requests. The link then only awaits its responses.
     is_draining: bool,
     /// Address of the leader, if the server named it.
     leader: Option<String>,
     /// Whether any request has succeeded on this connection.
-    has_answered: bool,
-    /// The bench never retries; it sends write IDs to include their cost.
+    has_succeeded: bool,
+    /// The benchmark never retries. It sends write IDs to include their cost.
     write_ids: Option<WriteIds>,
+    /// The store's clock as the node last reported it, in milliseconds. Write IDs need that time.
     store_time: Option<u64>,
     opened_at: Instant,
+    /// A buffer for encoding puts.
     command: Vec<u8>,
     values: Values,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingRequest {
     id: u64,
     pub(crate) key: u64,
     pub(crate) due: Instant,
@@ -54,26 +58,40 @@ pub(crate) struct Waiting {
     write_id: Option<WriteId>,
 }
 
-pub(crate) enum Answer {
+pub(crate) enum Response {
     /// A write succeeded at this revision.
-    Written(Waiting, Revision),
-    Read(Waiting),
+    Written(PendingRequest, Revision),
+    Read(PendingRequest),
     Failed {
-        why: String,
+        reason: String,
         /// Whether it is a write that may have been applied anyway.
         is_unknown: bool,
     },
 }
 
+impl Response {
+    fn from_reply(request: PendingRequest, reply: &RpcReply, revision: Revision) -> Self {
+        match reply {
+            RpcReply::Put(_) => Self::Written(request, revision),
+            RpcReply::Range(range) if range.kvs.is_empty() => Self::Failed {
+                reason: "a key that was written is missing".into(),
+                is_unknown: false,
+            },
+            RpcReply::Range(_) => Self::Read(request),
+            _ => Self::Failed {
+                reason: "the write ID of a put had expired".into(),
+                is_unknown: request.is_write,
+            },
+        }
+    }
+}
+
 impl Link {
-    /// Wraps `connection`, for at most `in_flight` requests at a time.
-    pub(crate) fn new(
-        mut connection: Connection,
-        in_flight: usize,
-        timeout: Duration,
-        has_identities: bool,
-    ) -> Result<Self, ConnectionError> {
-        let (opened_at, mut write_ids) = (Instant::now(), has_identities.then(WriteIds::default));
+    pub(crate) fn new(mut connection: Connection, plan: &Plan) -> Result<Self, ConnectionError> {
+        let Plan { in_flight, timeout, .. } = *plan;
+        let opened_at = Instant::now();
+
+        let mut write_ids = plan.has_write_ids.then(WriteIds::default);
         let mut store_time = None;
         if let Some(ids) = &mut write_ids {
             let time = connection.call(Rpc::Time, &Deadline::after(timeout))?.reply;
@@ -83,17 +101,18 @@ impl Link {
             ids.learn_time(millis, Duration::ZERO);
             store_time = millis;
         }
+
         connection.set_nonblocking()?;
         let window = in_flight.min(connection.welcome().limits.max_in_flight as usize);
-        let waiting = VecDeque::with_capacity(window);
+        let pending = VecDeque::with_capacity(window);
         Ok(Self {
             connection,
             window,
-            waiting,
+            pending,
             timeout,
             is_draining: false,
             leader: None,
-            has_answered: false,
+            has_succeeded: false,
             write_ids,
             store_time,
             opened_at,
@@ -107,13 +126,13 @@ impl Link {
     }
 
     /// Returns whether another request can be sent.
-    pub(crate) fn has_room(&self) -> bool {
-        !self.is_draining && self.waiting.len() < self.window
+    pub(crate) fn has_capacity(&self) -> bool {
+        !self.is_draining && self.pending.len() < self.window
     }
 
-    /// Returns whether the connection is drained: it accepts no requests and has all answers.
-    pub(crate) fn is_over(&self) -> bool {
-        self.is_draining && self.waiting.is_empty()
+    /// Returns whether the link is draining, and has no pending request left.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_draining && self.pending.is_empty()
     }
 
     /// Returns the address of the leader, if the server named it.
@@ -122,20 +141,20 @@ impl Link {
     }
 
     /// Returns whether any request has succeeded on this connection.
-    pub(crate) fn has_answered(&self) -> bool {
-        self.has_answered
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
     }
 
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub(crate) fn pending(&self) -> usize {
+        self.pending.len()
     }
 
-    pub(crate) fn waiting_writes(&self) -> usize {
-        self.waiting.iter().filter(|asked| asked.is_write).count()
+    pub(crate) fn pending_writes(&self) -> usize {
+        self.pending.iter().filter(|request| request.is_write).count()
     }
 
     /// Queues a request that was due at `due`.
-    pub(crate) fn ask(
+    pub(crate) fn queue(
         &mut self,
         operation: Operation,
         keys: &Keys,
@@ -150,6 +169,7 @@ impl Link {
             ids.learn_time(self.store_time, age);
             self.connection.queue(Rpc::Time, &deadline)?;
         }
+
         let mut write_id = None;
         let name = keys.key(key);
         let call = match operation {
@@ -168,9 +188,10 @@ impl Link {
                 Rpc::Range(range)
             }
         };
+
         let id = self.connection.queue(call, &deadline)?;
         let is_write = operation == Operation::Put;
-        self.waiting.push_back(Waiting { id, key, due, sent: now, is_write, write_id });
+        self.pending.push_back(PendingRequest { id, key, due, sent: now, is_write, write_id });
         Ok(())
     }
 
@@ -179,36 +200,26 @@ impl Link {
         self.connection.try_flush().map(drop)
     }
 
-    pub(crate) fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
+    pub(crate) fn next_response(&mut self) -> Result<Option<Response>, ConnectionError> {
         while let Some(response) = self.connection.try_next_response()? {
             match response {
                 RpcResponse::Done { reply: RpcReply::Time(millis), .. } => {
                     self.store_time = millis;
-                    self.write_ids
-                        .iter_mut()
-                        .for_each(|ids| ids.learn_time(millis, Duration::ZERO));
+                    if let Some(ids) = &mut self.write_ids {
+                        ids.learn_time(millis, Duration::ZERO);
+                    }
                 }
                 RpcResponse::Done { id, header, reply } => {
-                    let Some(asked) = self.take(id) else { continue };
-                    self.has_answered = true;
-                    return Ok(Some(match reply {
-                        RpcReply::Range(range) if range.kvs.is_empty() => {
-                            let why = "a key that was written is missing".into();
-                            Answer::Failed { why, is_unknown: false }
-                        }
-                        RpcReply::Put(_) => Answer::Written(asked, header.revision),
-                        RpcReply::Range(_) => Answer::Read(asked),
-                        _ => {
-                            let why = "the write ID of a put had expired".into();
-                            Answer::Failed { why, is_unknown: asked.is_write }
-                        }
-                    }));
+                    let Some(request) = self.complete(id) else { continue };
+                    self.has_succeeded = true;
+                    return Ok(Some(Response::from_reply(request, &reply, header.revision)));
                 }
                 RpcResponse::Failed { id, error } => {
-                    let Some(asked) = self.take(id) else { continue };
+                    let Some(request) = self.complete(id) else { continue };
                     self.follow_leader(&error);
-                    let is_unknown = asked.is_write && error.outcome() == Outcome::Unknown;
-                    return Ok(Some(Answer::Failed { why: error.to_string(), is_unknown }));
+
+                    let is_unknown = request.is_write && error.outcome() == Outcome::Unknown;
+                    return Ok(Some(Response::Failed { reason: error.to_string(), is_unknown }));
                 }
                 RpcResponse::Closing { error } => return Err(error.into()),
                 _ => {}
@@ -234,16 +245,22 @@ impl Link {
         }
     }
 
-    /// Returns whether the oldest request has waited for too long to still get an answer.
+    /// Returns whether the oldest request has waited for too long to still get a response.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
-        let timeout = self.timeout + ANSWER_GRACE;
-        self.waiting.front().is_some_and(|asked| now.duration_since(asked.sent) > timeout)
+        let timeout = self.timeout + RESPONSE_GRACE;
+        self.pending.front().is_some_and(|request| now.duration_since(request.sent) > timeout)
     }
 
-    fn take(&mut self, id: u64) -> Option<Waiting> {
-        let place = self.waiting.iter().position(|asked| asked.id == id)?;
-        let asked = self.waiting.remove(place)?;
-        self.write_ids.iter_mut().zip(asked.write_id).for_each(|(ids, id)| ids.release(id));
-        Some(asked)
+    /// Removes a request that has its response, and releases its write ID.
+    fn complete(&mut self, id: u64) -> Option<PendingRequest> {
+        let position = self.pending.iter().position(|request| request.id == id)?;
+        let request = self.pending.remove(position)?;
+
+        if let Some(ids) = &mut self.write_ids
+            && let Some(write_id) = request.write_id
+        {
+            ids.release(write_id);
+        }
+        Some(request)
     }
 }

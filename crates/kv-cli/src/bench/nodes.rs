@@ -1,19 +1,19 @@
-//! Selects the nodes that a bench sends requests to.
+//! Selects the nodes that a benchmark sends requests to.
 
-use kv_client::kv_proto::ExitCode;
 use kv_client::{ClusterStatus, NodeRow};
 
 use crate::args::bench::{BenchArgs, Target, Workload};
+use crate::bench::failures::unavailable;
 use crate::cluster::status;
 use crate::failure::Failure;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum Targets {
     Leader,
     All,
 }
 
-impl Asked {
+impl Targets {
     /// Evaluates the flags. Puts always go to the leader.
     pub(crate) fn new(args: &BenchArgs) -> Self {
         match (args.workload, args.target) {
@@ -26,24 +26,28 @@ impl Asked {
     pub(crate) fn addresses(self, cluster: &ClusterStatus) -> Result<Vec<String>, Failure> {
         let addresses = match self {
             Self::Leader => leader(cluster).into_iter().collect(),
-            Self::All => up(cluster),
+            Self::All => reachable(cluster),
         };
-        match (self, addresses.is_empty()) {
-            (_, false) => Ok(addresses),
-            (Self::Leader, true) => Err(unavailable(
-                "the cluster has no leader: wait for an election, and check 'kv-cli status'",
-            )),
-            (Self::All, true) => Err(unavailable("no reachable node advertises a client address")),
+        if !addresses.is_empty() {
+            return Ok(addresses);
         }
+
+        Err(unavailable(match self {
+            Self::Leader => {
+                "the cluster has no leader: wait for an election, and check 'kv-cli status'"
+            }
+            Self::All => "no reachable node advertises a client address",
+        }))
     }
 }
 
 /// Returns the client addresses of all reachable nodes.
-pub(crate) fn up(cluster: &ClusterStatus) -> Vec<String> {
-    let up = cluster.nodes.iter().filter(|row| row.status.is_ok());
-    up.filter_map(client_address).collect()
+pub(crate) fn reachable(cluster: &ClusterStatus) -> Vec<String> {
+    let reachable = cluster.nodes.iter().filter(|row| row.status.is_ok());
+    reachable.filter_map(client_address).collect()
 }
 
+/// Returns the client addresses of all nodes, reachable or not.
 pub(crate) fn known(cluster: &ClusterStatus) -> Vec<String> {
     cluster.nodes.iter().filter_map(client_address).collect()
 }
@@ -55,8 +59,4 @@ fn leader(cluster: &ClusterStatus) -> Option<String> {
 
 fn client_address(row: &NodeRow) -> Option<String> {
     row.member.client_address.clone()
-}
-
-fn unavailable(sentence: &str) -> Failure {
-    Failure::Bench(sentence.into(), ExitCode::Unavailable)
 }

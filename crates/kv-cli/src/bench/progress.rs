@@ -5,39 +5,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::bench::pace::RunLength;
 use crate::bench::plan::Plan;
+use crate::bench::schedule::RunLength;
 use crate::output::Format;
 
-/// Interval between checks for the end of the run, and number of checks between two updates of the
-/// progress line.
+/// The interval between checks for the end of the run.
 const PAUSE_MILLIS: u64 = 20;
+
+/// The number of those checks between two updates of the progress line.
 const PAUSES_PER_LINE: u64 = 25;
 
 /// Results of all threads so far.
 #[derive(Debug, Default)]
-pub(crate) struct Counter {
+pub(crate) struct Counters {
     done: AtomicU64,
     failed: AtomicU64,
     /// Number of connections that are currently lost.
     lost: AtomicU64,
 }
 
-impl Counter {
-    pub(crate) fn done(&self, times: u64) {
+impl Counters {
+    pub(crate) fn add_done(&self, times: u64) {
         self.done.fetch_add(times, Ordering::Relaxed);
     }
 
-    pub(crate) fn failed(&self, times: u64) {
+    pub(crate) fn add_failed(&self, times: u64) {
         self.failed.fetch_add(times, Ordering::Relaxed);
     }
 
-    pub(crate) fn lost(&self) {
+    pub(crate) fn connection_lost(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts its replacement.
-    pub(crate) fn found(&self) {
+    pub(crate) fn connection_replaced(&self) {
         self.lost.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -45,56 +45,57 @@ impl Counter {
 /// A progress line on standard error, which is overwritten in place. It is shown only on a terminal
 /// and with text output.
 pub(crate) struct Progress<'a> {
-    counter: &'a Counter,
+    counters: &'a Counters,
     length: RunLength,
     began: Instant,
     is_shown: bool,
-    pauses: AtomicU64,
-    /// Number of requests at the last update.
-    shown_done: AtomicU64,
+    pauses: u64,
+    /// The number of successful requests at the last update.
+    shown_done: u64,
 }
 
 impl<'a> Progress<'a> {
-    pub(crate) fn new(plan: &Plan, counter: &'a Counter, format: Format) -> Self {
+    pub(crate) fn new(plan: &Plan, counters: &'a Counters, format: Format) -> Self {
         Self {
-            counter,
+            counters,
             length: plan.length,
             began: Instant::now(),
             is_shown: format != Format::Json && io::stderr().is_terminal(),
-            pauses: AtomicU64::new(0),
-            shown_done: AtomicU64::new(0),
+            pauses: 0,
+            shown_done: 0,
         }
     }
 
-    /// Updates the line if it is due, and waits for a moment.
-    pub(crate) fn show_and_wait(&self) {
+    /// Waits for a moment, and then updates the line if that is due.
+    pub(crate) fn wait_and_show(&mut self) {
         thread::sleep(Duration::from_millis(PAUSE_MILLIS));
-        let pauses = self.pauses.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.is_shown && pauses.is_multiple_of(PAUSES_PER_LINE) {
-            let done = self.counter.done.load(Ordering::Relaxed);
-            let before = self.shown_done.swap(done, Ordering::Relaxed);
-            let per_second = (done - before) * 1000 / (PAUSE_MILLIS * PAUSES_PER_LINE);
-            let failed = self.counter.failed.load(Ordering::Relaxed);
-            let of = match self.length {
-                RunLength::Total(total) => format!(" of {total}"),
-                RunLength::For(duration) => format!(" in {} of {duration:?}", self.seconds()),
-            };
-            let lost = match self.counter.lost.load(Ordering::Relaxed) {
-                0 => String::new(),
-                lost => format!(", {lost} connections waiting for a leader"),
-            };
-            write(&format!("{done} done{of}, {per_second} per second, {failed} errors{lost}"));
+        self.pauses += 1;
+        if !self.is_shown || !self.pauses.is_multiple_of(PAUSES_PER_LINE) {
+            return;
         }
+
+        let done = self.counters.done.load(Ordering::Relaxed);
+        let per_second = (done - self.shown_done) * 1000 / (PAUSE_MILLIS * PAUSES_PER_LINE);
+        self.shown_done = done;
+
+        let failed = self.counters.failed.load(Ordering::Relaxed);
+        let goal = match self.length {
+            RunLength::Total(total) => format!("of {total}"),
+            RunLength::For(duration) => {
+                format!("in {} s of {duration:?}", self.began.elapsed().as_secs())
+            }
+        };
+        let lost = match self.counters.lost.load(Ordering::Relaxed) {
+            0 => String::new(),
+            lost => format!(", {lost} connections waiting for a leader"),
+        };
+        write(&format!("{done} done {goal}, {per_second} per second, {failed} errors{lost}"));
     }
 
     pub(crate) fn clear(&self) {
         if self.is_shown {
             write("");
         }
-    }
-
-    fn seconds(&self) -> String {
-        format!("{} s", self.began.elapsed().as_secs())
     }
 }
 

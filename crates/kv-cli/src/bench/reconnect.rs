@@ -4,11 +4,11 @@
 //! 1. A [`LostConnection`] stays here until its slot gets a new connection, or the search ends. Its
 //!    driver sends nothing on that slot meanwhile. There are never more of them than the plan has
 //!    connections.
-//! 2. A driver gets a connection only to a node of the same cluster that says that it leads, or,
-//!    where the plan asks any node, that it is up. So a change of leader costs the requests in
-//!    flight, and not one more error for each node that is tried.
+//! 2. A new connection goes to the leader of the same cluster, or to any of its reachable nodes if
+//!    the plan targets all nodes. A leader change therefore costs the requests in flight, and not
+//!    one more error for each node that is tried.
 //! 3. Two searches are a pause apart: 20 ms at first, doubled up to 200 ms while none succeeds. A
-//!    connection that is lost before its first answer does not count as a success.
+//!    connection that is lost before its first response does not count as a success.
 //! 4. The search ends when no slot has had a connection for the timeout of the plan.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
@@ -18,7 +18,7 @@ use kv_client::kv_proto::Role;
 use kv_client::{Client, Connection, Deadline, Error};
 use mio::Waker;
 
-use crate::bench::nodes::Asked;
+use crate::bench::nodes::Targets;
 use crate::bench::plan::Plan;
 use crate::failure::Failure;
 
@@ -39,7 +39,7 @@ pub(crate) struct LostConnection {
     /// Address of the leader, if the node named it.
     pub(crate) leader: Option<String>,
     /// Whether any request succeeded on the connection.
-    pub(crate) has_answered: bool,
+    pub(crate) has_succeeded: bool,
 }
 
 /// A new connection, and the number of its slot.
@@ -48,7 +48,7 @@ pub(crate) type FoundConnection = (usize, Connection);
 /// Delivers new connections to a driver.
 pub(crate) struct DriverHandle<'a> {
     pub(crate) found: Sender<FoundConnection>,
-    pub(crate) alarm: &'a Waker,
+    pub(crate) waker: &'a Waker,
 }
 
 pub(crate) struct Reconnector<'a> {
@@ -58,10 +58,10 @@ pub(crate) struct Reconnector<'a> {
     drivers: Vec<DriverHandle<'a>>,
     waiting: Vec<LostConnection>,
     /// Address of the last leader.
-    known: Option<String>,
+    last_leader: Option<String>,
     pause: Duration,
     /// Since when all slots have been without a connection.
-    none_since: Option<Instant>,
+    all_lost_since: Option<Instant>,
 }
 
 impl<'a> Reconnector<'a> {
@@ -77,9 +77,9 @@ impl<'a> Reconnector<'a> {
             lost,
             drivers,
             waiting: Vec::new(),
-            known: None,
+            last_leader: None,
             pause: Duration::ZERO,
-            none_since: None,
+            all_lost_since: None,
         })
     }
 
@@ -87,12 +87,12 @@ impl<'a> Reconnector<'a> {
     /// returns the reason.
     pub(crate) fn run(mut self) -> Option<String> {
         while self.collect() {
-            if let Err(why) = self.reconnect()
-                && self.has_waited_enough()
+            if let Err(reason) = self.reconnect()
+                && self.has_timed_out()
             {
                 self.close();
                 let waited = self.plan.timeout;
-                return Some(format!("could not reconnect within {waited:?} ({why})"));
+                return Some(format!("could not reconnect within {waited:?} ({reason})"));
             }
         }
         None
@@ -100,9 +100,9 @@ impl<'a> Reconnector<'a> {
 
     /// Closes the channels, which tells the drivers that no more connections follow.
     fn close(&mut self) {
-        for DriverHandle { found, alarm } in self.drivers.drain(..) {
+        for DriverHandle { found, waker } in self.drivers.drain(..) {
             drop(found);
-            let _ = alarm.wake();
+            let _ = waker.wake();
         }
     }
 
@@ -111,24 +111,25 @@ impl<'a> Reconnector<'a> {
     fn collect(&mut self) -> bool {
         if self.waiting.is_empty() {
             match self.lost.recv() {
-                Ok(lost) => self.take(lost),
+                Ok(lost) => self.enqueue(lost),
                 Err(_) => return false,
             }
         }
+
         // All connections to a dead leader break at the same time. Collecting them first makes one
         // search enough.
         let until = Instant::now() + self.pause;
         loop {
             match self.lost.recv_timeout(until.saturating_duration_since(Instant::now())) {
-                Ok(lost) => self.take(lost),
+                Ok(lost) => self.enqueue(lost),
                 Err(RecvTimeoutError::Timeout) => return true,
                 Err(RecvTimeoutError::Disconnected) => return false,
             }
         }
     }
 
-    fn take(&mut self, lost: LostConnection) {
-        if lost.has_answered {
+    fn enqueue(&mut self, lost: LostConnection) {
+        if lost.has_succeeded {
             self.pause = Duration::ZERO;
         }
         self.waiting.push(lost);
@@ -137,22 +138,23 @@ impl<'a> Reconnector<'a> {
     /// Searches for nodes once, and fills as many slots as possible.
     fn reconnect(&mut self) -> Result<(), String> {
         self.pause = (self.pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+
         let addresses = self.addresses()?;
         for address in addresses.iter().cycle() {
             let Some(lost) = self.waiting.pop() else { break };
             match self.open(address) {
                 Ok(connection) => {
-                    self.none_since = None;
+                    self.all_lost_since = None;
                     let driver = &self.drivers[lost.driver];
                     // Both calls can fail. A driver that has ended needs no connection, and one
                     // that cannot be woken finds it at its next regular check.
                     let _ = driver.found.send((lost.slot, connection));
-                    let _ = driver.alarm.wake();
+                    let _ = driver.waker.wake();
                 }
-                Err(why) => {
-                    self.known = None;
+                Err(reason) => {
+                    self.last_leader = None;
                     self.waiting.push(lost);
-                    return Err(why);
+                    return Err(reason);
                 }
             }
         }
@@ -172,25 +174,31 @@ impl<'a> Reconnector<'a> {
 
     /// Returns the addresses to connect to, at least one.
     fn addresses(&mut self) -> Result<Vec<String>, String> {
-        if self.plan.asked == Asked::All {
+        if self.plan.targets == Targets::All {
             return self.find_nodes();
         }
-        let known =
-            self.known.take().filter(|known| self.waiting.iter().all(|it| it.from != *known));
-        let named = self.waiting.iter().rev().find_map(|lost| lost.leader.clone());
-        let leader = match known.or_else(|| named.filter(|named| self.leads(named))) {
-            Some(leader) => vec![leader],
-            None => self.find_nodes()?,
+
+        // The last leader remains valid unless a connection to that node was lost.
+        let last_leader = self
+            .last_leader
+            .take()
+            .filter(|leader| self.waiting.iter().all(|lost| lost.from != *leader));
+        let hint = self.waiting.iter().rev().find_map(|lost| lost.leader.clone());
+
+        let leader = match (last_leader, hint) {
+            (Some(leader), _) => vec![leader],
+            (None, Some(hint)) if self.leads(&hint) => vec![hint],
+            (None, _) => self.find_nodes()?,
         };
-        self.known = leader.first().cloned();
+        self.last_leader = leader.first().cloned();
         Ok(leader)
     }
 
     /// Returns whether the node at `address` reports that it leads.
     fn leads(&self, address: &str) -> bool {
-        self.client.status(address).is_ok_and(|answer| {
-            let is_ours = answer.header.cluster_id == self.plan.cluster_id;
-            is_ours && answer.reply.node.role == Role::Leader
+        self.client.status(address).is_ok_and(|response| {
+            let is_ours = response.header.cluster_id == self.plan.cluster_id;
+            is_ours && response.reply.node.role == Role::Leader
         })
     }
 
@@ -200,18 +208,20 @@ impl<'a> Reconnector<'a> {
             Error::Unavailable { address, reason, .. } => format!("{address}: {reason}"),
             other => other.to_string(),
         })?;
+
         if cluster.cluster_id != self.plan.cluster_id {
             return Err("the nodes now belong to another cluster".into());
         }
-        self.plan.asked.addresses(&cluster).map_err(|failure| failure.to_string())
+        self.plan.targets.addresses(&cluster).map_err(|failure| failure.to_string())
     }
 
     /// Returns whether all slots have been without a connection for the timeout of the plan.
-    fn has_waited_enough(&mut self) -> bool {
+    fn has_timed_out(&mut self) -> bool {
         if self.waiting.len() < self.plan.connections as usize {
-            self.none_since = None;
+            self.all_lost_since = None;
             return false;
         }
-        self.none_since.get_or_insert_with(Instant::now).elapsed() >= self.plan.timeout
+
+        self.all_lost_since.get_or_insert_with(Instant::now).elapsed() >= self.plan.timeout
     }
 }

@@ -13,6 +13,7 @@ const KEYS_PER_DELETE: usize = 10_000;
 pub(crate) fn expect_none(keys: &Keys, client: &mut Client) -> Result<(), Failure> {
     let mut range = keys.range();
     range.options.count_only = true;
+
     match client.range(&range)?.reply.count {
         0 => Ok(()),
         count => Err(Failure::Usage(format!(
@@ -30,24 +31,27 @@ pub(crate) fn all(
     client: &mut Client,
     measured: Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let Err(why) = remove(keys, client) else { return measured };
-    let sentence = format!(
-        "the keys of this run could not be deleted: {why}; delete them with 'kv-cli delete {} \
+    let Err(reason) = remove(keys, client) else { return measured };
+
+    let message = format!(
+        "the keys of this run could not be deleted: {reason}; delete them with 'kv-cli delete {} \
          --prefix'",
         keys.prefix()
     );
+
     Err(match measured {
-        Ok(()) => Failure::Bench(sentence, ExitCode::Unavailable),
+        Ok(()) => Failure::Bench(message, ExitCode::Unavailable),
         Err(failure) => {
             let code = failure.exit_code();
-            Failure::Bench(format!("{failure}\nkv-cli: {sentence}"), code)
+            Failure::Bench(format!("{failure}\nkv-cli: {message}"), code)
         }
     })
 }
 
 fn remove(keys: &Keys, client: &mut Client) -> Result<(), Error> {
     for first in (0..keys.count()).step_by(KEYS_PER_DELETE) {
-        let (key, range_end) = (keys.key(first), keys.end(first + KEYS_PER_DELETE as u64));
+        let key = keys.key(first);
+        let range_end = keys.end(first + KEYS_PER_DELETE as u64);
         client.delete_with(Delete { key: &key, range_end: &range_end, prev: false })?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The report at the end of a bench.
+//! The report at the end of a benchmark, and the exit code that follows from it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -8,12 +8,14 @@ use clap::ValueEnum;
 use kv_client::kv_proto::ExitCode;
 use serde::Serialize;
 
-use crate::bench::plan::{Outcome, Plan};
+use crate::bench::plan::Plan;
+use crate::bench::threads::Outcome;
 use crate::bench::verify::Verified;
 use crate::failure::Failure;
 use crate::output;
 use crate::output::Format;
 
+/// The results of a run. The field names are those of the JSON output, on which scripts rely.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     workload: String,
@@ -24,11 +26,13 @@ pub(crate) struct Report {
     keys: u64,
     key_size: usize,
     value_size: usize,
+
     done: u64,
     errors: u64,
     errors_by_reason: BTreeMap<String, u64>,
     /// Number of failed writes whose outcome is unknown.
     unknown_writes: u64,
+
     seconds: f64,
     ops_per_s: f64,
     /// Lowest number of requests in any whole second.
@@ -37,17 +41,20 @@ pub(crate) struct Report {
     /// Highest latency in each tenth of a second, starting at `measured_from_unix_us`.
     slowest_us_each_tenth: Vec<u64>,
     measured_from_unix_us: u64,
+
     p50_us: u64,
     p90_us: u64,
     p99_us: u64,
     p999_us: u64,
     max_us: u64,
+
     idle_connections: u32,
     idle_connections_lost: u64,
     /// Number of lost connections that were replaced.
     reconnects: u64,
     /// Reason why the run ended early.
     gave_up: Option<String>,
+
     verified: u64,
     missing: u64,
     /// Number of keys with an acknowledged write that could not be read back.
@@ -59,10 +66,13 @@ impl Report {
         let tally = &outcome.tally;
         let done = tally.done();
         let seconds = outcome.elapsed.as_secs_f64();
-        let at = |quantile| tally.latencies.value_at_quantile(quantile);
+        let latency = |quantile| tally.latencies.value_at_quantile(quantile);
         let workload = plan.workload.to_possible_value();
+
         // The last second is incomplete.
-        let whole = tally.seconds.split_last().map_or(&[][..], |(_, whole)| whole);
+        let full_seconds =
+            tally.each_second.split_last().map_or(&[][..], |(_, full_seconds)| full_seconds);
+
         Self {
             workload: workload.map_or_else(String::new, |value| value.get_name().to_owned()),
             connections: plan.connections,
@@ -77,14 +87,14 @@ impl Report {
             unknown_writes: tally.unknown_writes,
             seconds,
             ops_per_s: per_second(done, seconds),
-            slowest_second: whole.iter().copied().min().unwrap_or(done),
-            each_second: tally.seconds.clone(),
-            slowest_us_each_tenth: tally.slowest.clone(),
+            slowest_second: full_seconds.iter().copied().min().unwrap_or(done),
+            each_second: tally.each_second.clone(),
+            slowest_us_each_tenth: tally.slowest_each_tenth.clone(),
             measured_from_unix_us: unix_micros(outcome.measured_from),
-            p50_us: at(0.5),
-            p90_us: at(0.9),
-            p99_us: at(0.99),
-            p999_us: at(0.999),
+            p50_us: latency(0.5),
+            p90_us: latency(0.9),
+            p99_us: latency(0.99),
+            p999_us: latency(0.999),
             max_us: tally.latencies.max(),
             idle_connections: plan.idle,
             idle_connections_lost: lost_idle,
@@ -100,6 +110,7 @@ impl Report {
         if format == Format::Json {
             return output::json(out, self);
         }
+
         writeln!(
             out,
             "{}: {} in {:.2} s over {} connections with {} in flight each: {:.0} per second",
@@ -118,13 +129,16 @@ impl Report {
             "latency in us: p50 {}, p90 {}, p99 {}, p99.9 {}, max {}",
             self.p50_us, self.p90_us, self.p99_us, self.p999_us, self.max_us
         )?;
+
         if self.idle_connections > 0 {
-            let (idle, lost) = (self.idle_connections, self.idle_connections_lost);
+            let idle = self.idle_connections;
+            let lost = self.idle_connections_lost;
             writeln!(out, "idle connections: {idle}, of which the servers closed {lost}")?;
         }
+
         writeln!(out, "errors: {}", self.errors)?;
-        for (why, times) in &self.errors_by_reason {
-            writeln!(out, "  {times} x {why}")?;
+        for (reason, times) in &self.errors_by_reason {
+            writeln!(out, "  {times} x {reason}")?;
         }
         if self.unknown_writes > 0 {
             writeln!(out, "  {} of them are writes whose outcome is unknown", self.unknown_writes)?;
@@ -132,6 +146,7 @@ impl Report {
         if self.reconnects > 0 {
             writeln!(out, "reconnects: {}", self.reconnects)?;
         }
+
         if self.verified + self.missing > 0 {
             writeln!(
                 out,
@@ -147,31 +162,33 @@ impl Report {
 
     /// Fails if a request failed or data was lost. `unread` is the reason why acknowledged writes
     /// could not be read back.
-    pub(crate) fn judge(&self, unread: Option<&Failure>) -> Result<(), Failure> {
+    pub(crate) fn check(&self, unread: Option<&Failure>) -> Result<(), Failure> {
         if self.missing > 0 {
-            let sentence = format!(
+            let message = format!(
                 "{} acknowledged writes are missing: data was lost; keep the servers' data \
                  directories",
                 self.missing
             );
-            return Err(Failure::Bench(sentence, ExitCode::NotFound));
+            return Err(Failure::Bench(message, ExitCode::NotFound));
         }
-        let mut sentences = Vec::new();
-        if let Some(why) = &self.gave_up {
-            sentences.push(format!("the run ended early: {why}"));
+
+        let mut messages = Vec::new();
+        if let Some(reason) = &self.gave_up {
+            messages.push(format!("the run ended early: {reason}"));
         }
-        if let Some((why, _)) = self.errors_by_reason.iter().max_by_key(|(_, times)| **times) {
-            sentences.push(format!("{} requests failed; most common error: {why}", self.errors));
+        if let Some((reason, _)) = self.errors_by_reason.iter().max_by_key(|(_, times)| **times) {
+            messages.push(format!("{} requests failed; most common error: {reason}", self.errors));
         }
-        if let Some(why) = unread {
-            sentences.push(format!("acknowledged writes could not be read back: {why}"));
+        if let Some(reason) = unread {
+            messages.push(format!("acknowledged writes could not be read back: {reason}"));
         }
-        if sentences.is_empty() {
+        if messages.is_empty() {
             return Ok(());
         }
+
         let is_unknown = self.unknown_writes > 0;
         let code = if is_unknown { ExitCode::Unknown } else { ExitCode::Unavailable };
-        Err(Failure::Bench(sentences.join("\nkv-cli: "), code))
+        Err(Failure::Bench(messages.join("\nkv-cli: "), code))
     }
 }
 

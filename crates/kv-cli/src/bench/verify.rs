@@ -13,19 +13,18 @@ const BYTES_PER_RANGE: usize = 512 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Verified {
-    /// Keys with the acknowledged value.
+    /// Keys whose acknowledged write is in the store.
     pub(crate) present: u64,
-    /// Keys without it. Anything but 0 is data loss.
+    /// Keys whose acknowledged write is not in the store. Anything but 0 is data loss.
     pub(crate) missing: u64,
     /// Keys that could not be read.
     pub(crate) unread: u64,
 }
 
 /// Reads every key with an acknowledged write, linearizably. `acknowledged` contains the highest
-/// revision for each key. The key must have the right value, at that revision or a later one.
+/// revision for each key, or zero for a key without such a write.
 ///
-/// If the store stops answering, the remaining keys count as unread, and the second part of the
-/// result is the reason.
+/// After a failed read, the remaining keys count as unread, and the failure is returned as well.
 pub(crate) fn read_back(
     acknowledged: &[Revision],
     keys: &Keys,
@@ -33,8 +32,10 @@ pub(crate) fn read_back(
 ) -> (Verified, Option<Failure>) {
     let mut verified = Verified::default();
     let mut failure = None;
-    let at_a_time = (BYTES_PER_RANGE / (keys.value_size() + 64)).max(1);
-    for (begin, revisions) in (0..).step_by(at_a_time).zip(acknowledged.chunks(at_a_time)) {
+
+    let keys_per_range = (BYTES_PER_RANGE / (keys.value_size() + 64)).max(1);
+    let first_keys = (0..).step_by(keys_per_range);
+    for (first_key, revisions) in first_keys.zip(acknowledged.chunks(keys_per_range)) {
         let written = revisions.iter().filter(|revision| **revision != Revision::ZERO).count();
         if written == 0 {
             continue;
@@ -43,16 +44,12 @@ pub(crate) fn read_back(
             verified.unread += written as u64;
             continue;
         }
-        let read = if interrupt::is_pending() {
-            Err(Failure::Interrupted)
-        } else {
-            read_range(begin, revisions, keys, client)
-        };
-        match read {
-            Ok(there) => verified.count(revisions, &there),
-            Err(why) => {
+
+        match check_range(first_key, revisions, keys, client) {
+            Ok(present) => verified.count(revisions, &present),
+            Err(error) => {
                 verified.unread += written as u64;
-                failure = Some(why);
+                failure = Some(error);
             }
         }
     }
@@ -60,39 +57,47 @@ pub(crate) fn read_back(
 }
 
 impl Verified {
-    fn count(&mut self, revisions: &[Revision], there: &[bool]) {
-        for (&revision, &there) in revisions.iter().zip(there) {
+    fn count(&mut self, revisions: &[Revision], present: &[bool]) {
+        for (&revision, &is_present) in revisions.iter().zip(present) {
             if revision != Revision::ZERO {
-                self.present += u64::from(there);
-                self.missing += u64::from(!there);
+                self.present += u64::from(is_present);
+                self.missing += u64::from(!is_present);
             }
         }
     }
 }
 
-/// Returns which keys have the right value, starting with number `begin`.
-fn read_range(
-    begin: u64,
+/// Returns for each key from `first_key` on whether it has an intact value, at its acknowledged
+/// revision or a later one.
+fn check_range(
+    first_key: u64,
     revisions: &[Revision],
     keys: &Keys,
     client: &mut Client,
 ) -> Result<Vec<bool>, Failure> {
-    let mut there = vec![false; revisions.len()];
-    let numbers = begin..begin + revisions.len() as u64;
-    let mut wanted = numbers.clone().map(|index| keys.key(index)).zip(0_usize..);
-    let mut next = wanted.next();
-    for page in client.pages(Range::new(keys.key(numbers.start), keys.end(numbers.end))) {
+    if interrupt::is_pending() {
+        return Err(Failure::Interrupted);
+    }
+
+    let end_key = first_key + revisions.len() as u64;
+    let range = Range::new(keys.key(first_key), keys.end(end_key));
+    let mut expected = (first_key..end_key).map(|number| keys.key(number)).enumerate().peekable();
+    let mut present = vec![false; revisions.len()];
+
+    for page in client.pages(range) {
         for pair in page?.reply.kvs {
             // Both sequences are in key order, so a smaller key that was expected does not exist.
-            while next.as_ref().is_some_and(|(key, _)| **key < *pair.key) {
-                next = wanted.next();
+            while expected.peek().is_some_and(|(_, key)| **key < *pair.key) {
+                expected.next();
             }
-            let Some((key, place)) = &next else { break };
+
+            let Some((offset, key)) = expected.peek() else { break };
             if **key == *pair.key {
-                there[*place] = pair.mod_revision >= revisions[*place]
-                    && values::is_intact(&pair.value, begin + *place as u64, keys.value_size());
+                let number = first_key + *offset as u64;
+                present[*offset] = pair.mod_revision >= revisions[*offset]
+                    && values::is_intact(&pair.value, number, keys.value_size());
             }
         }
     }
-    Ok(there)
+    Ok(present)
 }

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt;
 
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
+/// The measured part of a run: a number of requests, or a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunLength {
     Total(u64),
@@ -25,7 +28,7 @@ pub(crate) struct Schedule {
     taken: AtomicU64,
 }
 
-/// Answer of the schedule to a thread that can send a request.
+/// What the schedule tells a thread that can send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextRequest {
     /// Send one now. It was due at this time.
@@ -55,6 +58,7 @@ impl Schedule {
         if interrupt::is_pending() {
             return NextRequest::Over;
         }
+
         match self.rate {
             None => self.take_closed(now),
             Some(rate) => self.take_open(now, rate),
@@ -65,9 +69,10 @@ impl Schedule {
         if interrupt::is_pending() {
             return true;
         }
+
         let taken = self.taken.load(Ordering::Relaxed);
         match (self.rate, self.length) {
-            (Some(rate), _) => self.is_behind_the_end(taken, self.due(taken, rate), rate),
+            (Some(rate), _) => self.is_past_the_end(taken, self.due(taken, rate), rate),
             (None, RunLength::Total(total)) => now >= self.measured_from && taken >= total,
             (None, RunLength::For(duration)) => now >= self.measured_from + duration,
         }
@@ -83,11 +88,12 @@ impl Schedule {
 
     /// Returns how many requests of the total were never taken, or 0 if the user interrupted the
     /// run.
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn remaining(&self) -> u64 {
         let RunLength::Total(total) = self.length else { return 0 };
         if interrupt::is_pending() {
             return 0;
         }
+
         let all = total + self.rate.map_or(0, |rate| self.warm_up_requests(rate));
         all.saturating_sub(self.taken.load(Ordering::Relaxed))
     }
@@ -108,22 +114,27 @@ impl Schedule {
         let mut number = self.taken.load(Ordering::Relaxed);
         loop {
             let due = self.due(number, rate);
-            if self.is_behind_the_end(number, due, rate) {
+            if self.is_past_the_end(number, due, rate) {
                 return NextRequest::Over;
             }
             if due > now {
                 return NextRequest::At(due);
             }
-            let next = number + 1;
-            let order = Ordering::Relaxed;
-            match self.taken.compare_exchange_weak(number, next, order, order) {
+
+            // Another thread may have taken this request meanwhile.
+            match self.taken.compare_exchange_weak(
+                number,
+                number + 1,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return NextRequest::Due(due),
                 Err(other) => number = other,
             }
         }
     }
 
-    fn is_behind_the_end(&self, number: u64, due: Instant, rate: u32) -> bool {
+    fn is_past_the_end(&self, number: u64, due: Instant, rate: u32) -> bool {
         match self.length {
             RunLength::For(duration) => due >= self.measured_from + duration,
             RunLength::Total(total) => number >= total + self.warm_up_requests(rate),
@@ -133,16 +144,14 @@ impl Schedule {
     /// Returns the number of requests that are due during the warm-up.
     fn warm_up_requests(&self, rate: u32) -> u64 {
         let warm_up = (self.measured_from - self.start).as_nanos() * u128::from(rate);
-        u64::try_from(warm_up.div_ceil(NANOS)).unwrap_or(u64::MAX / 2)
+        u64::try_from(warm_up.div_ceil(NANOS_PER_SECOND)).unwrap_or(u64::MAX / 2)
     }
 
     fn due(&self, number: u64, rate: u32) -> Instant {
-        let nanos = u128::from(number) * NANOS / u128::from(rate);
+        let nanos = u128::from(number) * NANOS_PER_SECOND / u128::from(rate);
         self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
-
-const NANOS: u128 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -152,7 +161,7 @@ mod tests {
         start + Duration::from_millis(millis)
     }
 
-    /// Takes everything that is due up to `until`, and returns the answer after that as well.
+    /// Takes everything that is due up to `until`, and also returns what follows.
     fn drain(schedule: &Schedule, until: Instant) -> (Vec<Instant>, NextRequest) {
         let mut due = Vec::new();
         loop {
@@ -167,6 +176,7 @@ mod tests {
     fn an_open_loop_is_due_at_fixed_moments_however_late_it_is_asked() {
         let start = Instant::now();
         let schedule = Schedule::new(start, Duration::ZERO, RunLength::Total(4), Some(1_000));
+
         let (due, then) = drain(&schedule, after(start, 2));
         assert_eq!(due, [start, after(start, 1), after(start, 2)]);
         assert_eq!(then, NextRequest::At(after(start, 3)));
@@ -178,6 +188,7 @@ mod tests {
         let start = Instant::now();
         let warm_up = Duration::from_millis(5);
         let schedule = Schedule::new(start, warm_up, RunLength::Total(10), Some(1_000));
+
         let (due, then) = drain(&schedule, after(start, 1_000));
         assert_eq!((due.len(), then), (15, NextRequest::Over));
         assert_eq!(due.iter().filter(|at| **at >= schedule.measured_from()).count(), 10);
@@ -195,6 +206,7 @@ mod tests {
         let open = Schedule::new(start, Duration::ZERO, second, Some(100));
         let (due, then) = drain(&open, after(start, 5_000));
         assert_eq!((due.len(), then), (100, NextRequest::Over));
+
         let closed = Schedule::new(start, Duration::ZERO, second, None);
         assert_eq!(closed.take(after(start, 999)), NextRequest::Due(after(start, 999)));
         assert_eq!(closed.take(after(start, 1_000)), NextRequest::Over);
@@ -208,6 +220,7 @@ mod tests {
         let start = Instant::now();
         let second = RunLength::For(Duration::from_secs(1));
         let schedule = Schedule::new(start, Duration::ZERO, second, Some(100));
+
         assert_eq!(drain(&schedule, after(start, 500)).0.len(), 51);
         assert!(!schedule.is_over(after(start, 3_000)));
         assert_eq!(drain(&schedule, after(start, 3_000)).0.len(), 49);
