@@ -150,7 +150,8 @@ func prepare(count int, write func(context.Context, int)) {
 
 // Writes each key once, in roughly ascending order.
 func fillWithKeys(member string) {
-	const putsPerTxn = 100
+	// etcd keeps thousands of log entries in memory, so large entries would inflate its result.
+	const putsPerTxn = 10
 
 	client := connect(member)
 	prepare((*keys+putsPerTxn-1)/putsPerTxn, func(ctx context.Context, txn int) {

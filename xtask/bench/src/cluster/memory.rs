@@ -1,8 +1,11 @@
 //! `cargo xtask bench memory`: the memory of one member that stores many keys.
 //!
-//! Each key is written once, with a value of 256 bytes. The table separates anonymous memory from
-//! all resident memory, which includes mapped files such as etcd's database. The kernel can evict
-//! the pages of those files, so anonymous memory is the fair comparison.
+//! Each key is written once. Its value has only 16 bytes, so that caches and the recent log entries
+//! hardly count.
+//!
+//! The table separates anonymous memory from all resident memory, which includes mapped files such
+//! as etcd's database. The kernel can evict the pages of those files, so anonymous memory is the
+//! fair comparison.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -61,7 +64,7 @@ fn measure(
     let cluster = server.start(1, directory, None)?;
 
     let mut fill = load.command();
-    fill.args(["--endpoints", &cluster.client_address(1), "--workload=fill", "--value-size=256"]);
+    fill.args(["--endpoints", &cluster.client_address(1), "--workload=fill", "--value-size=16"]);
     fill.arg(format!("--keys={}", options.keys));
     fill.arg(format!("--key-size={}", options.key_size));
     succeed(fill.stdout(Stdio::null()))?;
