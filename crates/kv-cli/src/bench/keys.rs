@@ -1,4 +1,4 @@
-//! Keys and values of a bench, and the choice of a key for each request.
+//! The keys of a benchmark, and the choice of a key for each request.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -8,48 +8,48 @@ use rand::{RngExt, SeedableRng};
 use rand_distr::Zipf;
 
 use crate::args::bench::{BenchArgs, Distribution};
+use crate::bench::values::scattered;
 use crate::failure::Failure;
 
 const PREFIX: &str = "bench/";
 
-/// After the prefix, each run adds a random name to its keys. It has as many letters as fit, up to
-/// the second number. With fewer letters than the first number, the name could collide with other
-/// keys.
-const NAME_LETTERS: (usize, usize) = (4, 8);
+/// After the prefix, each run adds a random name to its keys, with as many letters as fit.
+const MAX_NAME_LETTERS: usize = 8;
+
+/// A name with fewer letters could collide with other keys of the store.
+const UNIQUE_NAME_LETTERS: usize = 4;
 
 /// Skew of `zipf`, as in YCSB. Of 10 000 keys, a hundred get half of the requests.
 const ZIPF_EXPONENT: f64 = 0.99;
 
-/// A fixed seed gives every run the same values and the same order of keys.
+/// A fixed seed gives every run the same order of keys.
 const SEED: u64 = 0x006b_765f_6265_6e63;
 
-/// Keys and values of a run. Each key always has the same value, so that a read can verify it.
+/// The keys of a run, which are numbered from zero, and the size of their values.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     count: u64,
     key_size: usize,
     /// Common part of all keys, up to the number.
     prefix: String,
-    /// Random letters that compress as poorly as base64. The key's number overwrites the first of
-    /// them.
-    template: Vec<u8>,
+    value_size: usize,
 }
 
 impl Keys {
     pub(crate) fn new(args: &BenchArgs) -> Result<Self, Failure> {
         let digits = (args.keys - 1).to_string().len();
-        let least = PREFIX.len() + digits;
-        if args.key_size < least {
+        let minimum = PREFIX.len() + digits;
+        if args.key_size < minimum {
             return Err(Failure::Usage(format!(
-                "{} keys need {least} bytes each: raise --key-size above {}, or use fewer --keys",
+                "{} keys need {minimum} bytes each: raise --key-size above {}, or use fewer --keys",
                 args.keys, args.key_size
             )));
         }
-        let room = if args.keep_keys { 0 } else { args.key_size - least };
-        let prefix = format!("{PREFIX}{}", name(room.min(NAME_LETTERS.1)));
-        let mut random = SmallRng::seed_from_u64(SEED);
-        let template = (0..args.value_size).map(|_| b'0' + random.random_range(0..64)).collect();
-        Ok(Self { count: args.keys, key_size: args.key_size, prefix, template })
+
+        // Keys that are kept have no name, so that a later run finds them.
+        let spare_bytes = if args.keep_keys { 0 } else { args.key_size - minimum };
+        let prefix = format!("{PREFIX}{}", random_letters(spare_bytes.min(MAX_NAME_LETTERS)));
+        Ok(Self { count: args.keys, key_size: args.key_size, prefix, value_size: args.value_size })
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -58,7 +58,7 @@ impl Keys {
 
     /// Returns the size of each value, in bytes.
     pub(crate) fn value_size(&self) -> usize {
-        self.template.len()
+        self.value_size
     }
 
     pub(crate) fn key(&self, index: u64) -> Vec<u8> {
@@ -81,23 +81,12 @@ impl Keys {
     }
 
     /// Returns whether the name is long enough to avoid collisions with other keys of the store.
-    pub(crate) fn have_name(&self) -> bool {
-        self.prefix.len() >= PREFIX.len() + NAME_LETTERS.0
-    }
-
-    /// Replaces `value` with the value of this key.
-    pub(crate) fn write_value(&self, index: u64, value: &mut Vec<u8>) {
-        if value.len() != self.template.len() {
-            value.clone_from(&self.template);
-        }
-        for (place, digit) in value.iter_mut().zip(format!("{index:016x}").into_bytes()) {
-            *place = digit;
-        }
+    pub(crate) fn have_unique_prefix(&self) -> bool {
+        self.prefix.len() >= PREFIX.len() + UNIQUE_NAME_LETTERS
     }
 }
 
-/// Returns random letters.
-fn name(letters: usize) -> String {
+fn random_letters(letters: usize) -> String {
     let seed = RandomState::new().build_hasher().finish();
     let mut random = SmallRng::seed_from_u64(seed);
     (0..letters).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect()
@@ -105,7 +94,7 @@ fn name(letters: usize) -> String {
 
 /// Chooses the keys for the requests of one thread.
 #[derive(Debug)]
-pub(crate) struct Chooser {
+pub(crate) struct KeyChooser {
     count: u64,
     random: SmallRng,
     zipf: Option<Zipf<f64>>,
@@ -115,7 +104,7 @@ pub(crate) struct Chooser {
     distribution: Distribution,
 }
 
-impl Chooser {
+impl KeyChooser {
     /// Creates the chooser of thread `thread` out of `threads`.
     pub(crate) fn new(distribution: Distribution, keys: &Keys, thread: u32, threads: u32) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "there are far fewer keys than 2^52")]
@@ -123,9 +112,15 @@ impl Chooser {
             Distribution::Zipf => Zipf::new(keys.count as f64, ZIPF_EXPONENT).ok(),
             Distribution::Uniform | Distribution::Sequential => None,
         };
-        let random = SmallRng::seed_from_u64(SEED + 1 + u64::from(thread));
-        let (next, step) = (u64::from(thread), u64::from(threads));
-        Self { count: keys.count, random, zipf, next, step, distribution }
+
+        Self {
+            count: keys.count,
+            random: SmallRng::seed_from_u64(SEED + 1 + u64::from(thread)),
+            zipf,
+            next: u64::from(thread),
+            step: u64::from(threads),
+            distribution,
+        }
     }
 
     /// Returns the number of the next key.
@@ -156,13 +151,6 @@ impl Chooser {
     }
 }
 
-/// Maps a rank to a pseudo-random number, always the same one (the finalizer of SplitMix64).
-fn scattered(rank: u64) -> u64 {
-    let mixed = (rank ^ (rank >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -170,11 +158,11 @@ mod tests {
     use super::*;
 
     fn keys() -> Keys {
-        Keys { count: 1_000, key_size: 16, prefix: PREFIX.into(), template: vec![b'x'; 40] }
+        Keys { count: 1_000, key_size: 16, prefix: PREFIX.into(), value_size: 40 }
     }
 
     fn drawn(distribution: Distribution, draws: u64) -> BTreeMap<u64, u64> {
-        let mut chooser = Chooser::new(distribution, &keys(), 0, 1);
+        let mut chooser = KeyChooser::new(distribution, &keys(), 0, 1);
         let mut times = BTreeMap::new();
         for _ in 0..draws {
             *times.entry(chooser.choose()).or_insert(0) += 1;
@@ -184,15 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_have_the_size_asked_for() {
+    fn keys_have_the_size_asked_for() {
         assert_eq!(keys().key(7), b"bench/0000000007");
-        let (mut seven, mut eight) = (Vec::new(), Vec::new());
-        keys().write_value(7, &mut seven);
-        keys().write_value(8, &mut eight);
-        assert_eq!(seven.len(), 40);
-        assert_ne!(seven, eight);
-        keys().write_value(7, &mut eight);
-        assert_eq!(seven, eight);
     }
 
     #[test]
@@ -219,7 +200,7 @@ mod tests {
     #[test]
     fn sequential_takes_one_after_the_other_over_all_threads() {
         let mut two =
-            [0, 1].map(|thread| Chooser::new(Distribution::Sequential, &keys(), thread, 2));
+            [0, 1].map(|thread| KeyChooser::new(Distribution::Sequential, &keys(), thread, 2));
         let drawn: Vec<u64> = (0..4).map(|turn| two[turn % 2].choose()).collect();
         assert_eq!(drawn, [0, 1, 2, 3]);
     }

@@ -7,16 +7,22 @@ use xtask::failure::{Context, Failure};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// Processor time since the start, in microseconds, with a resolution of ten thousand.
+    /// CPU time since the start, in microseconds. Its resolution is one clock tick, usually 10 ms.
     pub(super) cpu_micros: u64,
-    /// Current memory, in KiB.
+    /// Resident memory, in KiB.
     pub(super) memory_kib: u64,
+    /// The part of that memory that no file backs, in KiB.
+    pub(super) anonymous_kib: u64,
 }
 
 impl Usage {
     /// Returns the memory in millions of bytes.
     pub(super) fn megabytes(self) -> u64 {
         self.memory_kib * 1024 / 1_000_000
+    }
+
+    pub(super) fn anonymous_megabytes(self) -> u64 {
+        self.anonymous_kib * 1024 / 1_000_000
     }
 }
 
@@ -26,7 +32,9 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
         let path = format!("/proc/{pid}/{file}");
         fs::read_to_string(&path).context(|| format!("cannot read {path}"))
     };
-    let (stat, status) = (read("stat")?, read("status")?);
+    let stat = read("stat")?;
+    let status = read("status")?;
+
     let usage = parse(&stat, &status, clock_ticks_per_second());
     usage.ok_or_else(|| Failure::new(format!("/proc/{pid} does not look as Linux has it")))
 }
@@ -34,20 +42,28 @@ pub(super) fn of(pid: u32) -> Result<Usage, Failure> {
 /// Returns the user and system time of a process together, in clock ticks.
 fn ticks(stat: &str) -> Option<u64> {
     // The second field is the name of the program in brackets, which can contain spaces.
-    let (_, behind_the_name) = stat.rsplit_once(')')?;
-    let mut fields = behind_the_name.split_whitespace().skip(11).map(str::parse::<u64>);
-    Some(fields.next()?.ok()? + fields.next()?.ok()?)
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11).map(str::parse::<u64>);
+
+    let user = fields.next()?.ok()?;
+    let system = fields.next()?.ok()?;
+    Some(user + system)
 }
 
 fn micros(ticks: u64, ticks_per_second: u64) -> u64 {
     ticks * 1_000_000 / ticks_per_second.max(1)
 }
 
+fn kibibytes(status: &str, label: &str) -> Option<u64> {
+    let amount = status.lines().find_map(|line| line.strip_prefix(label))?;
+    amount.trim().strip_suffix("kB")?.trim().parse().ok()
+}
+
 fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
-    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(Usage {
         cpu_micros: micros(ticks(stat)?, ticks_per_second),
-        memory_kib: memory.trim().strip_suffix("kB")?.trim().parse().ok()?,
+        memory_kib: kibibytes(status, "VmRSS:")?,
+        anonymous_kib: kibibytes(status, "RssAnon:")?,
     })
 }
 
@@ -58,9 +74,10 @@ mod tests {
     #[test]
     fn a_process_with_brackets_in_its_name_is_read_right() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 7 5 20 0 5 0 1 2 3";
-        let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nThreads:\t5\n";
+        let status = "Name:\ta) b\nVmRSS:\t    2048 kB\nRssAnon:\t 512 kB\nThreads:\t5\n";
         let usage = parse(stat, status, 100).expect("it is right");
         assert_eq!((usage.cpu_micros, usage.memory_kib), (3_000_000, 2048));
+        assert_eq!(usage.anonymous_kib, 512);
     }
 
     #[test]
