@@ -3,7 +3,7 @@
 //! `cargo run -p raft-core --example counter` counts to 5, kills the leader, counts on to 10 with
 //! the two nodes that are left, and asks each of them what it holds: nothing is lost.
 //!
-//! Everything that a program needs round `raft-core` is here: a thread that waits for the next
+//! Everything that a program needs around `raft-core` is here: a thread that waits for the next
 //! message, client or deadline, and one `match` that does what the core says. Only the disk is
 //! a vector, so a node that dies is gone: `raft-node` has files and sockets instead.
 
@@ -20,22 +20,22 @@ use raft_core::{
 
 /// What the thread of a node waits for.
 enum Event {
-    /// Another node said something.
+    /// A message from another node.
     Message(Message),
     /// A client has a proposal or a read, under this ticket, and waits to be told the count.
     Request(Ticket, Input, Sender<u64>),
-    /// The node dies, without a word to anybody.
+    /// The node crashes, without notifying anybody.
     Kill,
 }
 
-/// The way to every node.
+/// The event queue of every node.
 type Nodes = BTreeMap<NodeId, SyncSender<Event>>;
 
-/// The state machine: all that it knows, it knows from the log.
+/// The state machine, which changes only by applying log entries.
 #[derive(Default)]
 struct Counter {
     count: u64,
-    /// A client that got no answer asks again, and may so get into the log twice. It counts once.
+    /// The last request that was counted. A retry may put a request into the log twice.
     last_request: u64,
 }
 
@@ -56,7 +56,7 @@ struct Node {
     /// The "disk". The entry at index 1 is the first.
     log: Vec<Entry>,
     counter: Counter,
-    /// Who waits for an answer. To forget a client is an answer too: that it should ask again.
+    /// The clients that wait for a response. Dropping a sender tells its client to retry.
     clients: BTreeMap<Ticket, Sender<u64>>,
 }
 
@@ -67,8 +67,9 @@ impl Node {
 
     fn run(mut self) {
         loop {
-            // It is due at the deadline and harmless before, so every turn begins with it.
+            // `Wake` is required at the deadline and harmless before, so every turn begins with it.
             self.step(Input::Wake);
+
             let timeout = self.raft.deadline().since(self.now());
             match self.events.recv_timeout(timeout) {
                 Ok(Event::Message(message)) => self.step(Input::Message(message)),
@@ -82,21 +83,26 @@ impl Node {
         }
     }
 
-    /// Gives one input to the core, and does what comes of it.
+    /// Passes one input to the core, executes its actions, and passes their responses back.
     fn step(&mut self, input: Input) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut actions = Vec::new();
             self.raft.step(self.now(), input, &mut actions);
-            inputs.extend(actions.into_iter().filter_map(|action| self.carry_out(action)));
+
+            for action in actions {
+                if let Some(response) = self.execute(action) {
+                    inputs.push_back(response);
+                }
+            }
         }
     }
 
-    /// Does one thing for the core. Some things have an answer.
-    fn carry_out(&mut self, action: Action) -> Option<Input> {
+    /// Executes one action. Returns the response for the core, if the action has one.
+    fn execute(&mut self, action: Action) -> Option<Input> {
         match action {
             Action::Send(message) => {
-                // A network may lose messages, so nobody minds a queue that is full or gone.
+                // Raft tolerates lost messages, so a full or closed queue is no error.
                 let _ = self.nodes[&message.to].try_send(Event::Message(message));
             }
             Action::Persist(write) => {
@@ -105,7 +111,7 @@ impl Node {
                     self.log.truncate(self.log.partition_point(kept));
                     self.log.extend_from_slice(&write.entries);
                 }
-                // With a real disk, this is sent when it has synced, from whatever thread.
+                // A real driver responds after the sync, which may run on another thread.
                 return Some(Input::Persisted(write.id));
             }
             Action::ReadLog(ReadLog { purpose, first, last, .. }) => {
@@ -114,10 +120,13 @@ impl Node {
                 return Some(Input::LogRead(LogRead { purpose, first, entries }));
             }
             Action::Apply(entries) => entries.iter().for_each(|entry| self.apply(entry)),
-            Action::Resolved(ticket, Outcome::ReadAt(_)) => self.answer(ticket),
-            Action::Resolved(_, Outcome::Committed(_)) => {} // answered when it is applied
-            Action::Resolved(ticket, _) => drop(self.clients.remove(&ticket)), // not leading, say
-            _ => {} // for people, for other members, for logs that are cut
+            Action::Resolved(ticket, Outcome::ReadAt(_)) => self.respond(ticket),
+            // The client gets its response when the entry is applied.
+            Action::Resolved(_, Outcome::Committed(_)) => {}
+            // The request failed, for example because this node does not lead.
+            Action::Resolved(ticket, _) => drop(self.clients.remove(&ticket)),
+            // This example has no diagnostics, membership changes or snapshots.
+            _ => {}
         }
         None
     }
@@ -125,13 +134,14 @@ impl Node {
     fn apply(&mut self, entry: &Entry) {
         let Payload::Command(command) = &entry.payload else { return };
         let request = u64::from_le_bytes(command[..].try_into().expect("we wrote 8 bytes"));
+
         self.counter.apply(request);
-        self.answer(Ticket::new(request));
+        self.respond(Ticket::new(request));
     }
 
-    fn answer(&mut self, ticket: Ticket) {
+    fn respond(&mut self, ticket: Ticket) {
         if let Some(client) = self.clients.remove(&ticket) {
-            // It may have lost its patience.
+            // The client may have timed out.
             let _ = client.send(self.counter.count);
         }
     }
@@ -140,45 +150,65 @@ impl Node {
 fn start_cluster() -> Result<Nodes, BootError> {
     let channels = [1, 2, 3].map(|id| (NodeId::new(id), sync_channel(1000)));
     let nodes: Nodes = channels.iter().map(|(id, (sender, _))| (*id, sender.clone())).collect();
+
     for (id, (_, events)) in channels {
         let boot = Boot::new(ClusterConfig::of_voters(nodes.keys().copied()));
         let raft = Raft::restore(Config::new(id), boot, Time::ZERO)?;
-        let (nodes, started_at) = (nodes.clone(), Instant::now());
-        let (log, counter, clients) = Default::default();
-        let node = Node { raft, started_at, events, nodes, log, counter, clients };
+        let node = Node {
+            raft,
+            started_at: Instant::now(),
+            events,
+            nodes: nodes.clone(),
+            log: Vec::new(),
+            counter: Counter::default(),
+            clients: BTreeMap::new(),
+        };
         thread::spawn(move || node.run());
     }
     Ok(nodes)
 }
 
-/// Asks one node after the other until one answers; says which, and the count.
+/// Sends a request to the nodes in turn until one responds. Returns that node, and the count.
 fn ask(nodes: &Nodes, ticket: Ticket, input: &Input) -> Option<(NodeId, u64)> {
-    nodes.iter().cycle().take(1000).find_map(|(id, node)| {
-        let (reply, answer) = channel();
-        node.send(Event::Request(ticket, input.clone(), reply)).ok()?;
-        let count = answer.recv_timeout(Duration::from_secs(1));
-        count.inspect_err(|_| thread::sleep(Duration::from_millis(10))).ok().map(|n| (*id, n))
-    })
+    for (id, node) in nodes.iter().cycle().take(1000) {
+        let (client, response) = channel();
+        if node.send(Event::Request(ticket, input.clone(), client)).is_err() {
+            continue;
+        }
+
+        match response.recv_timeout(Duration::from_secs(1)) {
+            Ok(count) => return Some((*id, count)),
+            Err(_) => thread::sleep(Duration::from_millis(10)),
+        }
+    }
+    None
 }
 
-/// Asks for one more with each of these requests; says which node answered the last one.
+/// Increments the counter once per request. Returns the node that responded to the last one.
 fn count(nodes: &Nodes, requests: impl Iterator<Item = u64>) -> Option<NodeId> {
-    let answers = requests.map(|request| {
-        let (ticket, command) = (Ticket::new(request), request.to_le_bytes().as_slice().into());
-        let (id, count) = ask(nodes, ticket, &Input::ProposeOne(ticket, command))?;
-        println!("{id} counts to {count}");
-        assert_eq!(count, request, "nothing is lost, and nothing counts twice");
-        Some(id)
-    });
-    answers.last()?
+    let mut leader = None;
+    for request in requests {
+        let ticket = Ticket::new(request);
+        let command = request.to_le_bytes().as_slice().into();
+        let response = ask(nodes, ticket, &Input::ProposeOne(ticket, command));
+
+        if let Some((id, count)) = response {
+            println!("{id} counts to {count}");
+            assert_eq!(count, request, "nothing is lost, and nothing counts twice");
+        }
+        leader = response.map(|(id, _)| id);
+    }
+    leader
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut nodes = start_cluster()?;
     let leader = count(&nodes, 1..=5).ok_or("no node counts")?;
+
     println!("{leader} leads, and is killed");
     nodes.remove(&leader).ok_or("it is gone already")?.send(Event::Kill)?;
     count(&nodes, 6..=10).ok_or("the two that are left do not count")?;
+
     for (id, node) in nodes {
         let only = Nodes::from([(id, node)]);
         let ticket = Ticket::new(11);

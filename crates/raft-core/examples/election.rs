@@ -13,14 +13,14 @@ use raft_core::{
     Outcome, Payload, PersistId, Position, Raft, RoleKind, Ticket, Time, VoteAnswer, Write,
 };
 
-/// Three nodes, and what is on its way between them.
+/// Three nodes, with their messages and writes in flight.
 struct Stage {
     nodes: BTreeMap<NodeId, Raft>,
     now: Time,
     network: VecDeque<Message>,
     /// Writes that are not durable yet.
     disks: VecDeque<(NodeId, PersistId)>,
-    /// Whoever is cut off neither hears nor is heard.
+    /// The partitioned node, which neither sends nor receives.
     cut_off: Option<NodeId>,
     transcript: String,
 }
@@ -29,12 +29,10 @@ impl Stage {
     fn new(ids: [NodeId; 3]) -> Self {
         let node = |id| {
             let boot = Boot::new(ClusterConfig::of_voters(ids));
-            (
-                id,
-                Raft::restore(Config::new(id), boot, Time::ZERO)
-                    .expect("the configuration is valid"),
-            )
+            let raft = Raft::restore(Config::new(id), boot, Time::ZERO);
+            (id, raft.expect("the configuration is valid"))
         };
+
         Self {
             nodes: ids.map(node).into(),
             now: Time::ZERO,
@@ -51,16 +49,18 @@ impl Stage {
     }
 
     /// Tells a node what happened, and prints what it does about it.
-    fn happens(&mut self, to: NodeId, what: &str, input: Input) {
+    fn step(&mut self, to: NodeId, what: &str, input: Input) {
         self.say(&format!("{to} {what}"));
         let Some(node) = self.nodes.get_mut(&to) else { return };
         let mut actions = Vec::new();
         node.step(self.now, input, &mut actions);
-        // For a reader: who it is now, before what it does. Any other order would do as well.
+
+        // Print a new role before its actions. The core allows any order.
         actions.sort_by_key(|action| !matches!(action, Action::RoleChanged(_)));
-        for deed in deeds(&actions) {
-            self.say(&format!("      {deed}"));
+        for line in actions_in_words(&actions) {
+            self.say(&format!("      {line}"));
         }
+
         for action in actions {
             match action {
                 Action::Send(message) => self.network.push_back(message),
@@ -74,53 +74,53 @@ impl Stage {
     fn settle(&mut self) {
         loop {
             if let Some(message) = self.network.pop_front() {
-                let (from, to) = (message.from, message.to);
-                if ![from, to].iter().any(|id| self.is_away(*id)) {
+                let Message { from, to, .. } = message;
+                if ![from, to].iter().any(|id| self.is_unreachable(*id)) {
                     let said = message_in_words(&message);
-                    self.happens(to, &format!("hears {from}: {said}"), Input::Message(message));
+                    self.step(to, &format!("hears {from}: {said}"), Input::Message(message));
                 }
             } else if let Some((id, write)) = self.disks.pop_front() {
-                self.happens(id, "has it on disk", Input::Persisted(write));
+                self.step(id, "has it on disk", Input::Persisted(write));
             } else {
                 return;
             }
         }
     }
 
-    fn is_away(&self, id: NodeId) -> bool {
+    fn is_unreachable(&self, id: NodeId) -> bool {
         self.cut_off == Some(id) || !self.nodes.contains_key(&id)
     }
 
-    /// Time passes until `node` has lost its patience.
-    fn run_out(&mut self, id: NodeId) {
+    /// Advances the time until the election timer of node `id` expires.
+    fn expire_timer(&mut self, id: NodeId) {
         self.now = self.nodes[&id].deadline();
-        self.happens(id, "hears nothing of a leader, and its timer runs out", Input::Wake);
+        self.step(id, "hears nothing of a leader, and its timer runs out", Input::Wake);
         self.settle();
     }
 }
 
-/// What a node does, for a person. What it says to several is told once.
-fn deeds(actions: &[Action]) -> Vec<String> {
-    let mut deeds = Vec::new();
+/// Describes actions for the transcript. Equal messages to several nodes share one line.
+fn actions_in_words(actions: &[Action]) -> Vec<String> {
+    let mut lines = Vec::new();
     for action in actions {
         if let Action::Send(message) = action {
             let said = format!(": {}", message_in_words(message));
-            match deeds.last_mut().and_then(|last: &mut String| last.strip_suffix(&said)) {
+            match lines.last_mut().and_then(|last: &mut String| last.strip_suffix(&said)) {
                 Some(others) => {
                     let all = format!("{others} and {}{said}", message.to);
-                    deeds.pop();
-                    deeds.push(all);
+                    lines.pop();
+                    lines.push(all);
                 }
-                None => deeds.push(format!("says to {}{said}", message.to)),
+                None => lines.push(format!("says to {}{said}", message.to)),
             }
         }
-        deeds.extend(deed_in_words(action));
+        lines.extend(action_in_words(action));
     }
-    deeds
+    lines
 }
 
-/// Nothing if it need not be told.
-fn deed_in_words(action: &Action) -> Option<String> {
+/// Describes an action, or returns `None` for a message or an uninteresting action.
+fn action_in_words(action: &Action) -> Option<String> {
     Some(match action {
         Action::Persist(write) => write_in_words(write),
         Action::RoleChanged(change) => match (change.role, change.leader) {
@@ -192,19 +192,19 @@ fn two_elections() -> String {
     let ids @ [n1, n2, n3] = [1, 2, 3].map(NodeId::new);
     let mut stage = Stage::new(ids);
     for id in ids {
-        stage.happens(id, "starts", Input::Wake);
+        stage.step(id, "starts", Input::Wake);
     }
     stage.settle();
     stage.transcript.clear();
 
     stage.say("Three nodes with empty logs follow nobody. n1 loses its patience first.\n");
-    stage.run_out(n1);
+    stage.expire_timer(n1);
     assert_eq!(stage.nodes[&n1].status().role, RoleKind::Leader);
 
     stage.say("\nn3 is cut off.\n");
     stage.cut_off = Some(n3);
     let command = vec![(Ticket::new(1), b"x = 1".as_slice().into())];
-    stage.happens(n1, "is given a command by a client", Input::Propose(command));
+    stage.step(n1, "is given a command by a client", Input::Propose(command));
     stage.settle();
 
     stage.say(
@@ -212,11 +212,11 @@ fn two_elections() -> String {
     );
     stage.nodes.remove(&n1);
     stage.cut_off = None;
-    stage.run_out(n3);
+    stage.expire_timer(n3);
     assert_ne!(stage.nodes[&n3].status().role, RoleKind::Leader);
 
     stage.say("\nThen n2 does.\n");
-    stage.run_out(n2);
+    stage.expire_timer(n2);
     assert_eq!(stage.nodes[&n2].status().role, RoleKind::Leader);
     let last = stage.nodes[&n3].status().last;
     assert!(last > Position::ORIGIN && last == stage.nodes[&n2].status().last);
@@ -230,7 +230,9 @@ fn main() {
 
 #[test]
 fn the_elections_go_as_they_were_written_down() {
-    let (now, written) = (two_elections(), include_str!("election.txt"));
+    let now = two_elections();
+    let written = include_str!("election.txt");
+
     let how = "if that is meant, put what the example prints into election.txt";
     assert!(now == written, "the elections go another way now: {how}\n{now}");
 }

@@ -1,5 +1,5 @@
-//! How many commands a second the protocol alone can carry: three nodes on one thread, no clock, no
-//! disk and no network, 16-byte commands, with so many proposed at a time.
+//! The throughput of the protocol alone: three nodes on one thread, with no clock, disk or network.
+//! Commands have 16 bytes, and the *depth* is the number that are proposed together.
 //!
 //! `cargo run --release -p raft-core --example throughput`
 
@@ -21,7 +21,7 @@ struct Cluster {
     writes: Vec<Option<PersistId>>,
     actions: Vec<Action>,
     committed: u64,
-    /// Applied on all nodes together.
+    /// The number of entries applied, summed over all nodes.
     applied: u64,
 }
 
@@ -41,8 +41,10 @@ impl Cluster {
             committed: 0,
             applied: 0,
         };
+
         (0..ids.len()).for_each(|node| cluster.step(node, Input::Wake));
         cluster.settle();
+
         let deadline = cluster.nodes[0].deadline();
         cluster.step_at(deadline, 0, Input::Wake);
         cluster.settle();
@@ -87,11 +89,13 @@ impl Cluster {
     }
 
     fn propose(&mut self, depth: usize, command: &Command) {
-        let (ticket, command) = (Ticket::new(0), command.clone());
+        let ticket = Ticket::new(0);
+        let command = command.clone();
         let input = match depth {
             1 => Input::ProposeOne(ticket, command),
             _ => Input::Propose(vec![(ticket, command); depth]),
         };
+
         self.step(0, input);
         self.settle();
     }
@@ -107,6 +111,7 @@ fn main() {
                 cluster.propose(depth, &command);
             }
         }
+
         let elapsed = start.elapsed();
         let per_command = elapsed.as_nanos() / u128::from(cluster.committed);
         let rate = 1_000_000_000 / per_command.max(1);

@@ -1,8 +1,8 @@
 //! What goes into the core and what comes out of it: [`Input`] and [`Action`].
 //!
-//! The whole contract is one sentence: **every action may be carried out the moment it is seen,
-//! and on any thread.** Only [`Persist`](Action::Persist) among themselves and
-//! [`Apply`](Action::Apply) among themselves keep the order in which they came out.
+//! The whole contract is one sentence: **every action may be executed immediately, on any
+//! thread.** Only two orders must be kept: that of the [`Persist`](Action::Persist) actions, and
+//! that of the [`Apply`](Action::Apply) actions.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -178,7 +178,7 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// The same, after one more start. (The number may stop growing, 2^32 starts do not happen.)
+    /// Returns this state with one more start counted. 2^32 starts do not happen in practice.
     pub(crate) fn started_again(mut self) -> Self {
         // An earlier release ends a recovery without removing the mark of a rollback.
         self.set_rolled_back(self.is_rolled_back());

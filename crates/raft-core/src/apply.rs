@@ -1,7 +1,7 @@
 //! Handing committed entries to the state machine (paper §5.3, "applied"), each once and in order.
 //!
-//! Mostly they are in memory. After a start, or a long wait for the disk or the state machine, they
-//! are read back first.
+//! The entries are usually cached. After a restart, or a long wait for the disk or the state
+//! machine, they are first read back from the log.
 
 use alloc::vec::Vec;
 
@@ -10,16 +10,17 @@ use crate::entry::Entries;
 use crate::node::Raft;
 use crate::types::{Index, Time};
 
-/// Whether entries to be applied are being read back, or are to be asked for again.
+/// The state of the log read that fetches uncached entries for the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ApplyRead {
     Idle,
-    UnderWay,
+    InFlight,
+    /// The last read returned nothing usable, and is retried at this time.
     RetryAt(Time),
 }
 
 impl ApplyRead {
-    /// There is nothing to ask for again.
+    /// Cancels a scheduled retry. A read in flight is unaffected.
     fn forget_retry(&mut self) {
         if matches!(self, Self::RetryAt(_)) {
             *self = Self::Idle;
@@ -34,24 +35,30 @@ impl Raft {
         self.commit.min(self.log.durable())
     }
 
+    /// Emits every entry that may be applied, up to the first one that is not cached.
     pub(crate) fn apply_committed(&mut self, out: &mut Vec<Action>) {
         if !self.takes_entries() {
-            // What has to be read back after that, is seen then.
+            // The step that resumes applying requests any entries that are missing by then.
             return self.apply_read.forget_retry();
         }
+
         let last = self.appliable();
         while self.applying < last {
             let next = self.applying.next();
+
+            // Fast path: a whole recent chunk needs no search and no slicing.
             if let Some(chunk) = self.log.recent_chunk(next, last) {
                 self.applying = chunk.last();
                 out.push(Action::Apply(chunk.entries().clone()));
                 continue;
             }
+
             match self.log.cached_run(next, last) {
                 Some(entries) => self.apply_entries(entries, out),
                 None => return self.read_back_for_apply(last, out),
             }
         }
+
         self.apply_read.forget_retry();
     }
 
@@ -67,13 +74,15 @@ impl Raft {
         }
     }
 
+    /// Requests the uncached entries up to `last`, unless a read is in flight or awaits its retry.
     fn read_back_for_apply(&mut self, last: Index, out: &mut Vec<Action>) {
         match self.apply_read {
-            ApplyRead::UnderWay => return,
+            ApplyRead::InFlight => return,
             ApplyRead::RetryAt(at) if self.now < at => return,
             ApplyRead::RetryAt(_) | ApplyRead::Idle => {}
         }
-        self.apply_read = ApplyRead::UnderWay;
+
+        self.apply_read = ApplyRead::InFlight;
         out.push(Action::ReadLog(ReadLog {
             purpose: ReadPurpose::Apply,
             first: self.applying.next(),

@@ -63,6 +63,7 @@ impl Raft {
         if self.writes.hard_state_pending().is_some() {
             return None;
         }
+
         let body = Body::AppendRejected { prev: Index::ZERO, hint: Position::ORIGIN };
         Some(Message { from: self.config.id, to: peer, term: self.term(), body })
     }

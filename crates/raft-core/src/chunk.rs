@@ -1,10 +1,10 @@
-//! What the cache of the log consists of.
+//! [`Chunk`]: the unit of the log's cache.
 
 use crate::entry::Entries;
 use crate::types::Index;
 
-/// Entries that came into the log together. Their first and last index stand beside them, so that
-/// whoever searches need not look into them.
+/// A non-empty run of entries that were appended together. The first and last index are stored
+/// inline, so that a search of the cache need not dereference the entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Chunk {
     first: Index,
@@ -16,7 +16,8 @@ impl Chunk {
     /// `None` if there are no entries.
     pub(crate) fn new(entries: Entries) -> Option<Self> {
         let run = &entries[..];
-        let (first, last) = (run.first()?.at.index, run.last()?.at.index);
+        let first = run.first()?.at.index;
+        let last = run.last()?.at.index;
         Some(Self { first, last, entries })
     }
 
@@ -36,7 +37,7 @@ impl Chunk {
         self.entries.size_bytes()
     }
 
-    /// Its entries from `first` on: mostly all of them.
+    /// Returns the entries from index `first` on, which is usually the whole chunk.
     pub(crate) fn starting_at(&self, first: Index) -> Entries {
         if first <= self.first { self.entries.clone() } else { self.entries.starting_at(first) }
     }

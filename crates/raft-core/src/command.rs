@@ -1,4 +1,4 @@
-//! [`Command`]: the bytes of a command, kept in place if they are few, and shared if they are more.
+//! [`Command`]: the bytes of a command, stored inline if short, and reference-counted otherwise.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -19,7 +19,7 @@ use core::ops::Deref;
 #[derive(Clone)]
 pub struct Command(Repr);
 
-/// What has room in place is never shared.
+/// A command that fits inline is never `Shared`.
 #[derive(Clone)]
 enum Repr {
     InPlace { length: u8, bytes: [u8; Command::IN_PLACE_BYTES] },
@@ -37,6 +37,7 @@ impl Command {
         Self::in_place(bytes).unwrap_or_else(|| Self(Repr::Shared(bytes.into())))
     }
 
+    /// Copies `given` into an inline command, or returns `None` if it is too long.
     #[inline]
     fn in_place(given: &[u8]) -> Option<Self> {
         let mut bytes = [0; Self::IN_PLACE_BYTES];
@@ -89,7 +90,7 @@ impl<const N: usize> From<[u8; N]> for Command {
     }
 }
 
-/// Copies nothing that is too long to be kept in place.
+/// Copies a short command inline, and shares a longer one without copying.
 impl From<Arc<[u8]>> for Command {
     #[inline]
     fn from(bytes: Arc<[u8]>) -> Self {
@@ -179,6 +180,7 @@ mod tests {
                 Command::from(bytes.clone().into_boxed_slice()),
                 Command::from(Arc::<[u8]>::from(&bytes[..])),
             ];
+
             for command in &made {
                 assert_eq!(command[..], bytes[..]);
                 assert_eq!(command.clone(), made[0]);
@@ -194,6 +196,7 @@ mod tests {
             let _copy = command.clone();
             Arc::strong_count(&bytes)
         };
+
         assert_eq!(owners_of_two(Command::IN_PLACE_BYTES), 1);
         assert_eq!(owners_of_two(Command::IN_PLACE_BYTES + 1), 3);
     }
@@ -202,8 +205,10 @@ mod tests {
     fn commands_sort_as_their_bytes_do() {
         let sorted = [&b""[..], b"a", b"a longer one than fits in place", b"b"];
         let mut commands = sorted.map(Command::from);
+
         commands.reverse();
         commands.sort();
+
         assert_eq!(commands, sorted.map(Command::from));
     }
 

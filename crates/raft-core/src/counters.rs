@@ -1,8 +1,7 @@
-//! [`Counters`]: what a node did so far, in numbers, counted from its actions.
+//! [`Counters`]: a node's activity, counted from its actions.
 //!
-//! They are not part of the node: whoever wants them folds the actions into them, and whoever does
-//! not pays nothing. [`Status`](crate::Status) is the other half of what metrics need: how things
-//! stand at one moment.
+//! The counters are not part of the node, so a driver without metrics pays nothing for them.
+//! [`Status`](crate::Status) is the other half of the metrics: the state at one moment.
 
 use crate::api::{Action, Event, Outcome, RoleChange, VoteAnswer};
 use crate::entry::Entries;
@@ -99,7 +98,7 @@ pub struct Counters {
     /// Tickets resolved to [`Outcome::Unknown`].
     pub unknown: u64,
 
-    /// The latest change that was seen.
+    /// The latest role change, to compare the next one with.
     latest: Option<RoleChange>,
 }
 
@@ -132,30 +131,33 @@ impl Counters {
     }
 
     fn count_outcome(&mut self, outcome: Outcome) {
-        *match outcome {
+        let counter = match outcome {
             Outcome::Committed(_) => &mut self.committed,
             Outcome::Transferred => &mut self.transfers,
             Outcome::ReadAt(_) => &mut self.reads,
             Outcome::Rejected(_) => &mut self.rejected,
             Outcome::Overwritten => &mut self.overwritten,
             Outcome::Unknown => &mut self.unknown,
-        } += 1;
+        };
+        *counter += 1;
     }
 
     fn count_role(&mut self, now: RoleChange) {
         let before = self.latest.replace(now);
+
         let has_led = before.is_some_and(|before| before.role == RoleKind::Leader);
         let is_other_term = before.is_some_and(|before| before.term != now.term);
         if has_led && (is_other_term || now.role != RoleKind::Leader) {
             self.leaderships_ended += 1;
         }
+
         if before.and_then(|before| before.leader) != now.leader {
             self.leader_changes += 1;
         }
     }
 
     fn count_event(&mut self, event: &Event) {
-        *match event {
+        let counter = match event {
             Event::ElectionTimeout { .. } => &mut self.election_timeouts,
             Event::Campaign { .. } => &mut self.campaigns,
             Event::Elected { .. } => &mut self.elections_won,
@@ -174,7 +176,8 @@ impl Counters {
             | Event::AskedToLead { .. }
             | Event::LeftOut { .. }
             | Event::Recovered { .. } => return,
-        } += 1;
+        };
+        *counter += 1;
     }
 }
 

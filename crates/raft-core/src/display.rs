@@ -1,4 +1,4 @@
-//! What is refused, in one sentence each: what was wrong, with which value, and what to do.
+//! The message of each [`Rejection`]: what was wrong, with which value, and what to do.
 
 use core::fmt;
 
@@ -73,8 +73,10 @@ mod tests {
         let expected = "n4 cannot vote yet: it lacks 7 entries; add it as a learner, and wait \
                         until it has caught up";
         assert_eq!(told, expected);
+
         let told = Rejection::NotLeader { leader: Some(node) }.to_string();
         assert_eq!(told, "this node is not the leader: send the request to n4");
+
         let told = Rejection::TooLarge { size_bytes: 9, limit_bytes: 8 }.to_string();
         assert_eq!(told, "the request has 9 bytes, above the limit of 8: split it");
     }

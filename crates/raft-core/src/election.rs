@@ -34,6 +34,15 @@ const BEHIND_TIMEOUTS: u32 = 4;
 /// A longer write is probably a single stall, which says nothing about the other disks.
 const SLOWEST_EXPECTED_SYNC: Duration = Duration::from_secs(2);
 
+/// Why a candidate requests a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CampaignKind {
+    /// The candidate started the election by itself.
+    Election,
+    /// The leader asked the candidate to take over.
+    Transfer,
+}
+
 impl Raft {
     /// Does what has fallen due: heartbeats at a leader, an election at any other node.
     pub(crate) fn on_wake(&mut self, out: &mut Vec<Action>) {
@@ -102,6 +111,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return Time::ZERO;
         };
+
         self.log.voters().reached(|id| match leader.peer(id) {
             Some(peer) => peer.heard_at,
             None if id == self.config.id => self.now,
@@ -152,11 +162,14 @@ impl Raft {
 
     /// Whether this node has a vote, and a log and a disk that it could lead with.
     pub(crate) fn is_fit_to_campaign(&self) -> bool {
-        // A damaged log may lack committed entries, and a snapshot is about to replace the other.
-        let is_whole = !self.hard_state.recovering && self.installing.is_none();
+        // A damaged log may lack committed entries. During an installation, a snapshot is about to
+        // replace the log.
+        let is_intact = !self.hard_state.recovering && self.installing.is_none();
+
         // The last term has no successor. A campaign in the same term would be a second vote.
         let is_last_term = self.term().next() == self.term();
-        is_whole && self.may_campaign() && !self.is_disk_stalled() && !is_last_term
+
+        is_intact && self.may_campaign() && !self.is_disk_stalled() && !is_last_term
     }
 
     /// Asks the other voters whether they would vote for this node. Neither term nor vote changes,
@@ -164,12 +177,15 @@ impl Raft {
     fn ask_for_pre_votes(&mut self, out: &mut Vec<Action>) {
         let next_term = self.term().next();
         out.push(Action::Trace(Event::ElectionTimeout { next_term }));
+
         let votes = Votes::from([(self.config.id, Ballot::Granted)]);
         self.change_role(Role::PreCandidate(votes), None, out);
+
         let last = self.log.last();
         for peer in self.other_voters() {
             self.send_in_term(next_term, peer, Body::PreVote { last }, out);
         }
+
         // An only voter has its majority already.
         self.count_pre_votes(out);
     }
@@ -180,6 +196,7 @@ impl Raft {
         others.filter(|id| cluster.is_voter(*id)).collect()
     }
 
+    /// Tells a pre-candidate, whose log ends at `last`, whether it would get this vote in `term`.
     pub(crate) fn on_pre_vote(
         &mut self,
         from: NodeId,
@@ -197,13 +214,15 @@ impl Raft {
             self.compare_logs(last)
         };
         out.push(Action::Trace(Event::VoteAsked { candidate: from, term, pre: true, answer }));
+
         if answer == VoteAnswer::Recovering && self.may_reserve_for(from, last) {
             // A damaged log gives no full vote, but one of two voters can promise not to vote for
             // another node: see `recovery`.
             return self.reserve_vote(from, out);
         }
+
         let granted = answer == VoteAnswer::Granted;
-        // A refusal carries this node's own term, so that a sender that is behind learns of it.
+        // A denial carries this node's own term, so that a sender that is behind learns of it.
         let term = if granted { term } else { self.term() };
         self.send_in_term(term, from, Body::PreVoteReply { granted }, out);
 
@@ -224,14 +243,15 @@ impl Raft {
         }
     }
 
-    pub(crate) fn on_pre_vote_refused(&mut self, from: NodeId, out: &mut Vec<Action>) {
-        self.record_pre_vote(from, Ballot::Refused, out);
+    pub(crate) fn on_pre_vote_denied(&mut self, from: NodeId, out: &mut Vec<Action>) {
+        self.record_pre_vote(from, Ballot::Denied, out);
     }
 
     pub(crate) fn record_pre_vote(&mut self, from: NodeId, ballot: Ballot, out: &mut Vec<Action>) {
         if !self.log.cluster().is_member(from) {
             return self.drop_message(from, DropReason::UnknownSender, out);
         }
+
         if let Role::PreCandidate(votes) = &mut self.role {
             votes.insert(from, ballot);
             self.count_pre_votes(out);
@@ -242,6 +262,7 @@ impl Raft {
         let Role::PreCandidate(votes) = &self.role else {
             return;
         };
+
         match self.tally(votes) {
             Tally::Won => {
                 self.backoff.on_election(self.now, &self.config);
@@ -258,10 +279,12 @@ impl Raft {
         let term = self.term().next();
         self.reset_election_timer();
         self.set_hard_state(term, Some(self.config.id));
+
         // The node's own vote joins the others when this write is durable.
         let candidate = Candidate { votes: Votes::new(), vote_write: self.writes.upcoming() };
         self.change_role(Role::Candidate(candidate), None, out);
         out.push(Action::Trace(Event::Campaign { term }));
+
         let last = self.log.last();
         for peer in self.other_voters() {
             self.send(peer, request(last), out);
@@ -284,15 +307,16 @@ impl Raft {
         self.record_vote(self.config.id, Ballot::Granted, out);
     }
 
-    /// Answers a request for a vote. If `is_loyal`, this node has just heard from a leader that did
-    /// not ask for this election, so it refuses.
+    /// Responds to the vote request of a candidate whose log ends at `last`.
     pub(crate) fn on_vote(
         &mut self,
         from: NodeId,
         last: Position,
-        is_loyal: bool,
+        kind: CampaignKind,
         out: &mut Vec<Action>,
     ) {
+        // A node stays loyal to a live leader, unless that leader asked for this election.
+        let is_loyal = kind == CampaignKind::Election && self.hears_from_leader();
         let has_voted = self.hard_state.vote.is_some_and(|vote| vote != from);
         let answer = if has_voted {
             // With two votes from one node, two candidates could both win this term (§5.2).
@@ -304,14 +328,17 @@ impl Raft {
         } else {
             self.compare_logs(last)
         };
+
         let term = self.term();
         out.push(Action::Trace(Event::VoteAsked { candidate: from, term, pre: false, answer }));
+
         let reserves = answer == VoteAnswer::Recovering && self.may_reserve_for(from, last);
         let granted = answer == VoteAnswer::Granted;
         if granted || reserves {
             // A reserved vote binds this node like a full one, so it is written to disk as well.
             self.vote_for(from, out);
         }
+
         if reserves {
             self.reserve_vote(from, out);
         } else {
@@ -340,14 +367,17 @@ impl Raft {
     /// Votes for this candidate and gives it time to win.
     fn vote_for(&mut self, candidate: NodeId, out: &mut Vec<Action>) {
         let term = self.term();
-        // A repeated request finds the vote on disk already.
+
+        // A duplicate request finds the vote already recorded.
         if self.hard_state.vote.is_none() {
             self.set_hard_state(term, Some(candidate));
         }
+
         if matches!(self.role, Role::PreCandidate(_)) {
-            // To go on would lead to a higher term, and take the victory from this candidate.
+            // Continuing the pre-vote would lead to a higher term, and depose this candidate.
             self.become_follower(term, None, out);
         }
+
         self.reset_election_timer();
     }
 
@@ -361,10 +391,12 @@ impl Raft {
         if from != self.config.id && !self.log.cluster().is_member(from) {
             return self.drop_message(from, DropReason::UnknownSender, out);
         }
+
         let Role::Candidate(candidate) = &mut self.role else {
             return;
         };
         candidate.votes.insert(from, ballot);
+
         let Role::Candidate(Candidate { votes, .. }) = &self.role else { return };
         match self.tally(votes) {
             Tally::Won => self.become_leader(out),
@@ -376,18 +408,21 @@ impl Raft {
     fn tally(&self, votes: &Votes) -> Tally {
         self.log.voters().tally(|id| match votes.get(&id)? {
             Ballot::Granted => Some(true),
-            Ballot::Refused => Some(false),
-            // It does not count as a refusal: votes that are still to come may make it count.
+            Ballot::Denied => Some(false),
+            // A reserved vote is never a denial: later votes may still make it count.
             Ballot::Reserved => self.counts_reserved(votes).then_some(true),
         })
     }
 
     fn become_leader(&mut self, out: &mut Vec<Action>) {
-        let (term, last) = (self.term(), self.log.last().index);
+        let term = self.term();
+        let last = self.log.last().index;
         out.push(Action::Trace(Event::Elected { term }));
+
         // What earlier leaders left uncommitted counts towards the limit of this one.
         let mut uncommitted = Uncommitted::default();
         uncommitted.push(last, self.log.cached_bytes_after(self.commit));
+
         let others = self.log.cluster().members().filter(|id| *id != self.config.id);
         let leader = Leader {
             peers: others.map(|id| Progress::new(id, last, self.now)).collect(),
@@ -401,8 +436,9 @@ impl Raft {
             commit_time: CommitTime::default(),
         };
         self.change_role(Role::Leader(leader), Some(self.config.id), out);
+
         // Entries of earlier terms are committed only together with one of this term (§5.4.2). So
-        // the leader appends an empty one at once, and does not wait for a proposal.
+        // the leader appends a no-op immediately, and does not wait for a proposal.
         let at = Position::new(term, last.next());
         self.append_as_leader(Entry { at, payload: Payload::Noop }, out);
     }

@@ -1,7 +1,7 @@
 //! [`Entries`] as serde sees them: the sequence of the entries, whatever batch they are a part of.
 //!
-//! What is read comes from outside, so the guarantees of a run are checked here: one that does not
-//! hold together is an error that names the two entries, and no [`Entries`] comes of it.
+//! Deserialised data is untrusted, so the invariants of [`Entries`] are checked here. A violation
+//! is an error that names the two offending entries.
 
 use alloc::vec::Vec;
 
@@ -19,7 +19,7 @@ impl Serialize for Entries {
 impl<'de> Deserialize<'de> for Entries {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let entries = Vec::<Entry>::deserialize(deserializer)?;
-        match entries.windows(2).find(|pair| !goes_on(&pair[0], &pair[1])) {
+        match entries.windows(2).find(|pair| !is_successor(&pair[0], &pair[1])) {
             None => Ok(Self::from(entries)),
             Some(pair) => Err(D::Error::custom(format_args!(
                 "the entry at {} cannot follow the one at {}: indexes must be consecutive and \
@@ -30,7 +30,7 @@ impl<'de> Deserialize<'de> for Entries {
     }
 }
 
-fn goes_on(earlier: &Entry, later: &Entry) -> bool {
+fn is_successor(earlier: &Entry, later: &Entry) -> bool {
     Some(later.at.index.get()) == earlier.at.index.get().checked_add(1)
         && later.at.term >= earlier.at.term
 }

@@ -31,11 +31,11 @@ pub enum Payload {
     Config(Arc<ClusterConfig>),
 }
 
-/// What an entry counts beyond its command, in bytes: about what its frame costs on the wire.
+/// The bytes that an entry counts on top of its payload: roughly its framing on the wire.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 impl Entry {
-    /// What a command of this length will count as an entry.
+    /// Returns the [size](Self::size_bytes) of an entry with a command of this length.
     pub(crate) const fn size_of_command(length: usize) -> usize {
         ENTRY_OVERHEAD_BYTES + length
     }
@@ -68,8 +68,8 @@ impl Entry {
 #[derive(Clone)]
 pub struct Entries(Run);
 
-/// However a run came about, one of at most one entry is never a `Part`: it shares the command, and
-/// keeps no batch alive.
+/// The representation of [`Entries`]. A run of fewer than two entries is never a `Part`, so a
+/// single entry keeps no batch alive.
 #[derive(Clone)]
 enum Run {
     Empty,
@@ -77,12 +77,12 @@ enum Run {
     Part(Part),
 }
 
-/// The entries `range` of a batch that others look at, too.
+/// A range of a shared batch.
 #[derive(Clone)]
 struct Part {
     batch: Arc<[Entry]>,
     range: Range<usize>,
-    /// What they count together. Everyone who gets the run wants to know; it is added up once.
+    /// The total size of the entries in `range`, cached because every user of the run needs it.
     bytes: usize,
 }
 
@@ -100,13 +100,16 @@ impl Entries {
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.len(), "slice within the run");
+
         match (&self.0, &self[range.clone()]) {
             (_, slice) if slice.len() == self.len() => self.clone(),
             (_, []) => Self::empty(),
             (_, [entry]) => Self(Run::One(entry.clone())),
             (Run::Part(part), slice) => {
-                let (start, bytes) = (part.range.start + range.start, size_bytes(slice));
-                let (batch, range) = (Arc::clone(&part.batch), start..start + slice.len());
+                let start = part.range.start + range.start;
+                let range = start..start + slice.len();
+                let bytes = size_bytes(slice);
+                let batch = Arc::clone(&part.batch);
                 Self(Run::Part(Part { batch, range, bytes }))
             }
             (Run::Empty | Run::One(_), _) => unreachable!("only a batch has two entries"),
@@ -134,6 +137,7 @@ impl Entries {
     pub fn follows(&self, prev: Position) -> bool {
         let mut prev = prev;
         self.iter().all(|entry| {
+            // `next` saturates, so equality alone would let the maximum index repeat.
             let fits = entry.at.index == prev.index.next()
                 && entry.at.index > prev.index
                 && entry.at.term >= prev.term;
@@ -205,7 +209,8 @@ impl From<Arc<[Entry]>> for Entries {
             [] => Self::empty(),
             [entry] => Self::from(entry.clone()),
             entries => {
-                let (range, bytes) = (0..entries.len(), size_bytes(entries));
+                let range = 0..entries.len();
+                let bytes = size_bytes(entries);
                 Self(Run::Part(Part { batch, range, bytes }))
             }
         }
@@ -265,11 +270,14 @@ mod tests {
     #[test]
     fn slices_share_the_batch() {
         let run = Entries::from(vec![entry(1, 5), entry(1, 6), entry(2, 7)]);
+
         assert_eq!(&run.slice(1..3)[..], &run[1..3]);
         assert_eq!(run.slice(1..3).slice(1..2)[0], entry(2, 7));
+
         assert_eq!(run.starting_at(Index::new(6)), run.slice(1..3));
         assert_eq!(run.starting_at(Index::new(1)), run);
         assert!(run.starting_at(Index::new(8)).is_empty());
+
         assert_eq!(run.ending_before(Index::new(7)), run.slice(0..2));
         assert!(run.ending_before(Index::new(2)).is_empty());
     }
@@ -282,6 +290,7 @@ mod tests {
         };
         let run: Entries = (1..=4).map(|index| command(index, 10)).collect();
         assert_eq!(run.size_bytes(), 4 * 42);
+
         for (from, to) in (0..=4).flat_map(|from| (from..=4).map(move |to| (from, to))) {
             let part = run.slice(from..to);
             assert_eq!(part.size_bytes(), (to - from) * 42);
@@ -294,8 +303,10 @@ mod tests {
     fn a_single_entry_keeps_no_batch_alive() {
         let batch: Arc<[Entry]> = [entry(1, 5), entry(1, 6)].into();
         let run = Entries::from(Arc::clone(&batch));
+
         let one = run.slice(1..2);
         drop(run);
+
         assert_eq!((one[0].clone(), Arc::strong_count(&batch)), (entry(1, 6), 1));
     }
 
@@ -303,6 +314,7 @@ mod tests {
     fn a_run_follows_only_what_it_continues() {
         let run = Entries::from(vec![entry(2, 5), entry(3, 6)]);
         let at = |term, index| Position::new(Term::new(term), Index::new(index));
+
         assert!(run.follows(at(1, 4)) && run.follows(at(2, 4)));
         assert!(!run.follows(at(3, 4)), "a term went down");
         assert!(!run.follows(at(1, 3)), "an index is missing");

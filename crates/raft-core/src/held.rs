@@ -1,12 +1,12 @@
 //! Messages that promise something, held back until what they promise is durable.
 //!
-//! This is where "every action may be carried out the moment it is seen" is made true. Two rules
-//! cover the whole protocol:
-//! 1. No message leaves before the term it speaks in is durable.
-//! 2. No message leaves before the vote or the entries it vouches for are durable.
+//! This module is why a driver may execute every action immediately. Two rules cover the whole
+//! protocol:
+//! 1. No message is sent before the sender's term is durable.
+//! 2. No message is sent before the vote it grants, or the entries it acknowledges, are durable.
 //!
-//! A message that is still held when its term ends is dropped: it would arrive in the past. So is
-//! a request for votes when the campaign ends, and an acknowledgement of what leaves the log again.
+//! A held message is dropped when it becomes obsolete: any message when its term ends, a vote
+//! request when the campaign ends, and an acknowledgement when its entries are truncated.
 
 use alloc::collections::VecDeque;
 
@@ -17,15 +17,16 @@ use crate::types::{Index, PersistId, Term};
 /// cluster has members.
 const MAX_HELD: usize = 1024;
 
+/// The outgoing messages that wait for a write to become durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Held {
+pub(crate) struct HeldMessages {
     /// In the order of the writes they wait for.
     messages: VecDeque<(PersistId, Message)>,
 }
 
-impl Held {
-    /// Keeps `message` until the write `until` is durable. When as many are held as may be, it
-    /// counts as lost on the network, which every peer can cope with.
+impl HeldMessages {
+    /// Holds `message` until the write `until` is durable. Beyond [`MAX_HELD`], the message is
+    /// dropped, which a peer tolerates like any loss on the network.
     pub(crate) fn hold(&mut self, until: PersistId, message: Message) {
         if self.messages.is_empty() {
             self.messages.push_back((until, message));
@@ -34,25 +35,28 @@ impl Held {
         }
     }
 
-    /// [`Held::hold`], for what is rarely held: it does not get in the way of those who send.
+    /// Like [`HeldMessages::hold`], but kept off the hot path of a caller that rarely holds.
     #[cold]
-    pub(crate) fn hold_back(&mut self, until: PersistId, message: Message) {
+    pub(crate) fn hold_cold(&mut self, until: PersistId, message: Message) {
         self.hold(until, message);
     }
 
+    /// Inserts `message` in the order of the writes, unless it is a duplicate or the queue is full.
     #[cold]
     fn hold_with_others(&mut self, until: PersistId, message: Message) {
-        if self.messages.len() >= MAX_HELD || self.is_said_already(until, &message) {
+        if self.messages.len() >= MAX_HELD || self.is_duplicate(until, &message) {
             return;
         }
-        match self.messages.iter().rev().take_while(|(id, _)| *id > until).count() {
+
+        let later = self.messages.iter().rev().take_while(|(id, _)| *id > until).count();
+        match later {
             0 => self.messages.push_back((until, message)),
-            later => self.messages.insert(self.messages.len() - later, (until, message)),
+            _ => self.messages.insert(self.messages.len() - later, (until, message)),
         }
     }
 
     /// Whether the last message that waits for `until` acknowledges as much as `message`.
-    fn is_said_already(&self, until: PersistId, message: &Message) -> bool {
+    fn is_duplicate(&self, until: PersistId, message: &Message) -> bool {
         let held = self.messages.iter().rfind(|(id, _)| *id == until);
         let is_acknowledgement = matches!(message.body, Body::Appended { .. });
         is_acknowledgement && held.is_some_and(|(_, held)| held == message)
@@ -62,13 +66,13 @@ impl Held {
         self.messages.len()
     }
 
-    /// The next message that waits for no write after `durable`.
+    /// Removes and returns the next message that waits for no write after `durable`.
     pub(crate) fn release(&mut self, durable: PersistId) -> Option<Message> {
         self.messages.pop_front_if(|(until, _)| *until <= durable).map(|(_, message)| message)
     }
 
-    /// Drops everything, because a new term begins. Pre-votes too: the term that they speak of is
-    /// either the new one, and no longer in question, or still further off.
+    /// Drops all messages, because a new term begins. That includes pre-votes, which name either
+    /// the term that has just begun or a still later one.
     pub(crate) fn forget_ended_term(&mut self) {
         self.messages.clear();
     }
@@ -82,22 +86,22 @@ impl Held {
         });
     }
 
-    /// Drops what vouches for entries from `from` on: they are removed. (The leader of a term never
-    /// contradicts itself, so only one that lies comes this far.)
+    /// Drops the acknowledgements of entries from index `from` on, which this node can no longer
+    /// promise.
     pub(crate) fn forget_acknowledged(&mut self, from: Index) {
         let vouches = |body: &Body| matches!(body, Body::Appended { matched } if *matched >= from);
         self.messages.retain(|(_, message)| !vouches(&message.body));
     }
 
-    /// Whether nothing beyond `last` is vouched for.
-    pub(crate) fn vouches_up_to(&self, last: Index) -> bool {
+    /// Whether no held message acknowledges an index beyond `last`.
+    pub(crate) fn acknowledges_at_most(&self, last: Index) -> bool {
         let is_within =
             |body: &Body| !matches!(body, Body::Appended { matched } if *matched > last);
         self.messages.iter().all(|(_, message)| is_within(&message.body))
     }
 
-    /// Counts the writes that are waited for from `origin` on, and keeps only the first of messages
-    /// that say the same.
+    /// Renumbers the awaited writes relative to `origin`, and removes duplicate messages. See
+    /// [`normal_form`](crate::normal_form).
     pub(crate) fn normalise(&mut self, origin: PersistId) {
         for (until, message) in core::mem::take(&mut self.messages) {
             if self.messages.iter().all(|(_, other)| *other != message) {
@@ -106,7 +110,7 @@ impl Held {
         }
     }
 
-    /// Whether everything held was said in `term`, or is a pre-vote for a later one.
+    /// Whether every held message belongs to `term`, or is a pre-vote for a later term.
     pub(crate) fn is_all_of(&self, term: Term) -> bool {
         self.messages.iter().all(|(_, message)| match message.body {
             Body::PreVote { .. } | Body::PreVoteReply { granted: true } => message.term > term,

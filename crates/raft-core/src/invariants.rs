@@ -53,12 +53,11 @@ impl core::error::Error for Violation {}
 ///
 /// The first violated invariant.
 pub fn check(before: &Raft, after: &Raft) -> Result<(), Violation> {
-    let log = after.log.check();
-    let followed = || match &after.role {
-        Role::Leader(leader) => check_followed(after, leader),
-        Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Ok(()),
-    };
-    log.and_then(|()| followed()).map_err(|rule| Violation { rule })?;
+    after.log.check().map_err(|rule| Violation { rule })?;
+    if let Role::Leader(leader) = &after.role {
+        check_peers(after, leader).map_err(|rule| Violation { rule })?;
+    }
+
     Before::of(before).check(after)
 }
 
@@ -68,23 +67,23 @@ pub struct Before {
     term: Term,
     vote: Option<NodeId>,
     recovering: bool,
-    /// How many peers it follows, if it leads.
+    /// The number of peers, if the node leads.
     peers: Option<usize>,
     commit: Index,
     commit_term: Option<Term>,
     applying: Index,
     upcoming: PersistId,
     installing: Option<Position>,
-    takes_in: bool,
+    accepts_proposals: bool,
     open_proposals: usize,
     config_index: Index,
     cluster: Arc<ClusterConfig>,
-    log: Outline,
+    log: LogSummary,
 }
 
-/// What changes of a log with whatever changes in it.
+/// A cheap summary of a log, which shows whether the log has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Outline {
+struct LogSummary {
     start: Position,
     last: Position,
     durable: Index,
@@ -93,7 +92,7 @@ struct Outline {
     cached_bytes: usize,
 }
 
-impl Outline {
+impl LogSummary {
     fn of(log: &Log) -> Self {
         Self {
             start: log.start(),
@@ -113,7 +112,9 @@ impl Before {
             Role::Leader(leader) => Some(leader.peers.len()),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         };
-        let has_vote = || raft.cluster().is_voter(raft.config.id);
+        let accepts_proposals =
+            peers.is_some() && raft.transfer.is_none() && raft.cluster().is_voter(raft.config.id);
+
         Self {
             term: raft.term(),
             vote: raft.hard_state.vote,
@@ -124,11 +125,11 @@ impl Before {
             applying: raft.applying,
             upcoming: raft.writes.upcoming(),
             installing: raft.installing.as_ref().map(|snapshot| snapshot.at),
-            takes_in: peers.is_some() && raft.transfer.is_none() && has_vote(),
+            accepts_proposals,
             open_proposals: raft.proposals.len(),
             config_index: raft.log.config_index(),
             cluster: Arc::clone(raft.log.cluster()),
-            log: Outline::of(&raft.log),
+            log: LogSummary::of(&raft.log),
         }
     }
 
@@ -139,64 +140,80 @@ impl Before {
     ///
     /// The first violated invariant.
     pub fn check(&self, after: &Raft) -> Result<(), Violation> {
-        let is_same_log = self.log == Outline::of(&after.log);
-        let log = if is_same_log { Ok(()) } else { after.log.check() };
-        log.and_then(|()| check_state(after))
-            .and_then(|()| self.check_followed(after))
-            .and_then(|()| self.check_step(after))
-            .map_err(|rule| Violation { rule })
+        self.check_rules(after).map_err(|rule| Violation { rule })
     }
 
-    fn check_followed(&self, after: &Raft) -> Result<(), &'static str> {
+    fn check_rules(&self, after: &Raft) -> Result<(), &'static str> {
+        if self.log != LogSummary::of(&after.log) {
+            after.log.check()?;
+        }
+
+        check_state(after)?;
+        self.check_peers(after)?;
+        self.check_step(after)
+    }
+
+    fn check_peers(&self, after: &Raft) -> Result<(), &'static str> {
         let Role::Leader(leader) = &after.role else { return Ok(()) };
         let is_same_cluster = Arc::ptr_eq(&self.cluster, after.log.cluster());
         if is_same_cluster && self.peers == Some(leader.peers.len()) {
             return Ok(());
         }
-        check_followed(after, leader)
+
+        check_peers(after, leader)
     }
 
+    /// Checks the invariants that compare the states before and after a step.
     fn check_step(&self, after: &Raft) -> Result<(), &'static str> {
         rule(after.term() >= self.term, "the term never goes down")?;
         rule(after.commit >= self.commit, "the commit index never goes down")?;
         rule(after.applying >= self.applying, "nothing is handed out twice")?;
         rule(after.writes.upcoming() >= self.upcoming, "writes are numbered upwards")?;
+
         let is_same_term = after.term() == self.term;
         let vote_stays = self.vote.is_none() || after.hard_state.vote == self.vote;
         rule(!is_same_term || vote_stays, "a vote is not changed within its term")?;
-        let led_through = self.peers.is_some() && matches!(after.role, Role::Leader(_));
+
+        let still_leads = self.peers.is_some() && matches!(after.role, Role::Leader(_));
         let appends = after.log.holds(self.log.last);
-        rule(!led_through || !is_same_term || appends, "a leader only appends to its log")?;
-        if led_through && is_same_term {
+        rule(!still_leads || !is_same_term || appends, "a leader only appends to its log")?;
+        if still_leads && is_same_term {
             self.check_leader_step(after)?;
         }
+
         let installing = after.installing.as_ref().map(|snapshot| snapshot.at);
-        let installs_on = self.installing.is_some() && self.installing == installing;
+        let still_installs = self.installing.is_some() && self.installing == installing;
         let is_untouched = self.log.last == after.log.last() && self.applying == after.applying;
-        rule(!installs_on || is_untouched, "nothing moves while a snapshot is being installed")?;
+        rule(!still_installs || is_untouched, "nothing moves while a snapshot is being installed")?;
+
         let recovers = !self.recovering && after.hard_state.recovering;
         rule(!recovers || after.is_rolled_back(), "a step finds no damage but a rollback")?;
-        // Of what a snapshot covers, only the end can be looked at.
+
+        // A compacted entry has no term left to compare.
         let is_retained = self.commit >= after.log.start().index;
         let stays = self.commit_term == after.log.term_at(self.commit);
         rule(!is_retained || stays, "what is committed stays as it is")
     }
 
     fn check_leader_step(&self, after: &Raft) -> Result<(), &'static str> {
-        let (old, new) = (self.config_index, after.log.config_index());
+        let old = self.config_index;
+        let new = after.log.config_index();
         if new > old {
             rule(is_one_step(&self.cluster, after.cluster()), "members change step by step")?;
             rule(old <= after.commit, "a change begins when the one before is committed")?;
         }
+
         let has_new = after.proposals.len() > self.open_proposals;
-        rule(self.takes_in || !has_new, "nothing is taken in by a leader that goes")
+        rule(self.accepts_proposals || !has_new, "nothing is taken in by a leader that goes")
     }
 }
 
+/// Returns the text of `rule` as an error unless the rule holds.
 pub(crate) fn rule(holds: bool, rule: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(rule) }
 }
 
+/// Checks the invariants of a single state.
 fn check_state(raft: &Raft) -> Result<(), &'static str> {
     let last = raft.log.last();
     rule(raft.commit <= last.index, "what is committed is in the log")?;
@@ -204,18 +221,26 @@ fn check_state(raft: &Raft) -> Result<(), &'static str> {
     rule(raft.applying <= raft.log.durable(), "what is handed out is durable here")?;
     rule(last.term <= raft.term(), "no entry is of a later term than the node")?;
     rule(raft.log.start().index <= raft.applying, "what is cut off was handed out")?;
-    let is_whole = raft.installing.is_none() && !raft.hard_state.recovering;
+
+    let is_intact = raft.installing.is_none() && !raft.hard_state.recovering;
     let is_follower = matches!(raft.role, Role::Follower(_));
-    rule(is_whole || is_follower, "a node without a whole log only follows")?;
+    rule(is_intact || is_follower, "a node without a whole log only follows")?;
+
     rule(raft.held.is_all_of(raft.term()), "no held message is of another term")?;
-    rule(raft.held.vouches_up_to(last.index), "no held message vouches for what the log lacks")?;
+    rule(
+        raft.held.acknowledges_at_most(last.index),
+        "no held message vouches for what the log lacks",
+    )?;
+
     raft.proposals.check(raft.committed(), &raft.log)?;
     rule(raft.ready_reads.iter().is_sorted_by_key(|(index, _)| *index), "reads are in order")?;
     rule(raft.has_announced_all(), "every change of role, leader and members is announced")?;
+
     let transfer_fits = raft
         .transfer
         .is_none_or(|transfer| transfer.to != raft.config.id && transfer.term <= raft.term());
     rule(transfer_fits, "leadership is handed to another, in this term or one that is over")?;
+
     match &raft.role {
         Role::Leader(leader) => check_leader(raft, leader),
         Role::PreCandidate(_) | Role::Candidate(_) => {
@@ -230,14 +255,17 @@ fn check_leader(raft: &Raft, leader: &Leader) -> Result<(), &'static str> {
     rule(raft.hard_state.vote == Some(raft.config.id), "a leader voted for itself")?;
     rule(last.term == raft.term(), "a leader's log ends in its own term")?;
     rule(leader.proven_round <= leader.round, "no round is answered before it was sent")?;
+
     let cluster = raft.cluster();
     let is_settled = cluster.outgoing.is_none() && cluster.is_voter(raft.config.id);
     let is_open = raft.log.config_index() > raft.commit;
     rule(is_settled || is_open, "a committed configuration is not joint, and has its leader")?;
+
     let is_own_term = raft
         .transfer
         .is_none_or(|transfer| transfer.term == raft.term() && cluster.is_voter(transfer.to));
     rule(is_own_term, "a leader hands over in its own term, to a voter")?;
+
     for peer in &leader.peers {
         peer.check()?;
         rule(peer.matched <= last.index, "nobody holds what the leader does not")?;
@@ -246,11 +274,11 @@ fn check_leader(raft: &Raft, leader: &Leader) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn check_followed(raft: &Raft, leader: &Leader) -> Result<(), &'static str> {
+fn check_peers(raft: &Raft, leader: &Leader) -> Result<(), &'static str> {
     let others = || raft.cluster().members().filter(|id| *id != raft.config.id);
-    let is_followed = others().all(|id| leader.peer(id).is_some());
+    let is_tracked = others().all(|id| leader.peer(id).is_some());
     rule(
-        is_followed && others().count() == leader.peers.len(),
+        is_tracked && others().count() == leader.peers.len(),
         "a leader follows the logs of exactly the other members",
     )
 }

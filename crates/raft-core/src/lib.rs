@@ -136,8 +136,8 @@
 //!
 //! # Reading order
 //!
-//! `types`, `entry`, `message`, `config` and `api` define the vocabulary. `node` holds the state
-//! and `step`. The rest follows the paper: `receive` (checks on every message, §5.1), `role`,
+//! `types`, `entry`, `message`, `config`, `boot` and `api` define the vocabulary. `node` holds the
+//! state and `step`. The rest follows the paper: `receive` (checks on every message, §5.1), `role`,
 //! `election` (§5.2, §5.4.1), `propose` and `replication` (§5.3, §5.4.2) with `progress`, a
 //! leader's view of a follower; `membership` (§6, thesis §4) and `transfer` (thesis §3.10);
 //! `snapshot` (§7), `recovery` and `rollback`; `reads`, `read_index` and `lease` (§8, thesis §6.4).
@@ -178,6 +178,7 @@ mod api;
 mod apply;
 mod arriving;
 mod backoff;
+mod boot;
 mod chunk;
 mod command;
 mod commit_time;
@@ -218,8 +219,9 @@ pub use api::{
     Action, DropReason, Event, HardState, Input, LogRead, Outcome, ReadLog, ReadMode, ReadPurpose,
     Rejection, RoleChange, VoteAnswer, Write,
 };
+pub use boot::{Boot, BootError};
 pub use command::Command;
-pub use config::{Boot, BootError, ClusterConfig, Config, ConfigChange, ConfigError, Limits};
+pub use config::{ClusterConfig, Config, ConfigChange, ConfigError, Limits};
 pub use counters::Counters;
 pub use entry::{Entries, Entry, Payload};
 pub use message::{Body, Message};

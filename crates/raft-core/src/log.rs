@@ -1,5 +1,5 @@
-//! What the core knows of its log: the term of every index, the end of it in memory, and how far
-//! it is durable. It never holds the log as such.
+//! The core's view of its log: the term of every index, a cache of the latest entries, and how far
+//! the log is durable. The driver stores the log itself.
 //!
 //! Invariants, checked by [`Log::check`] after every step of every test:
 //! 1. `start <= durable <= written <= last`, as indexes.
@@ -13,15 +13,16 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::boot::Boot;
 use crate::chunk::Chunk;
-use crate::config::{Boot, ClusterConfig};
+use crate::config::ClusterConfig;
 use crate::entry::{Entries, Entry, Payload};
 use crate::invariants::rule;
 use crate::quorum::Voters;
 use crate::types::{Index, PersistId, Position, Term, Time};
 
-/// How many of the latest chunks are looked at one by one before the rest is searched.
-const NEAR_THE_END: usize = 8;
+/// How many of the newest chunks are scanned linearly before a binary search of the cache.
+const LINEAR_SEARCH_CHUNKS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Log {
@@ -30,26 +31,29 @@ pub(crate) struct Log {
     /// The first position of every term that began after the start.
     term_starts: Vec<Position>,
     last: Position,
+
     cache: VecDeque<Chunk>,
     cached_bytes: usize,
+
     /// Everything up to here would survive a loss of power.
     durable: Index,
     /// Everything up to here has been handed out in writes.
     written: Index,
-    /// Writes under way, and the last index that each makes durable.
+    /// The writes in flight, oldest first.
     pending: VecDeque<PendingWrite>,
+
     /// A committed configuration, then every one that followed. Never empty.
     configs: Vec<Membership>,
     /// Whether the next write must empty the log on disk, so that it begins at the start.
     is_reset: bool,
 }
 
-/// Who the members are from an index on.
+/// A configuration, and the index at which it takes effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Membership {
     from: Index,
     cluster: Arc<ClusterConfig>,
-    /// Those of `cluster`.
+    /// The voters of `cluster`, prepared for quorum calculations.
     voters: Voters,
 }
 
@@ -62,16 +66,18 @@ impl Membership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PendingWrite {
     id: PersistId,
+    /// The last index that this write makes durable.
     last: Index,
-    /// Since when the disk has done nothing else.
+    /// When this write was issued or, if later, when the disk last completed a write.
     waits_since: Time,
 }
 
 impl Log {
-    /// The log that `boot` describes; the caller has checked that it holds together. One that does
-    /// not reach what was applied was to be replaced by a snapshot when power failed.
+    /// Creates the log that `boot` describes. The caller has validated `boot`.
     pub(crate) fn restore(boot: Boot) -> Self {
         let Boot { applied, cluster, configs, .. } = boot;
+
+        // Keep the configuration in force at the applied index, and all later ones.
         let state_cluster = Arc::new(cluster);
         let before_state = configs.partition_point(|(index, _)| *index <= applied.index);
         let first = match configs[..before_state].last() {
@@ -80,8 +86,10 @@ impl Log {
         };
         let configs_after = configs[before_state..].iter().cloned();
         let configs = core::iter::once(first).chain(configs_after);
+
         let mut term_starts = boot.term_starts;
         term_starts.retain(|first| first.term > boot.start.term);
+
         let mut log = Self {
             start: boot.start,
             term_starts,
@@ -94,8 +102,10 @@ impl Log {
             configs: configs.map(|(from, cluster)| Membership::new(from, cluster)).collect(),
             is_reset: false,
         };
+
+        // The node stopped after it had installed a snapshot, but before it had reset the log.
         if !log.holds(applied) {
-            // What such a log says of the members is older than what the state says.
+            // The snapshot's membership supersedes any in the old log.
             log.reset(applied, state_cluster);
         }
         log
@@ -117,7 +127,7 @@ impl Log {
         self.cached_bytes
     }
 
-    /// What the entries after `index` count in bytes, as far as they are in memory.
+    /// Returns the total size of the cached entries after `index`.
     pub(crate) fn cached_bytes_after(&self, index: Index) -> usize {
         let later = self.cache.iter().rev().take_while(|chunk| chunk.last() > index);
         later.map(|chunk| chunk.starting_at(index.next()).size_bytes()).sum()
@@ -129,12 +139,12 @@ impl Log {
         &self.membership().cluster
     }
 
-    /// The voters among them.
+    /// The voters of the latest configuration.
     pub(crate) fn voters(&self) -> &Voters {
         &self.membership().voters
     }
 
-    /// Where the latest configuration is.
+    /// The index of the latest configuration.
     pub(crate) fn config_index(&self) -> Index {
         self.membership().from
     }
@@ -155,6 +165,8 @@ impl Log {
         if index > self.last.index || index < self.start.index {
             return None;
         }
+
+        // An index in the latest term needs no search.
         let terms_begun = match self.term_starts.last() {
             Some(latest) if latest.index <= index => self.term_starts.len(),
             _ => self.term_starts.partition_point(|first| first.index <= index),
@@ -179,6 +191,7 @@ impl Log {
             Some(next_term) => next_term.index.prev(),
             None => self.last.index,
         };
+
         let index = end_of_terms.min(limit.index).max(self.start.index);
         Position::new(self.term_at(index).unwrap_or(self.start.term), index)
     }
@@ -189,6 +202,7 @@ impl Log {
     pub(crate) fn append(&mut self, entries: Entries) {
         debug_assert!(entries.follows(self.last), "a gap in the log");
         let Some(chunk) = Chunk::new(entries) else { return };
+
         for entry in chunk.entries().iter() {
             if entry.at.term > self.last.term {
                 self.term_starts.push(entry.at);
@@ -198,11 +212,12 @@ impl Log {
                 self.configs.push(Membership::new(entry.at.index, Arc::clone(config)));
             }
         }
+
         self.cached_bytes += chunk.bytes();
         self.cache.push_back(chunk);
     }
 
-    /// Removes the entries from index `from` on, which must lie after the start. Writes under way
+    /// Removes the entries from index `from` on, which must lie after the start. Writes in flight
     /// that carry them will be followed by one that replaces them.
     pub(crate) fn truncate(&mut self, from: Index) {
         let keep = from.prev();
@@ -210,10 +225,12 @@ impl Log {
         if keep >= self.last.index {
             return;
         }
+
         let term = self.term_at(keep).unwrap_or(self.start.term);
         self.last = Position::new(term, keep);
         self.term_starts.retain(|first| first.index <= keep);
         self.configs.retain(|config| config.from <= keep);
+
         while let Some(chunk) = self.cache.pop_back_if(|chunk| chunk.last() > keep) {
             self.cached_bytes -= chunk.bytes();
             if let Some(kept) = Chunk::new(chunk.entries().ending_before(from)) {
@@ -221,6 +238,8 @@ impl Log {
                 self.cache.push_back(kept);
             }
         }
+
+        // Neither a completed nor a pending write covers the entries that will take these indexes.
         self.durable = self.durable.min(keep);
         self.written = self.written.min(keep);
         for write in &mut self.pending {
@@ -232,10 +251,14 @@ impl Log {
     pub(crate) fn compact(&mut self, upto: Index) {
         let Some(term) = self.term_at(upto) else { return };
         debug_assert!(upto <= self.durable, "what is not durable is still needed");
+
         self.start = Position::new(term, upto);
         self.term_starts.retain(|first| first.index > upto);
+
+        // The last configuration up to `upto` is still in force there, so it stays.
         let settled = self.configs.partition_point(|config| config.from <= upto);
         self.configs.drain(..settled.saturating_sub(1));
+
         while let Some(chunk) = self.cache.pop_front_if(|chunk| chunk.first() <= upto) {
             self.cached_bytes -= chunk.bytes();
             if let Some(kept) = Chunk::new(chunk.starting_at(upto.next())) {
@@ -245,12 +268,13 @@ impl Log {
         }
     }
 
-    /// Forgets everything, and begins again after `at`, which a snapshot ends at. That the state
-    /// machine is durable makes everything up to there durable.
+    /// Discards the log, and restarts it after `at`, the end of an installed snapshot. The snapshot
+    /// is durable, so everything up to `at` counts as durable.
     pub(crate) fn reset(&mut self, at: Position, cluster: Arc<ClusterConfig>) {
         for write in &mut self.pending {
             write.last = write.last.min(at.index);
         }
+
         *self = Self {
             start: at,
             term_starts: Vec::new(),
@@ -265,17 +289,16 @@ impl Log {
         };
     }
 
-    /// Where the log on disk must begin again, if it must; from now on, the write that is being
-    /// made says so.
+    /// Takes the position at which the next write must restart the log on disk, if any.
     pub(crate) fn take_reset(&mut self) -> Option<Position> {
         core::mem::take(&mut self.is_reset).then_some(self.start)
     }
 
-    /// The next entries that no write carries yet, of those that came into the log together; from
-    /// now on, write `id` does.
+    /// Assigns the next unwritten entries, at most one chunk, to the write `id`, and returns them.
     #[inline]
     pub(crate) fn take_unwritten(&mut self, id: PersistId, now: Time) -> Entries {
-        let (next, end) = (self.written.next(), self.last.index);
+        let next = self.written.next();
+        let end = self.last.index;
         let (entries, last) = if let Some(chunk) = self.recent_chunk(next, end) {
             (chunk.entries().clone(), chunk.last())
         } else {
@@ -283,6 +306,7 @@ impl Log {
             let last = entries.last_position().map_or(end, |last| last.index);
             (entries, last)
         };
+
         self.written = last;
         self.pending.push_back(PendingWrite { id, last, waits_since: now });
         entries
@@ -293,17 +317,18 @@ impl Log {
         while let Some(write) = self.pending.pop_front_if(|write| write.id <= id) {
             self.durable = self.durable.max(write.last);
         }
+
         if let Some(next) = self.pending.front_mut() {
             next.waits_since = now;
         }
     }
 
-    /// Since when nothing has become durable; `None` if nothing is to.
+    /// Returns since when the disk has completed no write, or `None` if no write is pending.
     pub(crate) fn disk_stands_since(&self) -> Option<Time> {
         self.pending.front().map(|write| write.waits_since)
     }
 
-    /// The write under way that makes `index` durable; `None` if it is durable, or not written.
+    /// The write in flight that makes `index` durable; `None` if it is durable, or not written.
     pub(crate) fn write_covering(&self, index: Index) -> Option<PersistId> {
         if index <= self.durable {
             return None;
@@ -321,7 +346,7 @@ impl Log {
         self.written
     }
 
-    /// Whether something has not been handed out in a write.
+    /// Whether entries or a reset still await a write.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.written < self.last.index || self.is_reset
     }
@@ -343,27 +368,33 @@ impl Log {
         }
     }
 
-    /// [`Log::cached`], where that is not all of the newest chunk.
+    /// The slow path of [`Log::cached`], for anything but exactly the newest chunk.
     #[cold]
     fn cached_up_to(&self, first: Index, max_bytes: usize) -> Option<Entries> {
         let at = self.chunk_of(first)?;
         let chunk = &self.cache[at];
         let head = chunk.starting_at(first);
         let head_bytes = head.size_bytes();
+
+        // If no entry of the next chunk fits, the result can share this chunk's allocation.
         let next = self.cache.get(at + 1).map(|chunk| chunk.entries()[0].size_bytes());
         if next.is_none_or(|next_bytes| head_bytes.saturating_add(next_bytes) > max_bytes) {
-            let is_whole = head_bytes <= max_bytes;
-            let count = || fitting(head.iter().map(Entry::size_bytes), max_bytes);
-            return Some(if is_whole { head } else { head.slice(0..count()) });
+            if head_bytes <= max_bytes {
+                return Some(head);
+            }
+            let count = count_fitting(head.iter().map(Entry::size_bytes), max_bytes);
+            return Some(head.slice(0..count));
         }
+
+        // The entries span several chunks, and are copied into one run.
         let rest = self.cache.range(at + 1..).flat_map(|chunk| chunk.entries().iter());
-        let count = fitting(rest.clone().map(Entry::size_bytes), max_bytes - head_bytes);
+        let count = count_fitting(rest.clone().map(Entry::size_bytes), max_bytes - head_bytes);
         Some(head.iter().chain(rest.take(count)).cloned().collect())
     }
 
     /// The chunk that begins at `first` and ends no later than `last`, if it is one of the two
-    /// newest: what a leader commits has mostly just come, and a follower learns of it together
-    /// with what comes next.
+    /// newest. A leader usually commits its newest chunk, and a follower learns of that commit
+    /// together with the next chunk.
     #[inline]
     pub(crate) fn recent_chunk(&self, first: Index, last: Index) -> Option<&Chunk> {
         let mut recent = self.cache.back()?;
@@ -382,7 +413,7 @@ impl Log {
         Some(if chunk.last() <= last { entries } else { entries.ending_before(last.next()) })
     }
 
-    /// The number of the chunk with the entry at `index`: nearly always the newest.
+    /// Returns the offset in the cache of the chunk that holds `index`: nearly always the newest.
     #[inline]
     fn chunk_of(&self, index: Index) -> Option<usize> {
         match self.cache.back() {
@@ -392,22 +423,23 @@ impl Log {
         }
     }
 
-    /// The rest mostly soon after they came. The cache may have very many chunks, and to search all
-    /// of it would wake up memory that nobody has touched for long.
+    /// The slow path of [`Log::chunk_of`]. Entries are usually needed soon after their append, so
+    /// the newest chunks are tried first: a binary search of a large cache touches cold memory.
     #[cold]
     fn older_chunk_of(&self, index: Index) -> Option<usize> {
         let end = self.cache.len();
-        let mut latest = (end.saturating_sub(NEAR_THE_END)..end).rev();
+        let mut latest = (end.saturating_sub(LINEAR_SEARCH_CHUNKS)..end).rev();
         if let Some(near) = latest.find(|at| self.cache[*at].first() <= index) {
             return Some(near);
         }
+
         let is_cached = index >= self.first_cached();
         is_cached.then(|| self.cache.partition_point(|chunk| chunk.last() < index))
     }
 
     /// Whether these entries, read back from disk, are the ones this log has there.
     pub(crate) fn agrees_with(&self, entries: &Entries) -> bool {
-        entries.first().is_some_and(|first| entries.follows(first_prev(first.at)))
+        entries.first().is_some_and(|first| entries.follows(predecessor_of(first.at)))
             && entries.iter().all(|entry| self.holds(entry.at))
     }
 
@@ -423,12 +455,14 @@ impl Log {
         }
     }
 
-    /// Counts the writes under way from `origin` on, takes them to have been given out at the
-    /// origin of time, and joins what is in memory into one run.
+    /// Renumbers the pending writes relative to `origin`, resets their times, and merges the cache
+    /// into one chunk. See [`normal_form`](crate::normal_form).
     pub(crate) fn normalise(&mut self, origin: PersistId) {
         for write in &mut self.pending {
-            (write.id, write.waits_since) = (write.id.counted_from(origin), Time::ZERO);
+            write.id = write.id.counted_from(origin);
+            write.waits_since = Time::ZERO;
         }
+
         if self.cache.len() > 1 {
             let chunks = core::mem::take(&mut self.cache);
             let entries = chunks.iter().flat_map(|chunk| chunk.entries().iter().cloned()).collect();
@@ -441,6 +475,7 @@ impl Log {
         rule(self.start.index <= self.durable, "the start of the log is durable")?;
         rule(self.durable <= self.written, "what is durable was written")?;
         rule(self.written <= self.last.index, "what was written is in the log")?;
+
         let mut latest = self.start;
         for first in &self.term_starts {
             let grows = first.term > latest.term && first.index > latest.index;
@@ -448,6 +483,7 @@ impl Log {
             latest = *first;
         }
         rule(latest.term == self.last.term, "the last entry is of the last term")?;
+
         let mut prev = self.first_cached().prev();
         for chunk in &self.cache {
             rule(chunk.first() == prev.next(), "the cache has no gap")?;
@@ -461,11 +497,14 @@ impl Log {
         }
         rule(prev == self.last.index, "the cache ends with the log")?;
         rule(self.first_cached() <= self.durable.next(), "what is not durable is in memory")?;
+
         let bytes = self.cache.iter().map(Chunk::bytes).sum::<usize>();
         rule(bytes == self.cached_bytes, "the size of the cache adds up")?;
+
         let configs_grow = self.configs.is_sorted_by(|a, b| a.from < b.from);
         let is_within = self.configs.iter().all(|config| config.from <= self.last.index);
         rule(configs_grow && is_within, "configurations are in order, within the log")?;
+
         let is_written = self.pending.iter().all(|write| write.last <= self.written);
         rule(is_written, "a write under way ends within what was written")?;
         rule(self.pending.iter().is_sorted_by(|a, b| a.id < b.id), "writes are in order")
@@ -473,12 +512,12 @@ impl Log {
 }
 
 /// A position that `first` may follow.
-fn first_prev(first: Position) -> Position {
+fn predecessor_of(first: Position) -> Position {
     Position::new(first.term, first.index.prev())
 }
 
-/// How many of the sizes fit into `max_bytes`, but at least one.
-pub(crate) fn fitting(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
+/// Returns how many of the leading `sizes` fit into `max_bytes` together, but at least one.
+pub(crate) fn count_fitting(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
     let mut total = 0_usize;
     let fit = sizes.take_while(|size| {
         total = total.saturating_add(*size);

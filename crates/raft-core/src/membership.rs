@@ -19,13 +19,13 @@
 //!
 //! A new leader sends learners no entries until one of its term is committed. A deposed leader may
 //! still hold the promotion of a learner, and then needs its vote. If only that learner had an
-//! entry of the later term, it would refuse without campaigning itself, and nobody could win.
+//! entry of the later term, it would deny its vote without campaigning, and nobody could win.
 //!
-//! A leader that is no voter in the latest configuration goes on until that is committed, without
-//! counting itself, and then steps down (thesis §4.2.2). For the same time a follower in that
-//! position goes on to campaign: of two nodes of which one leaves, the one that leaves may be the
-//! only one to have the entry that says so. Either takes in no proposals, so that when it stops,
-//! everything in its log is committed, and every ticket resolved.
+//! A leader that is no voter in the latest configuration continues until that is committed, without
+//! counting itself, and then steps down (thesis §4.2.2). A follower in that position may campaign
+//! for just as long: if one of two nodes leaves, the leaving node may be the only one that holds
+//! the change. A leaving leader accepts no proposals, so that when it steps down, everything in its
+//! log is committed, and every ticket resolved.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -60,26 +60,33 @@ impl Raft {
         self.check_leads()?;
         self.check_no_transfer()?;
         let current = self.log.cluster();
+
         // Rule 3, first half. A change to several voters is open until its joint configuration has
         // been left.
         let is_open = current.outgoing.is_some() || self.log.config_index() > self.commit;
         if is_open {
             return Err(Rejection::ChangeUnderWay);
         }
+
         // Rule 3, second half: the first entry of this term must be committed.
         let has_committed = self.log.term_at(self.commit) == Some(self.term());
         if !has_committed {
             return Err(Rejection::NotReady);
         }
+
         let target = change.target(current)?;
         for id in target.voters.difference(&current.voters) {
             self.check_caught_up(*id)?;
         }
-        self.check_whole_quorum(&target)?;
+        self.check_intact_quorum(&target)?;
+
         let entry = self.config_entry(step_towards(current, target));
-        let (size_bytes, limit_bytes) = (entry.size_bytes(), self.config.limits.max_proposal_bytes);
-        let fits = size_bytes <= limit_bytes;
-        if fits { Ok(entry) } else { Err(Rejection::TooLarge { size_bytes, limit_bytes }) }
+        let size_bytes = entry.size_bytes();
+        let limit_bytes = self.config.limits.max_proposal_bytes;
+        if size_bytes > limit_bytes {
+            return Err(Rejection::TooLarge { size_bytes, limit_bytes });
+        }
+        Ok(entry)
     }
 
     /// Checks that a future voter has every entry except those in flight. Otherwise commits might
@@ -91,6 +98,7 @@ impl Raft {
             // The leader has its own log. No other role gets here.
             _ => return Ok(()),
         };
+
         let timeout = self.silence_timeout();
         match peer {
             Some(peer) if !peer.is_probing() && peer.next > last && peer.matched >= self.commit => {
@@ -103,22 +111,26 @@ impl Raft {
         }
     }
 
-    /// Checks that the voters with whole logs are a majority of the new configuration. The others
+    /// Checks that the voters with intact logs are a majority of the new configuration. The others
     /// are recovering and do not vote. For example, if one of two voters recovers, the other one
     /// must not leave.
-    fn check_whole_quorum(&self, target: &ClusterConfig) -> Result<(), Rejection> {
+    fn check_intact_quorum(&self, target: &ClusterConfig) -> Result<(), Rejection> {
         let Role::Leader(leader) = &self.role else { return Ok(()) };
         let voters = target.voters.iter().filter_map(|id| leader.peer(*id));
         let mut recovering = voters.filter(|peer| peer.is_recovering());
         let Some(first) = recovering.next() else { return Ok(()) };
+
         // `recovering` no longer yields the first one.
-        let whole = target.voters.len() - 1 - recovering.count();
+        let intact = target.voters.len() - 1 - recovering.count();
+        if 2 * intact > target.voters.len() {
+            return Ok(());
+        }
+
         let behind = self.log.last().index.since(first.matched);
-        let is_enough = 2 * whole > target.voters.len();
-        if is_enough { Ok(()) } else { Err(Rejection::NotCaughtUp { node: first.id, behind }) }
+        Err(Rejection::NotCaughtUp { node: first.id, behind })
     }
 
-    /// This configuration as the next entry of the log.
+    /// Returns the next log entry, with `config` as its payload.
     fn config_entry(&self, config: ClusterConfig) -> Entry {
         let at = Position::new(self.term(), self.log.last().index.next());
         Entry { at, payload: Payload::Config(Arc::new(config)) }
@@ -129,11 +141,13 @@ impl Raft {
         // Whether voters may be left behind that do not know of this change. After a joint
         // configuration there are none that matter: a majority of each half knows it.
         let has_others = !self.is_only_voter() && self.log.cluster().outgoing.is_none();
+
         if let Payload::Config(config) = &entry.payload {
             // Before the entry is appended, so that it is the first one sent to a new member.
             self.set_peers(config);
         }
         self.append_own(entry.into());
+
         if has_others && self.is_only_voter() {
             // The voters that were removed may not know that. If this log is damaged one day, the
             // new term shows that their logs lack something: see `recovery`.
@@ -145,12 +159,20 @@ impl Raft {
 
     /// Makes the leader's peers those of this configuration.
     fn set_peers(&mut self, cluster: &ClusterConfig) {
-        let (own, last, now) = (self.config.id, self.log.last().index, self.now);
+        let own = self.config.id;
+        let last = self.log.last().index;
+        let now = self.now;
+
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.retain(|peer| cluster.is_member(peer.id));
+
         // A node that is added again later must not wait for the outcome of an old snapshot.
-        let removed = self.sending_snapshots.iter_mut().filter(|(id, _)| !cluster.is_member(**id));
-        removed.for_each(|(_, sending)| sending.stop_waiting(now));
+        for (id, pending) in &mut self.sending_snapshots {
+            if !cluster.is_member(*id) {
+                pending.stop_waiting(now);
+            }
+        }
+
         for id in cluster.members().filter(|id| *id != own) {
             if leader.peer(id).is_none() {
                 leader.peers.push(Progress::new(id, last, now));
@@ -170,12 +192,13 @@ impl Raft {
         if !matches!(self.role, Role::Leader(_)) || self.log.config_index() > self.commit {
             return;
         }
+
         let cluster = self.log.cluster();
         if cluster.outgoing.is_some() {
             let left = ClusterConfig { outgoing: None, ..ClusterConfig::clone(cluster) };
             self.append_config(self.config_entry(left), out);
         } else if !self.log.voters().contains(self.config.id) {
-            // The others learn that it is committed, so that none of them waits for this node.
+            // Announce the commit first, so that no other node waits for this one.
             self.broadcast_heartbeat(out);
             self.step_down(Event::LeftOut { term: self.term() }, out);
         }
@@ -190,7 +213,7 @@ fn step_towards(current: &ClusterConfig, target: ClusterConfig) -> ClusterConfig
     ClusterConfig { outgoing, ..target }
 }
 
-/// Whether the one configuration may follow the other: their majorities overlap (rule 2).
+/// Whether `to` may directly follow `from`, because their majorities overlap (rule 2).
 pub(crate) fn is_one_step(from: &ClusterConfig, to: &ClusterConfig) -> bool {
     match (&from.outgoing, &to.outgoing) {
         (None, None) => from.voters.symmetric_difference(&to.voters).count() <= 1,
@@ -205,10 +228,14 @@ impl ConfigChange {
     /// The configuration that this change leads to.
     fn target(&self, current: &ClusterConfig) -> Result<ClusterConfig, Rejection> {
         let mut target = current.clone();
-        let is_known = |id: &NodeId| {
-            let unknown = Rejection::UnknownMember { node: *id };
-            current.is_member(*id).then_some(()).ok_or(unknown)
+        let check_member = |id: &NodeId| {
+            if current.is_member(*id) {
+                Ok(())
+            } else {
+                Err(Rejection::UnknownMember { node: *id })
+            }
         };
+
         match self {
             Self::AddLearner(id) => {
                 if !current.is_voter(*id) {
@@ -216,17 +243,17 @@ impl ConfigChange {
                 }
             }
             Self::Promote(id) => {
-                is_known(id)?;
+                check_member(id)?;
                 target.learners.remove(id);
                 target.voters.insert(*id);
             }
             Self::Demote(id) => {
-                is_known(id)?;
+                check_member(id)?;
                 target.voters.remove(id);
                 target.learners.insert(*id);
             }
             Self::Remove(id) => {
-                is_known(id)?;
+                check_member(id)?;
                 target.voters.remove(id);
                 target.learners.remove(id);
             }
@@ -235,10 +262,13 @@ impl ConfigChange {
                 target = ClusterConfig { voters: voters.clone(), outgoing: None, learners };
             }
         }
-        match &target {
-            target if target.voters.is_empty() => Err(Rejection::NoVoters),
-            target if target == current => Err(Rejection::NoChange),
-            _ => Ok(target),
+
+        if target.voters.is_empty() {
+            return Err(Rejection::NoVoters);
         }
+        if target == *current {
+            return Err(Rejection::NoChange);
+        }
+        Ok(target)
     }
 }

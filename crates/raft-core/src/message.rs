@@ -1,4 +1,4 @@
-//! What nodes say to each other.
+//! The messages that nodes exchange.
 
 use crate::api::ReadMode;
 use crate::entry::Entries;
@@ -138,7 +138,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// Whether only the leader of a term says this.
+    /// Whether this message establishes its sender as the leader of its term.
     pub(crate) fn is_of_leader(&self) -> bool {
         matches!(self, Self::Append { .. } | Self::Heartbeat { .. } | Self::Snapshot(_))
     }

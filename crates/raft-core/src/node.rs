@@ -1,9 +1,9 @@
-//! The node: its state, its one entry point [`Raft::step`], and the ends of each step.
+//! The node: its state, its one entry point [`Raft::step`], and the work that ends every step.
 //!
 //! A step looks at one input and lets the modules named after the paper's sections work on it
 //! (`election`, `replication`, `reads`). Whatever the input was, the step ends the same way
-//! ([`Raft::finish_step`]): what became ready is handed out, and everything that must become
-//! durable leaves in one write.
+//! ([`Raft::finish_step`]): committed entries and ready reads are emitted, and everything that must
+//! become durable is issued as one write.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -16,9 +16,10 @@ use crate::api::{
 };
 use crate::apply::ApplyRead;
 use crate::backoff::Backoff;
-use crate::config::{Boot, BootError, ClusterConfig, Config};
+use crate::boot::{Boot, BootError};
+use crate::config::{ClusterConfig, Config};
 use crate::entry::Entries;
-use crate::held::Held;
+use crate::held::HeldMessages;
 use crate::log::Log;
 use crate::message::{Body, Message};
 use crate::proposals::Proposals;
@@ -26,7 +27,7 @@ use crate::reads::FollowerReads;
 use crate::recovery::Recovery;
 use crate::role::{Follower, Role};
 use crate::rollback::TermInquiry;
-use crate::snapshot::{Sending, Snapshot};
+use crate::snapshot::{PendingSnapshot, Snapshot};
 use crate::timer::{ElectionTimer, longest_timeout};
 use crate::transfer::Transfer;
 use crate::types::{Index, NodeId, PersistId, Position, Term, Ticket, Time};
@@ -39,12 +40,14 @@ use crate::types::{Index, NodeId, PersistId, Position, Term, Ticket, Time};
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) now: Time,
+
     pub(crate) hard_state: HardState,
     pub(crate) log: Log,
     pub(crate) role: Role,
     pub(crate) commit: Index,
-    /// Everything up to here has come out in an [`Action::Apply`].
+    /// The last index that was emitted in an [`Action::Apply`].
     pub(crate) applying: Index,
+
     pub(crate) election_timer: ElectionTimer,
     pub(crate) backoff: Backoff,
     /// Since when a new term or vote has been waiting for the disk.
@@ -53,34 +56,42 @@ pub struct Raft {
     pub(crate) has_withdrawn: bool,
     /// Whether an election timeout has expired in this term, and no leader was heard since.
     pub(crate) has_timed_out: bool,
+
     pub(crate) proposals: Proposals,
-    /// Reads that may be answered once everything up to their index has been handed out.
+    /// Confirmed reads, sorted by index. Each resolves once `applying` reaches its index.
     pub(crate) ready_reads: VecDeque<(Index, Ticket)>,
     /// How many requests with an id this node has sent since it started.
     requests: u64,
-    pub(crate) held: Held,
+
+    pub(crate) held: HeldMessages,
     pub(crate) writes: Writes,
-    /// Entries to be applied are being read back, or are to be asked for again at that time.
+
     pub(crate) apply_read: ApplyRead,
-    /// The driver takes no entries for the state machine at the moment.
+    /// Whether the driver has [paused](Raft::pause_apply) the state machine.
     pub(crate) is_apply_paused: bool,
-    /// The followers for which entries are being read back. It outlives the role, because a read
-    /// does.
+    /// The followers for which entries are being read back. This is not part of the leader's role,
+    /// because a read can outlast the leadership.
     pub(crate) reading_for: BTreeSet<NodeId>,
+
+    /// The role, term and leader that the driver was last told.
     announced: RoleChange,
-    /// Whether the role, the term or the leader may be another than was announced.
+    /// Whether the role, the term or the leader may differ from `announced`.
     pub(crate) has_role_changed: bool,
+    /// The membership that the driver was last told.
     announced_cluster: Arc<ClusterConfig>,
+
     pub(crate) transfer: Option<Transfer>,
     /// When a leader was last heard of: votes are withheld for a while after that, whatever
     /// happens to terms and roles meanwhile.
     pub(crate) leader_heard_at: Option<Time>,
     /// The latest leader that was suspected to have died, with its term.
     pub(crate) suspected: Option<(Term, NodeId)>,
+
     /// The snapshot that the driver was told to install.
     pub(crate) installing: Option<Snapshot>,
-    /// The snapshots that are on their way to followers. They outlive the role.
-    pub(crate) sending_snapshots: BTreeMap<NodeId, Sending>,
+    /// The snapshots in flight to followers, which can also outlast the leadership.
+    pub(crate) sending_snapshots: BTreeMap<NodeId, PendingSnapshot>,
+
     pub(crate) recovery: Recovery,
     pub(crate) inquiry: TermInquiry,
     pub(crate) dropped_messages: u64,
@@ -90,26 +101,26 @@ pub struct Raft {
 /// starts.
 pub(crate) const REQUEST_BITS: u32 = 44;
 
-/// How many bytes of the log stay in memory that this node needs no more. If it is elected next,
-/// its followers may be a little behind; and to keep much more would push out of the processor's
-/// caches what is used all the time.
+/// How many bytes of entries stay cached although this node no longer needs them. If the node is
+/// elected next, its followers may be slightly behind. A much larger tail would evict hot data
+/// from the CPU caches.
 const RETAINED_CACHE_BYTES: usize = 64 << 10;
 
-/// The numbers of writes, and which of them matter.
+/// Tracks which writes were issued, and which are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Writes {
-    /// The latest one given out.
+    /// The latest write that was issued.
     last: PersistId,
-    /// The latest one that is durable.
+    /// The latest write that is durable.
     durable: PersistId,
-    /// The latest one that changed term, vote or boots.
+    /// The latest write that changed the [`HardState`].
     hard_state: PersistId,
-    /// Whether one of those changed since.
+    /// Whether the [`HardState`] has changed since that write.
     is_hard_state_new: bool,
 }
 
 impl Writes {
-    /// The number of the write that the current step gives out if it changes anything.
+    /// The id of the write that the current step issues if it changes anything.
     pub(crate) fn upcoming(&self) -> PersistId {
         self.last.next()
     }
@@ -123,7 +134,7 @@ impl Writes {
         }
     }
 
-    /// Counts the writes from the latest durable one on, and returns what that one's number was.
+    /// Renumbers the writes relative to the latest durable one, and returns that write's old id.
     pub(crate) fn count_from_durable(&mut self) -> PersistId {
         let durable = self.durable;
         for id in [&mut self.last, &mut self.durable, &mut self.hard_state] {
@@ -145,14 +156,18 @@ impl Raft {
     pub fn restore(config: Config, boot: Boot, now: Time) -> Result<Self, BootError> {
         config.validate()?;
         boot.check(config.id)?;
+
         let hard_state = boot.hard_state.started_again();
         let role = Role::Follower(Follower::default());
         let announced =
             RoleChange { role: role.kind(), term: hard_state.term, leader: role.leader(config.id) };
+
+        // The stored commit index is only a hint, and may lag behind the state machine.
         let applying = boot.applied.index;
         let hint = boot.commit;
         let log = Log::restore(boot);
         let commit = hint.min(log.last().index).max(applying);
+
         let mut raft = Self {
             now,
             hard_state,
@@ -167,7 +182,7 @@ impl Raft {
             proposals: Proposals::default(),
             ready_reads: VecDeque::new(),
             requests: 0,
-            held: Held::default(),
+            held: HeldMessages::default(),
             writes: Writes { is_hard_state_new: true, ..Writes::default() },
             apply_read: ApplyRead::Idle,
             is_apply_paused: false,
@@ -187,6 +202,8 @@ impl Raft {
             inquiry: TermInquiry::default(),
             config,
         };
+
+        // The only voter has no leader to wait for, so its timer stays due immediately.
         if !raft.is_only_voter() {
             raft.reset_election_timer();
         }
@@ -199,6 +216,7 @@ impl Raft {
     /// If `now` is earlier than a previous value, the previous value is used.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Action>) {
         self.now = self.now.max(now);
+
         match input {
             Input::Wake => self.on_wake(out),
             Input::Message(message) => self.on_message(message, out),
@@ -215,6 +233,7 @@ impl Raft {
             Input::SnapshotSent { to, arrived } => self.on_snapshot_sent(to, arrived, out),
             Input::SnapshotInstalled(is_done) => self.on_snapshot_installed(is_done, out),
         }
+
         self.finish_step(out);
     }
 
@@ -223,7 +242,8 @@ impl Raft {
         if self.writes.is_hard_state_new || self.log.has_unwritten() {
             return self.now;
         }
-        let role = match &self.role {
+
+        let role_deadline = match &self.role {
             Role::Leader(leader) => leader.heartbeat_at,
             Role::Follower(follower) => match follower.reads.asked_at() {
                 Some(asked_at) => self.election_at().min(asked_at + self.read_timeout()),
@@ -233,9 +253,10 @@ impl Raft {
         };
         let retry = match self.apply_read {
             ApplyRead::RetryAt(at) => Some(at),
-            ApplyRead::Idle | ApplyRead::UnderWay => None,
+            ApplyRead::Idle | ApplyRead::InFlight => None,
         };
-        [retry, self.transfer_deadline()].into_iter().flatten().fold(role, Time::min)
+
+        [retry, self.transfer_deadline()].into_iter().flatten().fold(role_deadline, Time::min)
     }
 
     /// Returns when the election timer expires, or `None` at a leader. This is for display: a
@@ -309,19 +330,19 @@ impl Raft {
         longest_timeout(&self.config, self.backoff.silence_extension(&self.config))
     }
 
-    /// How long this node waits for the answer to a request before it sends another.
+    /// How long this node waits for the response to a request before it retries.
     pub(crate) fn read_timeout(&self) -> Duration {
         2 * self.config.heartbeat_interval
     }
 
-    /// The node finds that it runs on an older copy of its disk.
+    /// Records in the hard state that this node runs on an older copy of its disk.
     pub(crate) fn begin_recovery_from_rollback(&mut self) {
         self.hard_state.recovering = true;
         self.hard_state.set_rolled_back(true);
         self.writes.is_hard_state_new = true;
     }
 
-    /// The node has its log back.
+    /// Records in the hard state that this node has recovered its lost entries.
     pub(crate) fn end_recovery(&mut self) {
         self.hard_state.recovering = false;
         self.hard_state.set_rolled_back(false);
@@ -335,22 +356,23 @@ impl Raft {
         (self.hard_state.boots << REQUEST_BITS) | self.requests
     }
 
-    /// Changes the term or the vote: the one place where either does.
+    /// Sets the term and the vote, and schedules their write. Nothing else changes either.
     pub(crate) fn set_hard_state(&mut self, term: Term, vote: Option<NodeId>) {
         self.term_write_since = Some(self.now);
         if term != self.hard_state.term {
             self.has_withdrawn = false;
             self.has_timed_out = false;
-            // What still waits for the disk would arrive in a term that is over.
+            // The messages that still wait for the disk would arrive in a term that is over.
             self.held.forget_ended_term();
         }
+
         self.hard_state = HardState { term, vote, ..self.hard_state };
         self.has_role_changed = true;
         self.writes.is_hard_state_new = true;
     }
 
-    /// A higher term, or a leader of this one, makes a follower: the one place where that happens
-    /// (paper §5.1, "Rules for Servers").
+    /// Becomes a follower of `leader`, and enters `term` if that is higher (paper §5.1, "Rules for
+    /// Servers").
     pub(crate) fn become_follower(
         &mut self,
         term: Term,
@@ -363,6 +385,7 @@ impl Raft {
         if leader.is_some() {
             self.leader_heard_at = Some(self.now);
         }
+
         let follower = Follower { leader, reads: FollowerReads::default() };
         let was_follower = matches!(self.role, Role::Follower(_));
         self.change_role(Role::Follower(follower), leader, out);
@@ -371,7 +394,7 @@ impl Raft {
         }
     }
 
-    /// Takes on `role`; reads and campaigns that relied on the old one end.
+    /// Switches to `role`. The old role's campaign ends, and its pending reads are rejected.
     pub(crate) fn change_role(
         &mut self,
         role: Role,
@@ -380,18 +403,20 @@ impl Raft {
     ) {
         self.held.forget_campaign();
         self.has_role_changed = true;
+
         let why = Rejection::NotLeader { leader };
-        for ticket in core::mem::replace(&mut self.role, role).into_local_reads() {
+        let old_role = core::mem::replace(&mut self.role, role);
+        for ticket in old_role.into_local_reads() {
             out.push(Action::Resolved(ticket, Outcome::Rejected(why)));
         }
     }
 
-    /// Sends what promises nothing but the term: it waits until that is durable.
+    /// Sends a message in the current term, as soon as the hard state is durable.
     pub(crate) fn send(&mut self, to: NodeId, body: Body, out: &mut Vec<Action>) {
         self.send_in_term(self.term(), to, body, out);
     }
 
-    /// [`Raft::send`] in the name of a term that was not entered: pre-votes.
+    /// Like [`Raft::send`], with an explicit term: a pre-vote names a term that nobody has entered.
     pub(crate) fn send_in_term(
         &mut self,
         term: Term,
@@ -401,24 +426,26 @@ impl Raft {
     ) {
         let message = Message { from: self.config.id, to, term, body };
         match self.writes.hard_state_pending() {
-            Some(until) => self.held.hold_back(until, message),
+            Some(until) => self.held.hold_cold(until, message),
             None => out.push(Action::Send(message)),
         }
     }
 
-    /// Tells the leader that everything up to `matched` is here, once it is durable.
+    /// Acknowledges the entries up to `matched` to the leader, as soon as they are durable.
     pub(crate) fn acknowledge(&mut self, leader: NodeId, matched: Index, out: &mut Vec<Action>) {
         // This node may have elected a later leader, so it must not help this one to commit.
         let matched = if self.doubts_term() { matched.min(self.commit) } else { matched };
-        let entries = if self.log.is_written(matched) {
+
+        let entries_write = if self.log.is_written(matched) {
             self.log.write_covering(matched)
         } else {
-            // They came in one message, so they are in one batch, and the next write has them all.
+            // The entries came in one message and form one chunk, so the next write has them all.
             Some(self.writes.upcoming())
         };
+
         let body = Body::Appended { matched };
         let message = Message { from: self.config.id, to: leader, term: self.term(), body };
-        match entries.max(self.writes.hard_state_pending()) {
+        match entries_write.max(self.writes.hard_state_pending()) {
             Some(until) => self.held.hold(until, message),
             None => out.push(Action::Send(message)),
         }
@@ -429,10 +456,13 @@ impl Raft {
         out.push(Action::Trace(Event::MessageDropped { from, reason: why }));
     }
 
+    /// Continues everything that waited for the writes up to `id`.
     fn on_persisted(&mut self, id: PersistId, out: &mut Vec<Action>) {
+        // Ignore an id that was already reported, or never issued.
         if id <= self.writes.durable || id > self.writes.last {
             return;
         }
+
         self.writes.durable = id;
         self.log.persisted(id, self.now);
         while let Some(message) = self.held.release(id) {
@@ -445,6 +475,7 @@ impl Raft {
             self.await_election_result(self.now.since(since));
         }
 
+        // A node counts towards a quorum only with its durable entries and its durable vote.
         match &self.role {
             Role::Leader(_) => self.try_commit(out),
             Role::Candidate(candidate) if candidate.vote_write <= id => self.count_own_vote(out),
@@ -455,6 +486,7 @@ impl Raft {
     fn on_log_read(&mut self, read: LogRead, out: &mut Vec<Action>) {
         // While the disk was read, a new leader may have replaced the entries.
         let is_usable = self.log.agrees_with(&read.entries);
+
         match read.purpose {
             ReadPurpose::Apply => {
                 self.apply_read = ApplyRead::Idle;
@@ -462,7 +494,7 @@ impl Raft {
                 if is_next && self.takes_entries() {
                     self.apply_entries(read.entries.ending_before(self.appliable().next()), out);
                 } else if self.log.first_cached() > self.applying.next() {
-                    // A disk that fails would fail again at once.
+                    // An immediate retry would probably fail again.
                     let retry_at = self.now + self.config.heartbeat_interval;
                     self.apply_read = ApplyRead::RetryAt(retry_at);
                 }
@@ -475,29 +507,33 @@ impl Raft {
         }
     }
 
+    /// Does the work that any input may have made due.
     fn finish_step(&mut self, out: &mut Vec<Action>) {
         self.settle_config(out);
         self.settle_transfer(out);
         self.settle_recovery(out);
+
         self.apply_committed(out);
         while let Some((index, ticket)) =
             self.ready_reads.pop_front_if(|(index, _)| *index <= self.applying)
         {
             out.push(Action::Resolved(ticket, Outcome::ReadAt(index)));
         }
+
         // Last of all, so that one write holds everything that this step has changed.
         self.persist(out);
         self.announce(out);
         self.trim_cache();
     }
 
-    /// Forgets the entries that nobody here needs any more, but for a few; and beyond the limit,
-    /// also those that a follower lacks, or that wait for the state machine.
+    /// Evicts the entries that are no longer needed, except for a short tail. Above the limit, it
+    /// also evicts committed entries that a follower or the state machine still lacks.
     fn trim_cache(&mut self) {
         let limit_bytes = self.config.limits.max_cached_bytes;
         let retained_bytes = RETAINED_CACHE_BYTES.min(limit_bytes);
+
         if self.log.cached_bytes() > retained_bytes {
-            // Some at a time: looking for a single one is rarely worth it.
+            // Evict a little extra, so that the next steps need not evict again.
             let target_bytes = retained_bytes - retained_bytes / 16;
             let needed_after = match &self.role {
                 Role::Leader(leader) => leader.matched_by_all().min(self.applying),
@@ -505,37 +541,43 @@ impl Raft {
             };
             self.log.evict(target_bytes, needed_after);
         }
+
         if self.log.cached_bytes() > limit_bytes {
             self.log.evict(limit_bytes, self.commit);
         }
     }
 
-    /// Gives out everything that has changed: one write, unless more entries were proposed at once
-    /// than belong into one.
+    /// Issues the writes for everything that has changed. That is one write, unless the step has
+    /// appended several chunks.
     fn persist(&mut self, out: &mut Vec<Action>) {
         while self.writes.is_hard_state_new || self.log.has_unwritten() {
-            self.give_out_write(out);
+            self.issue_write(out);
         }
     }
 
-    fn give_out_write(&mut self, out: &mut Vec<Action>) {
+    fn issue_write(&mut self, out: &mut Vec<Action>) {
         let id = self.writes.upcoming();
         self.writes.last = id;
         if self.writes.is_hard_state_new {
             self.writes.hard_state = id;
             self.writes.is_hard_state_new = false;
         }
+
         let reset = self.log.take_reset();
         let entries = self.log.take_unwritten(id, self.now);
-        let (hard_state, commit) = (self.hard_state, self.commit.min(self.log.written()));
+        let hard_state = self.hard_state;
+        let commit = self.commit.min(self.log.written());
         out.push(Action::Persist(Write { id, hard_state, commit, reset, entries }));
     }
 
+    /// Tells the driver about any change of the role, the term, the leader or the membership.
     fn announce(&mut self, out: &mut Vec<Action>) {
-        if core::mem::take(&mut self.has_role_changed) && self.announced != self.role_and_leader() {
+        let may_have_changed = core::mem::take(&mut self.has_role_changed);
+        if may_have_changed && self.announced != self.role_and_leader() {
             self.announced = self.role_and_leader();
             out.push(Action::RoleChanged(self.announced));
         }
+
         if self.announced_cluster != *self.log.cluster() {
             self.announced_cluster = Arc::clone(self.log.cluster());
             out.push(Action::ConfigChanged(Arc::clone(&self.announced_cluster)));
@@ -547,7 +589,7 @@ impl Raft {
         RoleChange { role: self.role.kind(), term: self.term(), leader }
     }
 
-    /// Whether nothing has changed without being announced.
+    /// Whether the driver knows the current role, term, leader and membership.
     pub(crate) fn has_announced_all(&self) -> bool {
         self.announced == self.role_and_leader() && self.announced_cluster == *self.log.cluster()
     }

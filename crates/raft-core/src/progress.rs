@@ -1,7 +1,7 @@
 //! What a leader knows of one follower's log, and what is in flight to it.
 //!
 //! Invariants, checked by [`Progress::check`]:
-//! 1. `matched < next`: what is known to be there is not sent again.
+//! 1. `matched < next`: entries that the follower is known to hold are not sent again.
 //! 2. Everything in flight lies before `next`; its sizes add up.
 //! 3. `matched` never goes down within a term, unless the follower lost its log.
 
@@ -19,30 +19,35 @@ const LARGE_APPEND_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
     pub(crate) id: NodeId,
-    /// The last index known to be equal to ours and durable there.
+    /// The last index known to match the leader's log and to be durable on the follower.
     pub(crate) matched: Index,
     /// The next index to send.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
-    /// When a message of this term last came from there, unless it doubted its term.
+
+    /// When the follower was last heard from in this term, not counting while `doubts_term`.
     pub(crate) heard_at: Time,
-    /// The latest heartbeat round it answered.
+    /// The latest heartbeat round that the follower replied to.
     pub(crate) round: u64,
-    /// When the latest round left that it answered, if leases are in use: see
-    /// [`lease`](crate::lease).
+    /// When that round was sent, if leases are enabled: see [`lease`](crate::lease).
     pub(crate) bound_since: Time,
-    /// The round that was current when the latest append left, and when that was.
+
+    /// The round that was current when the latest append was sent.
     pub(crate) sent_in_round: u64,
+    /// When the latest append was sent.
     pub(crate) sent_at: Time,
-    /// Its log lost entries, as it said, and is whole again once it has everything up to here.
-    pub(crate) whole_from: Option<Index>,
-    /// It had matched up to here, and then rejected an append at that place. It is told so until it
-    /// has these entries again or says that it recovers: see [`rollback`](crate::rollback).
+
+    /// The follower reported lost entries. Its log is intact again once it matches up to here.
+    pub(crate) intact_from: Option<Index>,
+    /// The follower had matched up to here, and then rejected an append at this index. The leader
+    /// reports the loss until the follower has the entries again, or says that it is recovering:
+    /// see [`rollback`](crate::rollback).
     pub(crate) missing: Option<Index>,
-    /// It was rolled back, and still lacks the term of some member. It helps no quorum, so it
-    /// counts as down.
+    /// The follower was rolled back, and still lacks the term of some member. It helps no quorum,
+    /// so it counts as down.
     pub(crate) doubts_term: bool,
-    /// The commit index that the messages sent so far let it reach.
+
+    /// The commit index that the follower can learn from the messages sent so far.
     pub(crate) announced: Index,
 }
 
@@ -51,26 +56,27 @@ pub(crate) struct Progress {
 pub(crate) enum Mode {
     /// It is not known where the logs agree: one append at a time, until one matches.
     Probe {
-        /// One is on its way.
+        /// Whether an append is in flight.
         is_waiting: bool,
         /// The last index and the size of that append, if it is large.
         large: Option<(Index, usize)>,
     },
     /// The logs agree up to `next`: appends follow each other without waiting.
     Replicate(Inflight),
-    /// It needs what the log no longer holds: nothing is sent until a snapshot has arrived.
+    /// The follower needs compacted entries: no append is sent until a snapshot has arrived.
     Snapshot,
 }
 
-/// The appends that a follower has not answered, oldest first.
+/// The appends that a follower has not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Inflight {
+    /// The last index and the size of each append, oldest first.
     appends: VecDeque<(Index, usize)>,
     bytes: usize,
 }
 
 impl Inflight {
-    fn has_room(&self, limits: &Limits) -> bool {
+    fn has_capacity(&self, limits: &Limits) -> bool {
         self.appends.len() < limits.max_inflight_messages
             && (self.bytes < limits.max_inflight_bytes || self.appends.is_empty())
     }
@@ -93,7 +99,7 @@ impl Inflight {
 
 impl Progress {
     /// A follower of which nothing is known yet: the first probe is right after `last`, where an
-    /// up-to-date follower agrees at once.
+    /// up-to-date follower matches immediately.
     pub(crate) fn new(id: NodeId, last: Index, now: Time) -> Self {
         Self {
             id,
@@ -105,7 +111,7 @@ impl Progress {
             bound_since: Time::ZERO,
             sent_in_round: 0,
             sent_at: now,
-            whole_from: None,
+            intact_from: None,
             missing: None,
             doubts_term: false,
             announced: Index::ZERO,
@@ -116,14 +122,16 @@ impl Progress {
     pub(crate) fn may_send(&self, limits: &Limits) -> bool {
         match &self.mode {
             Mode::Probe { is_waiting, .. } => !is_waiting,
-            Mode::Replicate(inflight) => inflight.has_room(limits),
+            Mode::Replicate(inflight) => inflight.has_capacity(limits),
             Mode::Snapshot => false,
         }
     }
 
-    /// Entries up to `last` were sent. While probing, `next` waits for the answer.
+    /// Records that the entries up to `last` were sent. A probe does not advance `next`.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, round: u64, now: Time) {
-        (self.sent_in_round, self.sent_at) = (round, now);
+        self.sent_in_round = round;
+        self.sent_at = now;
+
         match &mut self.mode {
             Mode::Probe { is_waiting, large } => {
                 *is_waiting = true;
@@ -137,11 +145,12 @@ impl Progress {
         }
     }
 
-    /// The follower has everything up to `matched`. Returns whether that is news.
+    /// Records that the follower holds everything up to `matched`. Returns whether that is new.
     pub(crate) fn acknowledged(&mut self, matched: Index) -> bool {
-        let is_news = matched > self.matched;
+        let has_advanced = matched > self.matched;
         self.matched = self.matched.max(matched);
         self.missing = self.missing.filter(|missing| *missing > matched);
+
         match &mut self.mode {
             Mode::Probe { .. } | Mode::Snapshot if matched.next() >= self.next => {
                 self.start_replicating(matched);
@@ -152,7 +161,7 @@ impl Progress {
                 self.next = self.next.max(matched.next());
             }
         }
-        is_news
+        has_advanced
     }
 
     /// Stops probing, because the logs agree up to `matched`.
@@ -171,8 +180,8 @@ impl Progress {
         self.mode = Mode::Replicate(inflight);
     }
 
-    /// Whether a rejection of an append after `prev` says something new; a late one does not. One
-    /// right after what has matched is news as well: see [`Progress::rejected`].
+    /// Whether the rejection of an append after `prev` is current, rather than a late response.
+    /// That includes a rejection at `matched` itself: see [`Progress::rejected`].
     pub(crate) fn is_rejection_current(&self, prev: Index) -> bool {
         let is_current = match self.mode {
             Mode::Probe { .. } => prev == self.next.prev(),
@@ -183,11 +192,11 @@ impl Progress {
         is_current && prev >= self.matched && prev > Index::ZERO
     }
 
-    /// The follower has no such entry as ours at `prev`; the logs may agree up to `agreed`.
+    /// Records that the logs differ at `prev`, and may agree up to `agreed`.
     ///
     /// If `prev` had matched, the follower lost its disk, and nothing is known to be there. It may
     /// be a new node under an old id: one was removed and added again, and the old one still
-    /// answered.
+    /// responded.
     pub(crate) fn rejected(&mut self, prev: Index, agreed: Index) {
         if prev == self.matched {
             self.missing = self.missing.max(Some(prev));
@@ -211,33 +220,33 @@ impl Progress {
         matches!(self.mode, Mode::Snapshot)
     }
 
-    /// The connection broke: what was in flight counts as lost. (Whether a snapshot was, its sender
-    /// knows.)
+    /// Treats the appends in flight as lost, because the connection broke. The driver reports the
+    /// outcome of a snapshot separately.
     pub(crate) fn unreachable(&mut self) {
         if matches!(self.mode, Mode::Replicate(_)) {
             self.probe_at(self.matched.next());
         }
     }
 
-    /// The follower's log lost what came after `last`: what it acknowledged is not there any more.
+    /// Records that the follower lost its entries after `last`, even acknowledged ones.
     pub(crate) fn lost_its_log(&mut self, last: Index) {
         self.matched = self.matched.min(last);
         self.probe_at(last.next());
     }
 
-    /// Whether its log lost entries, and does not have them back, as far as one can tell here.
+    /// Whether the follower has lost entries and, as far as the leader knows, not recovered yet.
     pub(crate) fn is_recovering(&self) -> bool {
-        self.doubts_term || self.whole_from.is_some_and(|index| self.matched < index)
+        self.doubts_term || self.intact_from.is_some_and(|index| self.matched < index)
     }
 
-    /// Whether it is not known where the logs agree, and no question about it is on its way.
+    /// Whether it is not known where the logs agree, and no probe is in flight.
     pub(crate) fn needs_probe(&self) -> bool {
         matches!(self.mode, Mode::Probe { is_waiting: false, .. })
     }
 
-    /// Whether the follower answered a heartbeat that left after the latest append, but not the
-    /// append, for as long as `timeout`: it was lost, or waits for the follower's disk. (Reads
-    /// make many rounds in the time of one sync: rounds alone would raise suspicion all the time.)
+    /// Whether the latest append is overdue, although the follower has replied to a later
+    /// heartbeat. The append was then lost, or waits for the follower's disk. Rounds alone would
+    /// raise constant false alarms, because reads start many rounds during one sync.
     pub(crate) fn may_have_lost_an_append(&self, now: Time, timeout: Duration) -> bool {
         self.round > self.sent_in_round && self.is_overdue(now, timeout)
     }
@@ -281,6 +290,7 @@ impl Progress {
         let Mode::Replicate(inflight) = &self.mode else {
             return Ok(());
         };
+
         let bytes: usize = inflight.appends.iter().map(|(_, bytes)| bytes).sum();
         rule(bytes == inflight.bytes, "the bytes in flight add up")?;
         let is_ahead = inflight.appends.back().is_some_and(|(last, _)| *last >= self.next);
@@ -309,15 +319,18 @@ mod tests {
         let limits =
             Limits { max_inflight_messages: 2, max_inflight_bytes: 100, ..Limits::default() };
         let mut progress = replicating(&limits);
+
         progress.sent(index(11), 500, 0, Time::ZERO);
         assert!(
             !progress.may_send(&limits),
             "one message above the byte bound is all there may be"
         );
+
         progress.acknowledged(index(11));
         progress.sent(index(12), 10, 0, Time::ZERO);
         progress.sent(index(13), 10, 0, Time::ZERO);
         assert!(!progress.may_send(&limits), "two messages are the bound");
+
         progress.acknowledged(index(13));
         assert_eq!(progress.inflight_messages(), 0, "one acknowledgement covers both");
         assert!(progress.may_send(&limits));
@@ -343,11 +356,14 @@ mod tests {
     fn a_late_rejection_is_ignored_and_a_current_one_probes() {
         let mut progress = replicating(&Limits::default());
         progress.sent(index(12), 1, 0, Time::ZERO);
+
         assert!(!progress.is_rejection_current(index(9)), "more than that has matched");
         assert!(progress.is_rejection_current(index(11)));
+
         progress.probe_at(index(12));
         assert!(!progress.is_rejection_current(index(12)), "another probe than the one under way");
         assert!(progress.is_rejection_current(index(11)));
+
         progress.probe_at(index(3));
         assert_eq!(progress.next, index(11), "never at or below what matched");
         progress.check().unwrap();
@@ -357,10 +373,12 @@ mod tests {
     fn a_follower_that_lacks_what_matched_is_sent_everything_again_once() {
         let mut progress = replicating(&Limits::default());
         progress.sent(index(11), 1, 0, Time::ZERO);
+
         assert!(progress.is_rejection_current(index(10)));
         progress.rejected(index(10), Index::ZERO);
         assert_eq!((progress.matched, progress.next), (Index::ZERO, index(1)));
         progress.check().unwrap();
+
         assert!(!progress.is_rejection_current(index(10)), "said again, it is old");
         assert!(!progress.is_rejection_current(Index::ZERO), "it would go round in circles");
     }
@@ -373,11 +391,14 @@ mod tests {
         let suspects = |progress: &Progress, millis| {
             progress.may_have_lost_an_append(Time::from_millis(millis), timeout)
         };
+
         progress.round = 4;
         assert!(!suspects(&progress, 60));
+
         progress.round = 5;
         assert!(!suspects(&progress, 40), "rounds may be quicker than disks");
         assert!(suspects(&progress, 60));
+
         progress.acknowledged(index(11));
         assert!(!suspects(&progress, 60));
     }

@@ -1,13 +1,13 @@
-//! The proposals of this node whose fate is open.
+//! This node's proposals that await their outcome.
 //!
-//! An entry that was removed from this log, in favour of a newer leader's, is not dead yet:
-//! another node that has it may be elected next and commit it, as in figure 8 of the paper. It is
-//! displaced, and waits like every other until its fate is sealed.
+//! An entry that a newer leader has truncated from this log can still be committed: another node
+//! that holds it may be elected next, as in figure 8 of the paper. Its proposal is *displaced*, and
+//! keeps waiting.
 //!
-//! That is when the last committed position is not before its own, in the order of positions. If
-//! its index is committed, it is in the committed log or never will be. If its term is over among
-//! the committed entries, it cannot follow them, because terms never go down along a log. Only
-//! where a snapshot took the place of that part of the log, nobody here can tell which it was.
+//! The outcome is final once the last committed position is not before the proposal's position. If
+//! the proposal's index is committed, the entry is in the committed log or never will be. If a
+//! later term is committed, the entry cannot follow, because terms never decrease along a log. The
+//! outcome is unknown only if a snapshot has replaced that part of the log.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -18,9 +18,9 @@ use crate::types::{Index, Position, Ticket};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Proposals {
-    /// In the log, in its order.
+    /// The proposals whose entries are in the log, in log order.
     open: VecDeque<(Position, Ticket)>,
-    /// Removed from the log, and perhaps back in it; in the order of their positions.
+    /// The proposals whose entries were truncated. A later leader may have restored the entries.
     displaced: BTreeMap<Position, Ticket>,
 }
 
@@ -33,20 +33,20 @@ impl Proposals {
         self.open.is_empty() && self.displaced.is_empty()
     }
 
-    /// A proposal was appended to the log.
+    /// Records a proposal that is appended to the log at `at`.
     pub(crate) fn push(&mut self, at: Position, ticket: Ticket) {
         self.open.push_back((at, ticket));
     }
 
-    /// The log lost its entries from index `from` on.
+    /// Marks the proposals from index `from` on as displaced, because the log was truncated there.
     pub(crate) fn displace(&mut self, from: Index) {
-        while let Some(proposal) = self.open.pop_back_if(|(at, _)| at.index >= from) {
-            self.displaced.extend([proposal]);
+        while let Some((at, ticket)) = self.open.pop_back_if(|(at, _)| at.index >= from) {
+            self.displaced.insert(at, ticket);
         }
     }
 
-    /// A proposal whose fate is sealed, now that `log` is committed up to `committed`: the one
-    /// with the lowest position, so that proposals are settled in the order of the log.
+    /// Removes the next proposal whose outcome is final, now that `log` is committed up to
+    /// `committed`. Proposals are returned in log order.
     #[inline]
     pub(crate) fn pop_settled(
         &mut self,
@@ -58,7 +58,8 @@ impl Proposals {
         {
             return Some(settled);
         }
-        // What is open is in the log.
+
+        // An open proposal is in the log, so it is committed as soon as its index is.
         let (at, ticket) = self.open.pop_front_if(|(at, _)| at.index <= committed.index)?;
         Some((ticket, Outcome::Committed(at)))
     }
@@ -71,8 +72,9 @@ impl Proposals {
         if !is_next || *first.key() > committed {
             return None;
         }
+
         let (at, ticket) = first.remove_entry();
-        Some((ticket, fate_of_displaced(at, log)))
+        Some((ticket, outcome_of_displaced(at, log)))
     }
 
     /// Checks that every proposal is where it should be, in a log committed up to `committed`.
@@ -82,13 +84,14 @@ impl Proposals {
             rule(at.index > latest && log.holds(*at), "open proposals are open, and in order")?;
             latest = at.index;
         }
+
         let is_open = self.displaced.keys().all(|at| *at > committed);
         rule(is_open, "a displaced proposal waits until its fate is sealed")
     }
 }
 
-/// What became of a proposal that was removed, now that `log` is committed beyond its position.
-fn fate_of_displaced(at: Position, log: &Log) -> Outcome {
+/// Returns the outcome of a displaced proposal, now that `log` is committed beyond its position.
+fn outcome_of_displaced(at: Position, log: &Log) -> Outcome {
     let start = log.start();
     if log.holds(at) {
         Outcome::Committed(at)
@@ -105,14 +108,15 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::config::{Boot, ClusterConfig};
+    use crate::boot::Boot;
+    use crate::config::ClusterConfig;
     use crate::types::Term;
 
     fn at(term: u64, index: u64) -> Position {
         Position::new(Term::new(term), Index::new(index))
     }
 
-    /// A log that begins with entries of term 1, and goes on with `later` if that is not one.
+    /// Returns a log that begins in term 1, enters another term at `later`, and ends at `last`.
     fn log(last: Position, later: Option<Position>) -> Log {
         let term_starts = [vec![at(1, 1)], later.into_iter().collect()].concat();
         Log::restore(Boot { term_starts, last, ..Boot::new(ClusterConfig::default()) })
@@ -128,7 +132,9 @@ mod tests {
 
     #[test]
     fn a_displaced_proposal_is_open_while_only_its_own_term_is_committed() {
-        let (mut proposals, log) = (displaced(), log(at(1, 2), None));
+        let mut proposals = displaced();
+        let log = log(at(1, 2), None);
+
         let committed = Some((Ticket::new(2), Outcome::Committed(at(1, 2))));
         assert_eq!(proposals.pop_settled(at(1, 2), &log), committed);
         assert_eq!(proposals.pop_settled(at(1, 2), &log), None);
@@ -138,33 +144,39 @@ mod tests {
 
     #[test]
     fn it_is_dead_once_a_later_term_is_committed_even_at_an_earlier_index() {
-        let (mut proposals, log) = (displaced(), log(at(2, 2), Some(at(2, 2))));
+        let mut proposals = displaced();
+        let log = log(at(2, 2), Some(at(2, 2)));
         proposals.displace(Index::new(2));
+
         for _ in 0..2 {
             let settled = proposals.pop_settled(at(2, 2), &log);
             assert!(matches!(settled, Some((_, Outcome::Overwritten))), "{settled:?}");
         }
     }
 
-    /// They were settled in any order, and a driver that pairs them with entries by rising index
-    /// never answered some of them.
+    /// A driver pairs outcomes with entries by rising index, and would miss any out of order.
     #[test]
     fn they_are_settled_in_the_order_of_the_log() {
         let mut proposals = Proposals::default();
         (2..=5).for_each(|index| proposals.push(at(1, index), Ticket::new(index)));
         proposals.displace(Index::new(3));
         let log = log(at(1, 5), None);
+
         let settled: Vec<_> =
             core::iter::from_fn(|| proposals.pop_settled(at(1, 5), &log)).collect();
+
         let tickets: Vec<_> = settled.iter().map(|(ticket, _)| ticket.get()).collect();
         assert_eq!(tickets, [2, 3, 4, 5]);
     }
 
     #[test]
     fn it_is_committed_if_another_leader_brings_it_back() {
-        let (mut proposals, log) = (displaced(), log(at(1, 3), None));
+        let mut proposals = displaced();
+        let log = log(at(1, 3), None);
+
         let outcomes: Vec<_> =
             core::iter::from_fn(|| proposals.pop_settled(at(1, 3), &log)).collect();
+
         assert_eq!(outcomes[1], (Ticket::new(3), Outcome::Committed(at(1, 3))));
     }
 }

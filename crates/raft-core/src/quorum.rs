@@ -11,8 +11,8 @@ use alloc::vec::Vec;
 use crate::config::ClusterConfig;
 use crate::types::NodeId;
 
-/// The voters of a configuration, in a form that is made once and quickly walked along: a leader
-/// asks for a quorum with every acknowledgement.
+/// The voters of a configuration, in flat lists that are fast to iterate: a leader computes a
+/// quorum for every acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Voters {
     incoming: Vec<NodeId>,
@@ -35,9 +35,11 @@ impl Voters {
     #[inline]
     pub(crate) fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(NodeId) -> T) -> T {
         match (&self.incoming[..], &self.outgoing) {
-            // Most clusters have three voters, and are asked all the time.
+            // Fast path for the most common cluster: the median of three, without sorting.
             ([a, b, c], None) => {
-                let (a, b, c) = (value(*a), value(*b), value(*c));
+                let a = value(*a);
+                let b = value(*b);
+                let c = value(*c);
                 a.min(b).max(a.max(b).min(c))
             }
             (incoming, None) => reached_by_majority(incoming, &value),
@@ -45,22 +47,30 @@ impl Voters {
         }
     }
 
-    /// Counts the votes of an election; `vote` tells what a voter said, if it did.
+    /// Counts an election. `vote` returns whether a voter granted its vote, or `None` if unknown.
     pub(crate) fn tally(&self, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
-        // A yes counts 2, silence 1, a no 0: the quorum has reached yes, or may still, or cannot.
-        let score = |id| vote(id).map_or(1_u8, |yes| if yes { 2 } else { 0 });
+        // In this order, the score that a quorum has reached is the result of the election.
+        const DENIED: u8 = 0;
+        const UNKNOWN: u8 = 1;
+        const GRANTED: u8 = 2;
+
+        let score = |id| match vote(id) {
+            Some(true) => GRANTED,
+            Some(false) => DENIED,
+            None => UNKNOWN,
+        };
         match self.reached(score) {
-            2 => Tally::Won,
-            1 => Tally::Open,
+            GRANTED => Tally::Won,
+            UNKNOWN => Tally::Open,
             _ => Tally::Lost,
         }
     }
 }
 
-/// Up to so many voters need no memory of their own. Clusters are smaller.
-const FEW: usize = 9;
+/// The maximum number of voters whose values are sorted without allocating.
+const MAX_STACK_VOTERS: usize = 9;
 
-/// What both majorities have reached.
+/// Returns the largest value that both majorities of a joint configuration have reached.
 #[cold]
 fn reached_by_both<T: Ord + Copy + Default>(
     incoming: &[NodeId],
@@ -70,7 +80,7 @@ fn reached_by_both<T: Ord + Copy + Default>(
     reached_by_majority(incoming, value).min(reached_by_majority(outgoing, value))
 }
 
-/// The value in the middle: of four voters, the second from below, for three have reached it.
+/// Returns the lower median. Of four values that is the second lowest, which three have reached.
 fn reached_by_majority<T: Ord + Copy + Default>(
     voters: &[NodeId],
     value: &impl Fn(NodeId) -> T,
@@ -78,22 +88,24 @@ fn reached_by_majority<T: Ord + Copy + Default>(
     match voters {
         [] => T::default(),
         [only] => value(*only),
-        _ => middle_of(voters, value),
+        _ => lower_median(voters, value),
     }
 }
 
-/// The value in the middle of any number of voters, if there are any.
+/// Returns the lower median of the voters' values. `voters` must not be empty.
 #[cold]
-fn middle_of<T: Ord + Copy + Default>(voters: &[NodeId], value: &impl Fn(NodeId) -> T) -> T {
+fn lower_median<T: Ord + Copy + Default>(voters: &[NodeId], value: &impl Fn(NodeId) -> T) -> T {
     let middle = (voters.len() - 1) / 2;
-    if voters.len() > FEW {
+    if voters.len() > MAX_STACK_VOTERS {
         let mut values: Vec<_> = voters.iter().map(|id| value(*id)).collect();
         return *values.select_nth_unstable(middle).1;
     }
+
     // An insertion sort, on the stack.
-    let mut values = [T::default(); FEW];
+    let mut values = [T::default(); MAX_STACK_VOTERS];
     for (count, id) in voters.iter().enumerate() {
-        let (value, mut at) = (value(*id), count);
+        let value = value(*id);
+        let mut at = count;
         while at > 0 && values[at - 1] > value {
             values[at] = values[at - 1];
             at -= 1;
@@ -110,7 +122,7 @@ pub(crate) enum Tally {
     Won,
     /// A quorum can no longer say yes.
     Lost,
-    /// It is still open.
+    /// The missing votes decide.
     Open,
 }
 
@@ -144,7 +156,7 @@ mod tests {
 
     #[test]
     fn it_is_a_majority_in_clusters_of_every_size_and_any_order() {
-        for size in 1..=2 * FEW as u64 {
+        for size in 1..=2 * MAX_STACK_VOTERS as u64 {
             let ids: Vec<_> = (1..=size).collect();
             // 7 and 19 have no factor in common, so this visits the values 1 to 18 in disorder.
             let value = |id: NodeId| id.get() * 7 % 19;
@@ -173,12 +185,15 @@ mod tests {
                 _ => None,
             }
         };
+
         let three = voters(&[1, 2, 3], None);
         assert_eq!(three.tally(vote(&[1, 2], &[])), Tally::Won);
         assert_eq!(three.tally(vote(&[1], &[2])), Tally::Open);
         assert_eq!(three.tally(vote(&[1], &[2, 3])), Tally::Lost);
+
         let four = voters(&[1, 2, 3, 4], None);
         assert_eq!(four.tally(vote(&[1, 2], &[3, 4])), Tally::Lost, "half is no majority");
+
         let joint = voters(&[1, 2, 3], Some(&[3, 4, 5]));
         assert_eq!(joint.tally(vote(&[1, 2], &[])), Tally::Open);
         assert_eq!(joint.tally(vote(&[1, 2], &[4, 5])), Tally::Lost);

@@ -1,4 +1,8 @@
-//! How a node carries out the steps that [`reads`](crate::reads) describes.
+//! The handlers for linearizable reads (thesis §6.4).
+//!
+//! A leader notes its commit index, confirms its leadership with a heartbeat round, and resolves
+//! the read once that index is applied. A follower requests the index from its leader.
+//! [`reads`](crate::reads) has the queues, and explains why these steps are safe.
 
 use alloc::vec::Vec;
 
@@ -11,16 +15,16 @@ use crate::types::{Index, NodeId, Ticket};
 
 impl Raft {
     pub(crate) fn on_read(&mut self, ticket: Ticket, mode: ReadMode, out: &mut Vec<Action>) {
-        let has_room = self.pending_reads() < self.config.limits.max_pending_reads;
+        let has_capacity = self.pending_reads() < self.config.limits.max_pending_reads;
         let why = match self.role.leader(self.config.id) {
             None => Rejection::NotLeader { leader: None },
-            Some(_) if !has_room => Rejection::Busy,
+            Some(_) if !has_capacity => Rejection::Busy,
             Some(_) => return self.admit_read(ticket, mode, out),
         };
         out.push(Action::Resolved(ticket, Outcome::Rejected(why)));
     }
 
-    /// How many reads wait here, for whatever it is.
+    /// Returns the number of reads that wait at this node, at any stage.
     pub(crate) fn pending_reads(&self) -> usize {
         let asking = match &self.role {
             Role::Leader(leader) => leader.reads.len(),
@@ -43,19 +47,23 @@ impl Raft {
         }
     }
 
+    /// Gives `reader` its read index now if leadership is already proven, or else queues the read.
     fn read_as_leader(&mut self, reader: Reader, mode: ReadMode, out: &mut Vec<Action>) {
         let has_committed = self.log.term_at(self.commit) == Some(self.term());
         let is_leased = mode == ReadMode::Lease && self.has_lease();
         let is_proven = is_leased || self.is_proven_by_request(reader);
         if has_committed && is_proven {
-            return self.answer_reader(reader, self.commit, out);
+            return self.grant_read_index(reader, self.commit, out);
         }
+
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         if !has_committed {
             return leader.reads.push_early(reader);
         }
+
+        // Only a round that starts after the read has arrived proves anything about it.
         leader.reads.push(reader, self.commit, leader.round + 1);
         self.start_round_unless_one_is_open(out);
     }
@@ -77,7 +85,7 @@ impl Raft {
         is_vouched && !is_changing && self.log.voters().reached(is_in_term)
     }
 
-    /// The first commit of the term lets in the reads that came before it.
+    /// Queues the reads that waited for the first commit of this term for the next round.
     pub(crate) fn admit_early_reads(&mut self, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -85,6 +93,7 @@ impl Raft {
         if !leader.reads.has_early() {
             return;
         }
+
         for reader in leader.reads.take_early() {
             leader.reads.push(reader, self.commit, leader.round + 1);
         }
@@ -100,18 +109,19 @@ impl Raft {
         }
     }
 
-    /// Asks everyone whether this node still leads. A leader without followers has its answer at
-    /// once.
+    /// Starts a heartbeat round, to confirm that this node still leads. The only voter of a cluster
+    /// is confirmed immediately.
     pub(crate) fn start_round(&mut self, out: &mut Vec<Action>) {
         self.broadcast_heartbeat(out);
         self.prove_reads(out);
     }
 
-    /// Answers the reads whose round a quorum has answered by now.
+    /// Releases the reads whose round a quorum has confirmed, and starts a round for the others.
     pub(crate) fn prove_reads(&mut self, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+
         let proven = self.log.voters().reached(|id| match leader.peer(id) {
             Some(peer) => peer.round,
             None if id == self.config.id => leader.round,
@@ -119,25 +129,28 @@ impl Raft {
         });
         leader.proven_round = leader.proven_round.max(proven);
         let needs_round = proven >= leader.round && leader.reads.needs_round_after(leader.round);
+
         while let Role::Leader(leader) = &mut self.role
             && let Some((reader, index)) = leader.reads.pop_proven(proven)
         {
-            self.answer_reader(reader, index, out);
+            self.grant_read_index(reader, index, out);
         }
+
         if needs_round {
             self.start_round(out);
         }
     }
 
-    /// This reader may be shown the state as of `index`.
-    fn answer_reader(&mut self, reader: Reader, index: Index, out: &mut Vec<Action>) {
+    /// Gives a proven read its read index.
+    fn grant_read_index(&mut self, reader: Reader, index: Index, out: &mut Vec<Action>) {
         match reader {
             Reader::Local(ticket) => self.answer_when_applied(index, ticket),
             Reader::Remote(peer, id) => self.send(peer, Body::ReadIndexReply { id, index }, out),
         }
     }
 
-    /// A follower wants to read. When too many wait, it is not answered, and asks again.
+    /// Handles a follower's request for a read index. If too many reads are pending, the request is
+    /// ignored, and the follower retries.
     pub(crate) fn on_read_index(
         &mut self,
         from: NodeId,
@@ -149,6 +162,7 @@ impl Raft {
         if !is_member {
             return self.drop_message(from, DropReason::UnknownSender, out);
         }
+
         if self.pending_reads() < self.config.limits.max_pending_reads {
             self.read_as_leader(Reader::Remote(from, id), mode, out);
         }
@@ -205,13 +219,13 @@ impl Raft {
         }
     }
 
-    /// The last step of every read: the end of the step answers those that are due.
+    /// Queues a proven read. It resolves at the end of the step in which `index` is applied.
     fn answer_when_applied(&mut self, index: Index, ticket: Ticket) {
         let at = self.ready_reads.partition_point(|(other, _)| *other <= index);
         self.ready_reads.insert(at, (index, ticket));
     }
 
-    /// Asks the leader on behalf of every read that waits, under a name never used before.
+    /// Requests one read index for all waiting reads, with a fresh request id.
     fn ask_leader(&mut self, out: &mut Vec<Action>) {
         let id = self.next_request_id();
         let Role::Follower(follower) = &mut self.role else { return };
@@ -223,11 +237,12 @@ impl Raft {
         self.send(leader, Body::ReadIndex { id, mode }, out);
     }
 
-    /// The request or its answer may be lost; later reads also wait for the next request.
+    /// Sends another request if the last one has timed out, or if newer reads wait for theirs.
     pub(crate) fn ask_for_read_again(&mut self, out: &mut Vec<Action>) {
         let Role::Follower(follower) = &self.role else {
             return;
         };
+
         let is_late = follower
             .reads
             .asked_at()

@@ -1,20 +1,20 @@
 //! Linearizable reads without writing to the log (thesis §6.4, ReadIndex).
 //!
-//! A leader may answer a read with its state as of commit index C if it was still the leader
+//! A leader may serve a read from its state as of commit index C if it was still the leader
 //! *after* the read arrived, and C covers every write acknowledged before. So:
 //! 1. The read waits until an entry of the leader's own term is committed: before that, C may lag.
 //! 2. C is noted when the read arrives (or when 1 came true).
-//! 3. A heartbeat round that *starts after* the read arrived is answered by a quorum. Rounds are
+//! 3. A quorum replies to a heartbeat round that *starts after* the read arrived. Rounds are
 //!    numbered by the leader itself, and no number is used twice in a term: a late reply proves
 //!    nothing that its round did not.
-//! 4. The answer goes out when everything up to C has been handed out to be applied here.
+//! 4. The read resolves when everything up to C has been passed to this node's state machine.
 //!
-//! All reads that arrive while a round is under way share the next one.
+//! All reads that arrive while a round is in flight share the next one.
 //!
 //! A follower asks the leader for C and then does step 4 itself. Each request has a fresh id, and
-//! its answer is good for exactly the reads that came before it was asked. A request that was
-//! asked again may still be answered: a network slower than the read timeout delays reads, it does
-//! not starve them.
+//! its response covers exactly the reads that arrived before the request was sent. A response still
+//! counts after a retry, so a network slower than the read timeout delays reads without starving
+//! them.
 //!
 //! # One round trip at a follower
 //!
@@ -52,9 +52,9 @@ pub(crate) enum Reader {
 /// The reads that wait at a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct LeaderReads {
-    /// They came before the first commit of the term (step 1).
+    /// The reads that arrived before the first commit of the term (step 1).
     early: Vec<Reader>,
-    /// They wait for their round (step 3), in the order of the rounds.
+    /// The reads that wait for their round (step 3), in the order of the rounds.
     unproven: VecDeque<Unproven>,
 }
 
@@ -70,7 +70,7 @@ impl LeaderReads {
         self.early.len() + self.unproven.len()
     }
 
-    /// A read that must wait for the first commit of the term.
+    /// Queues a read that must wait for the first commit of the term.
     pub(crate) fn push_early(&mut self, reader: Reader) {
         self.early.push(reader);
     }
@@ -84,7 +84,7 @@ impl LeaderReads {
         core::mem::take(&mut self.early)
     }
 
-    /// A read of the state at `index`, proven once `round` is answered by a quorum.
+    /// Queues a read at `index`, which is proven once a quorum has replied to `round`.
     pub(crate) fn push(&mut self, reader: Reader, index: Index, round: u64) {
         self.unproven.push_back(Unproven { round, index, reader });
     }
@@ -100,7 +100,7 @@ impl LeaderReads {
         self.unproven.back().is_some_and(|read| read.round > round)
     }
 
-    /// Every local read that is still unanswered.
+    /// Returns the tickets of all pending local reads.
     pub(crate) fn into_local_tickets(self) -> impl Iterator<Item = Ticket> {
         let unproven = self.unproven.into_iter().map(|read| read.reader);
         self.early.into_iter().chain(unproven).filter_map(|reader| match reader {
@@ -110,23 +110,23 @@ impl LeaderReads {
     }
 }
 
-/// The reads of a follower's caller.
+/// The reads that wait at a follower for the leader's read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FollowerReads {
-    /// They came after the latest request, and wait for the next.
+    /// The reads that arrived after the latest request, and wait for the next.
     waiting: Vec<(ReadMode, Ticket)>,
-    /// Each with the id of the first request that was asked after it came. Ids grow.
+    /// The requested reads, each with the id of the first request that covers it. Ids increase.
     asked: VecDeque<(u64, ReadMode, Ticket)>,
     /// Whether some read that was asked for must not rely on a lease.
     needs_proof: bool,
     latest: ReadRequest,
-    /// What was committed here before any of the open requests was sent.
+    /// This node's commit index before any of the open requests was sent.
     floor: Index,
     /// Whether this leader has confirmed a read of this node without relying on a lease.
     is_leader_confirmed: bool,
 }
 
-/// A request to the leader, on behalf of all reads there are.
+/// A request to the leader, on behalf of all pending reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct ReadRequest {
     id: u64,
@@ -156,16 +156,18 @@ impl FollowerReads {
         if self.asked.is_empty() { None } else { Some(self.latest.sent_at) }
     }
 
-    /// Notes that a request with this id, above all before it, goes out now. Returns how it is to
-    /// be answered: as the most demanding of its reads needs it.
+    /// Records that request `id`, which is higher than all earlier ids, is sent now. Returns the
+    /// strictest mode that any of its reads needs.
     pub(crate) fn ask(&mut self, id: u64, commit: Index, now: Time) -> ReadMode {
         if self.asked.is_empty() {
             self.floor = commit;
+            self.needs_proof = false;
         }
-        self.needs_proof &= !self.asked.is_empty();
+
         self.needs_proof |= self.waiting.iter().any(|(mode, _)| *mode == ReadMode::Confirmed);
         self.asked.extend(self.waiting.drain(..).map(|(mode, ticket)| (id, mode, ticket)));
         self.latest = ReadRequest { id, sent_at: now };
+
         if self.needs_proof { ReadMode::Confirmed } else { ReadMode::Lease }
     }
 
@@ -175,8 +177,8 @@ impl FollowerReads {
         is_open && id <= self.latest.id && index < self.floor
     }
 
-    /// The next read that the answer to request `id` is good for: one that came before that
-    /// request was asked, even if it was asked again since. None if `id` was never asked.
+    /// Removes the next read that the response to request `id` covers: one that arrived before that
+    /// request was sent, even if it was retried since. Returns `None` if `id` was never sent.
     pub(crate) fn pop_answered(&mut self, id: u64) -> Option<Ticket> {
         if id > self.latest.id {
             return None;
@@ -187,12 +189,12 @@ impl FollowerReads {
         Some(ticket)
     }
 
-    /// Takes the latest request to have been sent at the origin of time.
+    /// Resets the time of the latest request: see [`normal_form`](crate::normal_form).
     pub(crate) fn forget_times(&mut self) {
         self.latest.sent_at = Time::ZERO;
     }
 
-    /// Every read that is still unanswered.
+    /// Returns the tickets of all pending reads.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
         let waiting = self.waiting.into_iter().map(|(_, ticket)| ticket);
         self.asked.into_iter().map(|(.., ticket)| ticket).chain(waiting)

@@ -1,5 +1,4 @@
-//! What every message goes through before its meaning is looked at: the filter, then the rule of
-//! terms (paper §5.1).
+//! The path of every incoming message: validation, the rule of terms (paper §5.1), and dispatch.
 //!
 //! Filter, then assert: whatever a peer may send is tolerated here, counted and dropped if it
 //! makes no sense. Assertions elsewhere guard our own mistakes only.
@@ -7,6 +6,7 @@
 use alloc::vec::Vec;
 
 use crate::api::{Action, DropReason, Event, VoteAnswer};
+use crate::election::CampaignKind;
 use crate::message::{Body, Message};
 use crate::node::Raft;
 use crate::recovery::RESERVED;
@@ -14,8 +14,9 @@ use crate::role::Role;
 use crate::rollback::{NO_ROUND, UNASKED};
 use crate::types::Term;
 
-/// How far a term may be ahead of ours: more than any node misses elections. Without a bound, one
-/// forged message could bring a cluster to the last term there is, where it can elect nobody.
+/// How far a message's term may be ahead of this node's: more elections than any node can miss.
+/// Without a bound, one forged message could move a cluster to the maximum term, in which no
+/// further election is possible.
 const MAX_TERM_LEAP: u64 = 1 << 32;
 
 impl Raft {
@@ -27,6 +28,7 @@ impl Raft {
         if message.term.get() > self.term().get().saturating_add(MAX_TERM_LEAP) {
             return self.drop_message(from, DropReason::ImpossibleTerm, out);
         }
+
         match message.body {
             // These two name a term that their sender has not entered.
             Body::PreVote { last } => self.on_pre_vote(from, message.term, last, out),
@@ -34,6 +36,7 @@ impl Raft {
                 self.on_pre_vote_granted(from, message.term, out);
             }
             _ => {
+                // A node that was rolled back collects these replies, whatever their term.
                 if matches!(message.body, Body::HeartbeatReply { round: NO_ROUND }) {
                     self.on_term_given(from);
                 }
@@ -44,30 +47,34 @@ impl Raft {
         }
     }
 
-    /// Applies the rule of terms; returns whether the message is of the current term then.
+    /// Applies the rule of terms: a higher term is entered, and a lower one is stale. Returns
+    /// whether the message belongs to the current term afterwards.
     fn enter_term_of(&mut self, message: &Message, out: &mut Vec<Action>) -> bool {
-        let (from, term) = (message.from, message.term);
+        let Message { from, term, .. } = *message;
         if term < self.term() {
-            self.answer_from_later_term(message, out);
+            self.on_stale_message(message, out);
             return false;
         }
+
         if term > self.term() {
             if self.would_depose(message) && self.hears_from_leader() {
                 // The higher term is ignored as well. To enter it would already depose the leader.
                 trace_vote(message, VoteAnswer::LeaderAlive, out);
                 return false;
             }
+
             if matches!(message.body, Body::Vote { .. }) {
                 self.backoff.on_election(self.now, &self.config);
             }
+
             let is_leader = message.body.is_of_leader();
             self.become_follower(term, is_leader.then_some(from), out);
         }
         true
     }
 
-    /// Whether this asks for a vote against the will of the leader there may be. A voter asks with
-    /// its consent if it says so; nobody else can have it.
+    /// Whether `message` requests a vote without the leader's consent. A `TransferVote` claims that
+    /// consent, which only a voter can have.
     fn would_depose(&self, message: &Message) -> bool {
         match message.body {
             Body::Vote { .. } => true,
@@ -79,7 +86,7 @@ impl Raft {
     /// Tells a node whose term is over about this one, if it may be waiting: a leader must step
     /// down, a candidate must try in a higher term. Otherwise a node that once campaigned alone
     /// could never be led again.
-    fn answer_from_later_term(&mut self, message: &Message, out: &mut Vec<Action>) {
+    fn on_stale_message(&mut self, message: &Message, out: &mut Vec<Action>) {
         match message.body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => {
                 self.send(message.from, Body::HeartbeatReply { round: NO_ROUND }, out);
@@ -88,9 +95,9 @@ impl Raft {
                 trace_vote(message, VoteAnswer::OldTerm, out);
                 self.send(message.from, Body::VoteReply { granted: false }, out);
             }
-            // A refusal needs no higher term to count.
-            Body::PreVoteReply { granted: false } => self.on_pre_vote_refused(message.from, out),
-            // Nor does the answer of a node that recovers. But the answer to a vote does.
+            // A pre-vote is denied in the voter's own term, which may be lower than this node's.
+            Body::PreVoteReply { granted: false } => self.on_pre_vote_denied(message.from, out),
+            // The same holds for a reserved pre-vote. A real vote counts only in its own term.
             Body::Recover { id: RESERVED, .. } if matches!(self.role, Role::PreCandidate(_)) => {
                 self.on_reserved_vote(message.from, out);
             }
@@ -101,15 +108,17 @@ impl Raft {
     fn on_message_of_this_term(&mut self, message: Message, out: &mut Vec<Action>) {
         let from = message.from;
         match message.body {
+            // `on_message` handles these two before it compares the terms.
             Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-            Body::PreVoteReply { granted: false } => self.on_pre_vote_refused(from, out),
-            Body::Vote { last } => self.on_vote(from, last, self.hears_from_leader(), out),
-            Body::TransferVote { last } => self.on_vote(from, last, false, out),
+            Body::PreVoteReply { granted: false } => self.on_pre_vote_denied(from, out),
+            Body::Vote { last } => self.on_vote(from, last, CampaignKind::Election, out),
+            Body::TransferVote { last } => self.on_vote(from, last, CampaignKind::Transfer, out),
             Body::TimeoutNow { last } => self.on_timeout_now(from, last, out),
             Body::VoteReply { granted: false } if self.is_declining(from) => {
                 self.on_transfer_declined();
             }
             Body::VoteReply { granted } => self.on_vote_reply(from, granted, out),
+
             Body::Append { prev, entries, commit } => {
                 self.on_append(from, prev, entries, commit, out);
             }
@@ -117,10 +126,12 @@ impl Raft {
             Body::AppendRejected { prev, hint } => self.on_append_rejected(from, prev, hint, out),
             Body::Heartbeat { commit, round } => self.on_heartbeat(from, commit, round, out),
             Body::HeartbeatReply { round } => self.on_heartbeat_reply(from, round, out),
+
             Body::ReadIndex { id, mode } => self.on_read_index(from, id, mode, out),
             Body::ReadIndexReply { id, index } => {
                 self.on_read_index_reply(from, id, index, out);
             }
+
             Body::Snapshot(snapshot) => self.on_snapshot(from, snapshot, out),
             Body::Recover { id, last } => self.on_recover(from, id, last, out),
             Body::RecoverReply { id: UNASKED, last } => {
@@ -140,13 +151,13 @@ impl Raft {
         matches!(self.role, Role::Leader(_)) || self.leader_heard_at.is_some_and(is_recent)
     }
 
-    /// Whether `term` is the one in which a campaign of this node would be.
+    /// Whether `term` is the term in which this node would campaign.
     pub(crate) fn is_next_term(&self, term: Term) -> bool {
         term == self.term().next()
     }
 }
 
 fn trace_vote(message: &Message, answer: VoteAnswer, out: &mut Vec<Action>) {
-    let (candidate, term) = (message.from, message.term);
+    let Message { from: candidate, term, .. } = *message;
     out.push(Action::Trace(Event::VoteAsked { candidate, term, pre: false, answer }));
 }

@@ -1,4 +1,4 @@
-//! Recovering from a damaged log (DESIGN: "recovering boot").
+//! Recovery from a damaged log.
 //!
 //! A log in which acknowledged entries are damaged is cut where the damage begins. Such a node has
 //! forgotten what others rely on: if it voted, it could help to elect a leader that lacks a
@@ -7,8 +7,8 @@
 //! 1. It neither votes nor campaigns, and remembers that on disk.
 //! 2. It follows leaders, and acknowledges what it durably holds, as every node does. That is as
 //!    safe as before, because every leader that is elected meanwhile wins without its vote.
-//! 3. It asks the leader how far the leader's log goes. The request has a new id, so that an answer
-//!    to it was given after this node started.
+//! 3. It asks the leader where the leader's log ends. The request has a new id, so any response to
+//!    it was sent after this node started.
 //! 4. When its own log durably holds that position, it votes again.
 //! 5. Until then it ignores the commit index in heartbeats, and commits only what an append has
 //!    proven. What is left may be an *older* log, with entries that had been replaced; and the
@@ -18,20 +18,20 @@
 //! committed or still may be. It is in the log of every leader of a later term: the majority that
 //! elected that leader shares a node with the majority that stored the entry, and that node had it
 //! when it voted. (If it is this one, it voted before the damage.) What it acknowledged to the
-//! leader of the same term lies in that leader's log, before its end. And of no leader of an
-//! earlier term does it take an answer, because its term is not lost: to keep term and vote safe
-//! from the damage is up to the storage. (If they may be lost too, see `rollback`.)
+//! leader of the same term lies in that leader's log, before its end. And it accepts no response
+//! from a leader of an earlier term, because the storage must protect the term and the vote from
+//! the damage. (If they may be lost too, see `rollback`.)
 //!
-//! A leader that believed this node to hold more than it does now takes that back, or it would
-//! never send it again. What it committed on the strength of that stays committed: see 2.
+//! The leader lowers its match index for this node, or it would never resend the lost entries.
+//! Entries that were committed with this node's acknowledgement stay committed: see 2.
 //!
 //! # One of two voters
 //!
 //! Two voters could elect no leader while one of them recovers. But every quorum of two has both,
 //! so the other has all that is committed, unless the recovering node went on without it. An
 //! election lacks only a promise to vote for no other node in that term, which the recovering
-//! node can give. It *reserves* its vote: [`Body::Recover`] with [`RESERVED`] in the place of a
-//! name. It does not know whether it went on without the candidate, because the end of its log is
+//! node can give. It *reserves* its vote: [`Body::Recover`] with [`RESERVED`] as the request
+//! id. It does not know whether it went on without the candidate, because the end of its log is
 //! lost, where changes of the members may have been. There are three ways in which it can have,
 //! and a rule for each:
 //!
@@ -43,7 +43,7 @@
 //!    only if every learner votes for it as well.
 //! 3. There are other voters, in a configuration that is or may still be in force. So the
 //!    candidate counts a reserved vote only if each of those, from the last committed one on, has
-//!    two voters at most (in each half, if it is joint), one of which votes with a whole log.
+//!    two voters at most (in each half, if it is joint), one of which votes with an intact log.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -64,7 +64,7 @@ pub(crate) const RESERVED: u64 = 0;
 pub(crate) struct Recovery {
     /// The id of the latest request, and the term and the time in which it was sent.
     asked: Option<(u64, Term, Time)>,
-    /// The answer: this position must be reached, in this term.
+    /// The term of the leader's response, and the position that this log must reach in that term.
     target: Option<(Term, Position)>,
     /// The latest term in which this node may have acknowledged anything, and the node that it
     /// voted for or followed in that term.
@@ -77,7 +77,7 @@ impl Recovery {
         let latest = if hard_state.recovering {
             (hard_state.term, hard_state.vote)
         } else {
-            Default::default()
+            (Term::ZERO, None)
         };
         Self { latest, ..Self::default() }
     }
@@ -89,7 +89,7 @@ impl Recovery {
         }
     }
 
-    /// Takes the latest request to have been sent at the origin of time.
+    /// Resets the time of the latest request: see [`normal_form`](crate::normal_form).
     pub(crate) fn forget_times(&mut self) {
         self.asked = self.asked.map(|(id, term, _)| (id, term, Time::ZERO));
     }
@@ -97,15 +97,17 @@ impl Recovery {
 
 /// At the recovering node.
 impl Raft {
-    /// Runs at the end of each step: asks the leader, or finds that the log is whole again.
+    /// Runs at the end of each step: asks the leader, or finds that the log is intact again.
     pub(crate) fn settle_recovery(&mut self, out: &mut Vec<Action>) {
         if !self.hard_state.recovering {
             return;
         }
+
         let term = self.term();
         if let Some(leader) = self.role.leader(self.config.id) {
             self.recovery.latest = (term, Some(leader));
         }
+
         if self.is_rolled_back() {
             self.settle_inquiry(out);
         }
@@ -114,7 +116,8 @@ impl Raft {
             // where to continue.
             return self.ask_to_recover(out);
         }
-        // An answer counts only while its term lasts: a later leader may have replaced the entry
+
+        // A response counts only while its term lasts: a later leader may have replaced the entry
         // that it names, and this node would wait for that for ever.
         match self.recovery.target.filter(|(asked_in, _)| *asked_in == term) {
             Some((_, last)) if self.holds_durably(last) => {
@@ -124,7 +127,7 @@ impl Raft {
             }
             // An acknowledgement from before the damage may reach the leader after the first
             // request, and make it believe again that this node has everything. So the request is
-            // repeated until the log is whole.
+            // repeated until the log is intact.
             Some(_) | None => self.ask_to_recover(out),
         }
     }
@@ -134,15 +137,22 @@ impl Raft {
         is_covered && at.index <= self.log.durable()
     }
 
+    /// Asks the leader where its log ends, unless a recent request is still pending.
     fn ask_to_recover(&mut self, out: &mut Vec<Action>) {
-        let (now, term) = (self.now, self.term());
+        let now = self.now;
+        let term = self.term();
         let timeout = self.read_timeout();
-        let is_asked = |(_, asked_in, at)| asked_in == term && now.since(at) < timeout;
         let Some(leader) = self.role.leader(self.config.id) else { return };
-        if self.recovery.asked.is_some_and(is_asked) {
+
+        if let Some((_, asked_in, asked_at)) = self.recovery.asked
+            && asked_in == term
+            && now.since(asked_at) < timeout
+        {
             return;
         }
-        let (id, last) = (self.next_request_id(), self.log.last());
+
+        let id = self.next_request_id();
+        let last = self.log.last();
         self.recovery.asked = Some((id, term, now));
         self.send(leader, Body::Recover { id, last }, out);
     }
@@ -153,26 +163,28 @@ impl Raft {
         if self.doubts_term() {
             return false;
         }
+
         let (term, node) = self.recovery.latest;
         last.term >= term || node == Some(candidate)
     }
 
-    /// Tells a candidate that this node votes for no other in this term; or, in answer to a
+    /// Tells a candidate that this node votes for no other in this term; or, in response to a
     /// pre-vote, that it would do so in the next.
     pub(crate) fn reserve_vote(&mut self, candidate: NodeId, out: &mut Vec<Action>) {
         let last = self.log.last();
         self.send(candidate, Body::Recover { id: RESERVED, last }, out);
     }
 
-    /// Takes the end of the leader's log, `last`, as the position to reach. (An answer to an
+    /// Takes the end of the leader's log, `last`, as the position to reach. (A response to an
     /// earlier request of this term would do as well, but this node keeps only the latest id.)
     pub(crate) fn on_recover_reply(&mut self, from: NodeId, id: u64, last: Position) {
         let is_from_leader = self.role.leader(self.config.id) == Some(from);
-        let is_answer = self.recovery.asked.is_some_and(|(asked, ..)| asked == id);
-        // The first answer of a term is enough. The leader's log grows, and later answers would
+        let is_response = self.recovery.asked.is_some_and(|(asked, ..)| asked == id);
+
+        // The first response of a term is enough. The leader's log grows, and later responses would
         // only move the target away.
         if is_from_leader
-            && is_answer
+            && is_response
             && self.recovery.target.is_none_or(|(term, _)| term < self.term())
         {
             self.recovery.target = Some((self.term(), last));
@@ -206,21 +218,24 @@ impl Raft {
 
     /// The learners that must vote for this node as well, if a reserved vote is to count.
     fn learners_to_ask(&self) -> BTreeSet<NodeId> {
-        let clusters = || self.clusters_in_force();
         // With more voters, a reserved vote never counts (rule 3), and the learners need not be
         // asked.
-        let is_small = clusters().flat_map(majorities_of).all(|voters| voters.len() <= 2);
-        let learners = clusters().filter(|_| is_small).flat_map(|cluster| &cluster.learners);
+        let mut majorities = self.clusters_in_force().flat_map(majorities_of);
+        if majorities.any(|voters| voters.len() > 2) {
+            return BTreeSet::new();
+        }
+
+        let learners = self.clusters_in_force().flat_map(|cluster| &cluster.learners);
         learners.copied().filter(|id| *id != self.config.id).collect()
     }
 
-    /// Whether a reserved vote counts beside these.
+    /// Whether a reserved vote counts, given the other `votes` (rules 2 and 3 for two voters).
     pub(crate) fn counts_reserved(&self, votes: &Votes) -> bool {
-        let is_whole = |id: &NodeId| votes.get(id) == Some(&Ballot::Granted);
+        let is_intact = |id: &NodeId| votes.get(id) == Some(&Ballot::Granted);
         let has_all = |cluster: &ClusterConfig| {
             let mut majorities = majorities_of(cluster);
-            majorities.all(|voters| voters.len() <= 2 && voters.iter().any(is_whole))
-                && cluster.learners.iter().all(is_whole)
+            majorities.all(|voters| voters.len() <= 2 && voters.iter().any(is_intact))
+                && cluster.learners.iter().all(is_intact)
         };
         self.clusters_in_force().all(has_all)
     }
@@ -238,7 +253,7 @@ fn majorities_of(cluster: &ClusterConfig) -> impl Iterator<Item = &BTreeSet<Node
 
 /// At the leader.
 impl Raft {
-    /// Answers a follower whose log has lost everything after `last`, and sends it the rest again.
+    /// Responds to a follower that has lost its entries after `last`, and resends them.
     pub(crate) fn on_recover(
         &mut self,
         from: NodeId,
@@ -252,22 +267,26 @@ impl Raft {
         if id == RESERVED {
             return self.on_reserved_vote(from, out);
         }
-        let Some(at) = self.answering_peer(from, out) else { return };
+
+        let Some(slot) = self.responding_peer(from, out) else { return };
         // The search in this log ends where the log was cut. A follower with less than that agrees
         // only up to its own end.
         let agreed = self.log.last_at_or_before(last).index.min(last.index);
         let own_last = self.log.last();
+
         let Role::Leader(leader) = &mut self.role else { return };
-        let peer = &mut leader.peers[at];
-        // It knows of its loss, and need not be told.
+        let peer = &mut leader.peers[slot];
+        // The follower knows of its loss, and need not be told.
         peer.missing = None;
-        peer.whole_from = Some(own_last.index);
+        peer.intact_from = Some(own_last.index);
+
         // `matched` goes down in this case only. Otherwise the leader would never send the lost
         // entries again.
         if peer.matched > agreed {
             peer.lost_its_log(agreed);
         }
+
         self.send(from, Body::RecoverReply { id, last: own_last }, out);
-        self.replicate_to(at, out);
+        self.replicate_to(slot, out);
     }
 }

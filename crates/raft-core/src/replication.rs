@@ -1,4 +1,12 @@
 //! Log replication (paper §5.3) and the commit rule (§5.4.2), from both ends.
+//!
+//! The leader sends each follower appends that name the position before their entries. A follower
+//! that holds this position stores the entries, and acknowledges them once they are durable. Any
+//! other follower rejects the append, with a hint at where the logs may agree. The leader commits
+//! an entry of its own term once a quorum holds it, and all earlier entries with it.
+//!
+//! A *slot* is the offset of a follower's [`Progress`](crate::progress::Progress) in the leader's
+//! list of peers. It is valid until the membership or the role changes.
 
 use alloc::vec::Vec;
 
@@ -12,10 +20,10 @@ use crate::types::{Index, NodeId, Position, Term};
 
 /// At the leader.
 impl Raft {
-    /// Sends every peer the entries that its window has room for.
+    /// Sends every peer the entries that fit into its window.
     pub(crate) fn replicate(&mut self, out: &mut Vec<Action>) {
-        for at in 0..self.peer_count() {
-            self.replicate_to(at, out);
+        for slot in 0..self.peer_count() {
+            self.replicate_to(slot, out);
         }
     }
 
@@ -26,78 +34,88 @@ impl Raft {
         }
     }
 
-    /// Sends the peer with this number the entries that its window has room for.
+    /// Sends the peer in `slot` the entries that fit into its window.
     #[inline]
-    pub(crate) fn replicate_to(&mut self, at: usize, out: &mut Vec<Action>) {
-        while let Some((id, first)) = self.next_to_send(at) {
-            self.send_next(at, id, first, out);
+    pub(crate) fn replicate_to(&mut self, slot: usize, out: &mut Vec<Action>) {
+        while let Some((id, first)) = self.next_to_send(slot) {
+            self.send_next(slot, id, first, out);
         }
     }
 
-    /// Returns the id of the peer with this number and the index to send it next. Returns nothing
+    /// Returns the id of the peer in `slot` and the index to send it next. Returns nothing
     /// if it has been sent everything, if its window is full, or if it is a learner that must wait.
     #[inline]
-    fn next_to_send(&self, at: usize) -> Option<(NodeId, Index)> {
+    fn next_to_send(&self, slot: usize) -> Option<(NodeId, Index)> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let peer = &leader.peers[at];
+        let peer = &leader.peers[slot];
         if peer.next > self.log.last().index || !peer.may_send(&self.config.limits) {
             return None;
         }
+
         // A learner must not be the only survivor with an entry of this term: see `membership`.
         if self.committed().term < self.term() && !self.log.voters().contains(peer.id) {
             return None;
         }
+
         // Entries that are being read back for this peer come first, or they would arrive after
         // later ones.
         let is_reading = !self.reading_for.is_empty() && self.reading_for.contains(&peer.id);
         (!is_reading).then_some((peer.id, peer.next))
     }
 
-    /// Sends the peer with this number the entries from `first` on. If they are not in memory, asks
+    /// Sends the peer in `slot` the entries from `first` on. If they are not in memory, asks
     /// the driver to read them back or to send a snapshot. Until that is done,
     /// [`Raft::next_to_send`] returns nothing for this peer.
-    fn send_next(&mut self, at: usize, id: NodeId, first: Index, out: &mut Vec<Action>) {
+    fn send_next(&mut self, slot: usize, id: NodeId, first: Index, out: &mut Vec<Action>) {
         if first <= self.log.start().index {
             // The log no longer holds this entry.
-            return self.need_snapshot(at, out);
+            return self.need_snapshot(slot, out);
         }
+
         let max_bytes = self.config.limits.max_append_bytes;
         if let Some(entries) = self.log.cached(first, max_bytes) {
-            return self.send_append(at, entries, out);
+            return self.send_append(slot, entries, out);
         }
+
         self.reading_for.insert(id);
-        let (purpose, last) = (ReadPurpose::Replicate(id), self.log.first_cached().prev());
+        let purpose = ReadPurpose::Replicate(id);
+        let last = self.log.first_cached().prev();
         out.push(Action::ReadLog(ReadLog { purpose, first, last, max_bytes }));
     }
 
     /// Sends entries that begin at the peer's next index.
     #[expect(clippy::inline_always, reason = "every entry comes this way; the other two are rare")]
     #[inline(always)]
-    fn send_append(&mut self, at: usize, entries: Entries, out: &mut Vec<Action>) {
+    fn send_append(&mut self, slot: usize, entries: Entries, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (round, peer) = (leader.round, &mut leader.peers[at]);
+        let round = leader.round;
+        let peer = &mut leader.peers[slot];
+
         let prev = peer.next.prev();
         let Some(term) = self.log.term_at(prev) else {
             // Without the term of the entry before, the follower could not compare the logs.
-            return self.need_snapshot(at, out);
+            return self.need_snapshot(slot, out);
         };
+
         if let Some(last) = entries.last_position() {
             peer.sent(last.index, entries.size_bytes(), round, self.now);
             peer.announced = self.commit.min(last.index);
         }
-        let (to, prev, commit) = (peer.id, Position::new(term, prev), self.commit);
-        self.send(to, Body::Append { prev, entries, commit }, out);
+
+        let to = peer.id;
+        let prev = Position::new(term, prev);
+        self.send(to, Body::Append { prev, entries, commit: self.commit }, out);
     }
 
     /// Sends an append without entries, to find out whether the peer's log agrees right before the
     /// next entry to send.
     #[cold]
-    pub(crate) fn probe(&mut self, at: usize, out: &mut Vec<Action>) {
-        self.send_append(at, Entries::empty(), out);
+    pub(crate) fn probe(&mut self, slot: usize, out: &mut Vec<Action>) {
+        self.send_append(slot, Entries::empty(), out);
     }
 
     /// Sends a peer the entries that were read back for it. There are none if the read failed.
@@ -108,66 +126,73 @@ impl Raft {
         entries: Entries,
         out: &mut Vec<Action>,
     ) {
-        let Some(at) = self.peer_number(id) else {
+        let Some(slot) = self.peer_slot(id) else {
             return;
         };
         let Some(entry) = entries.first() else {
-            // A disk that fails would fail again at once. The next heartbeat reply leads to another
-            // attempt.
+            // An immediate retry would probably fail again. The next heartbeat reply causes one.
             return;
         };
+
         // While the disk was read, the peer may have rejected an earlier append and gone back.
-        if entry.at.index == first && self.next_to_send(at) == Some((id, first)) {
-            self.send_append(at, entries, out);
+        if entry.at.index == first && self.next_to_send(slot) == Some((id, first)) {
+            self.send_append(slot, entries, out);
         }
-        self.replicate_to(at, out);
+        self.replicate_to(slot, out);
     }
 
-    pub(crate) fn peer_number(&self, id: NodeId) -> Option<usize> {
+    pub(crate) fn peer_slot(&self, id: NodeId) -> Option<usize> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
         leader.peers.iter().position(|peer| peer.id == id)
     }
 
-    /// Returns the number of the peer that sent an answer, and records that it is alive. Drops
+    /// Returns the slot of the peer that sent a response, and records that it is alive. Drops
     /// messages of nodes that are not members.
-    pub(crate) fn answering_peer(&mut self, from: NodeId, out: &mut Vec<Action>) -> Option<usize> {
+    pub(crate) fn responding_peer(&mut self, from: NodeId, out: &mut Vec<Action>) -> Option<usize> {
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else {
             return None;
         };
-        let Some(at) = leader.peers.iter().position(|peer| peer.id == from) else {
+        let Some(slot) = leader.peers.iter().position(|peer| peer.id == from) else {
             self.drop_message(from, DropReason::UnknownSender, out);
             return None;
         };
-        if !leader.peers[at].doubts_term {
-            leader.peers[at].heard_at = now;
+
+        if !leader.peers[slot].doubts_term {
+            leader.peers[slot].heard_at = now;
         }
-        Some(at)
+        Some(slot)
     }
 
+    /// Handles a follower's acknowledgement, which may commit entries and open its window.
     pub(crate) fn on_appended(&mut self, from: NodeId, matched: Index, out: &mut Vec<Action>) {
-        let Some(at) = self.answering_peer(from, out) else {
+        let Some(slot) = self.responding_peer(from, out) else {
             return;
         };
+
         // A leader never shortens its log, so no follower can match beyond its end.
         if matched > self.log.last().index {
             return self.drop_message(from, DropReason::ImpossibleMatch, out);
         }
+
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader.peers[at].acknowledged(matched) && matched > self.commit {
+        let has_advanced = leader.peers[slot].acknowledged(matched);
+        if has_advanced && matched > self.commit {
             self.try_commit(out);
         }
-        self.replicate_to(at, out);
+
+        self.replicate_to(slot, out);
         if self.is_transfer_to(from) {
             // The target of the transfer may have the whole log by now.
             self.send_timeout_now(out);
         }
     }
 
+    /// Backtracks, because the follower's log does not match at `prev`.
     pub(crate) fn on_append_rejected(
         &mut self,
         from: NodeId,
@@ -175,79 +200,90 @@ impl Raft {
         hint: Position,
         out: &mut Vec<Action>,
     ) {
-        let Some(at) = self.answering_peer(from, out) else {
+        let Some(slot) = self.responding_peer(from, out) else {
             return;
         };
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let peer = &mut leader.peers[at];
-        // A late answer to an earlier append would move `next` back for nothing.
+
+        let peer = &mut leader.peers[slot];
+        // A late response to an earlier append would move `next` back for nothing.
         if !peer.is_rejection_current(prev) {
             return;
         }
+
         // The hint is the last place at which the follower's log can agree with this one, by index
         // and term. This log may differ there too, so the leader searches its own log in the same
         // way. Each round trip skips at least one whole term of conflicting entries (§5.3).
         let agreed = self.log.last_at_or_before(hint).index;
+
         // The entry at `prev` did not match, so the next attempt must begin before it. A wrong hint
         // could otherwise repeat the same append for ever.
         peer.rejected(prev, agreed.min(prev.prev()));
         let event = Event::Backtracked { peer: from, next: peer.next };
         out.push(Action::Trace(event));
-        // Before the entries, which would hide the loss.
-        self.report_loss(at, out);
-        self.replicate_to(at, out);
+
+        // Report any loss first, because the resent entries would hide it from the follower.
+        self.report_loss(slot, out);
+        self.replicate_to(slot, out);
     }
 
+    /// Counts a heartbeat reply towards reads and the lease, and restarts stalled replication.
     pub(crate) fn on_heartbeat_reply(&mut self, from: NodeId, round: u64, out: &mut Vec<Action>) {
-        let Some(at) = self.answering_peer(from, out) else {
+        let Some(slot) = self.responding_peer(from, out) else {
             return;
         };
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        // No such heartbeat was sent yet. To count the answer would prove reads too early.
+
+        // No such heartbeat was sent yet. Counting the reply would prove reads too early.
         if round > leader.round {
             return self.drop_message(from, DropReason::ImpossibleMatch, out);
         }
-        let peer = &mut leader.peers[at];
+
+        let peer = &mut leader.peers[slot];
         peer.round = peer.round.max(round);
-        // Any other node names no round only in response to a message of an earlier term.
-        peer.doubts_term = round == NO_ROUND && peer.whole_from.is_some();
+        // A recovering peer sends `NO_ROUND` while it doubts its term. Any other peer does so only
+        // in response to a message of an earlier term.
+        peer.doubts_term = round == NO_ROUND && peer.intact_from.is_some();
         if !peer.doubts_term {
             peer.heard_at = self.now;
         }
-        self.note_promise(at, round);
+        self.note_promise(slot, round);
+
         let Role::Leader(leader) = &self.role else { return };
-        let peer = &leader.peers[at];
+        let peer = &leader.peers[slot];
         if peer.awaits_snapshot() {
-            // The snapshot that it waits for may have been lost without a report to this node.
-            self.need_snapshot(at, out);
+            // The peer's snapshot may have been lost without a report to this node.
+            self.need_snapshot(slot, out);
             return self.prove_reads(out);
         }
-        // It is not known whether the logs agree, and there are no entries to send that would show
-        // it.
+
+        let now = self.now;
+        let timeout = self.config.heartbeat_interval;
+        // The peer is still being probed, but there are no entries to probe with.
         let is_silent = peer.needs_probe() && peer.next > self.log.last().index;
-        let (now, timeout) = (self.now, self.config.heartbeat_interval);
-        // A node that doubts its term names no round, so only the time can tell.
+        // A peer that doubts its term names no round, so only a timeout reveals a lost append.
         let is_stuck = round == NO_ROUND && peer.is_overdue(now, timeout);
         if is_silent || is_stuck || peer.may_have_lost_an_append(now, timeout) {
-            self.probe(at, out);
+            self.probe(slot, out);
         }
-        self.replicate_to(at, out);
+
+        self.replicate_to(slot, out);
         self.prove_reads(out);
     }
 
-    /// Takes everything in flight to a follower for lost, because the connection to it broke.
+    /// Treats the appends in flight to a follower as lost, because the connection broke.
     pub(crate) fn on_unreachable(&mut self, id: NodeId) {
-        let Some(at) = self.peer_number(id) else {
+        let Some(slot) = self.peer_slot(id) else {
             return;
         };
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        leader.peers[at].unreachable();
+        leader.peers[slot].unreachable();
     }
 
     /// Commits the entries that a quorum holds durably, if the last of them is of this term. The
@@ -256,13 +292,16 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (own, durable) = (self.config.id, self.log.durable());
+
+        let own = self.config.id;
+        let durable = self.log.durable();
         let matched_by = |id| leader.peer(id).map_or(Index::ZERO, |peer| peer.matched);
-        let reached = |id| if id == own { durable } else { matched_by(id) };
-        let reached = self.log.voters().reached(reached);
+        let durable_at = |id| if id == own { durable } else { matched_by(id) };
+        let reached = self.log.voters().reached(durable_at);
         if reached <= self.commit {
             return;
         }
+
         // A later leader can still replace an entry of an earlier term, even if a majority holds
         // it. It is safe once a majority also holds an entry of this term after it (§5.4.2, Figure
         // 8).
@@ -297,17 +336,24 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+
         leader.round += 1;
         leader.heartbeat_at = self.now + self.config.heartbeat_interval;
-        let (round, commit) = (leader.round, self.commit);
+        let round = leader.round;
+        let commit = self.commit;
         for peer in &mut leader.peers {
             peer.announced = peer.announced.max(commit.min(peer.matched));
         }
         self.note_round();
+
         let Role::Leader(leader) = &self.role else { return };
         let targets: Vec<_> = leader.peers.iter().map(|peer| (peer.id, peer.matched)).collect();
-        // First, so that a follower knows of its loss before it confirms the round.
-        (0..targets.len()).for_each(|at| self.report_loss(at, out));
+
+        // Report losses first, so that a follower knows of its loss before it confirms the round.
+        for slot in 0..targets.len() {
+            self.report_loss(slot, out);
+        }
+
         for (to, matched) in targets {
             // Beyond `matched`, the follower may hold entries of an earlier leader, and would
             // commit those.
@@ -330,13 +376,13 @@ impl Raft {
                 self.reset_election_timer();
                 true
             }
-            _ => self.follow_newcomer(from, out),
+            _ => self.follow_new_leader(from, out),
         }
     }
 
-    /// Does the rest of [`Raft::follow`], where this node did not follow `from` before.
+    /// The slow path of [`Raft::follow`], for a leader that this node did not follow before.
     #[cold]
-    fn follow_newcomer(&mut self, from: NodeId, out: &mut Vec<Action>) -> bool {
+    fn follow_new_leader(&mut self, from: NodeId, out: &mut Vec<Action>) -> bool {
         // The timeout was a false alarm. It has deposed nobody, but has failed this node's reads.
         if self.has_timed_out && self.leader_heard_at.is_some() {
             self.backoff.on_election(self.now, &self.config);
@@ -362,6 +408,8 @@ impl Raft {
         true
     }
 
+    /// Stores and acknowledges the leader's `entries` if this log holds `prev` (paper figure 2,
+    /// AppendEntries).
     pub(crate) fn on_append(
         &mut self,
         from: NodeId,
@@ -373,19 +421,23 @@ impl Raft {
         if !self.follow(from, out) {
             return;
         }
+
         // Everything is checked before the log is touched. What fails here was not sent by a
         // correct leader: a gap, an entry without a term, or one of a later term than the leader's.
         let run = &entries[..];
         let end = run.last().map_or(prev, |last| last.at);
         let has_terms = run.first().is_none_or(|first| first.at.term > Term::ZERO);
-        let is_possible = end.term <= self.term() && end.index.leaves_room();
+        let is_possible = end.term <= self.term() && end.index.is_far_from_overflow();
         if !entries.follows(prev) || !has_terms || !is_possible {
             return self.drop_message(from, DropReason::MalformedEntries, out);
         }
+
         if self.installing.is_some() {
             // A snapshot is about to replace the log. The leader sends the entries again later.
             return;
         }
+
+        // Committed entries never change, so they are only compared, and then skipped.
         let proven = end.index;
         if prev.index <= self.commit && !self.skip_committed(&mut prev, &mut entries) {
             return self.drop_message(from, DropReason::ConflictsWithCommitted, out);
@@ -396,6 +448,8 @@ impl Raft {
             // for other entries at the same positions.
             return;
         }
+
+        // The consistency check: logs that share `prev` are equal up to it (Log Matching).
         if !self.log.holds(prev) {
             if self.contradicts_committed(prev) {
                 return self.drop_message(from, DropReason::ConflictsWithCommitted, out);
@@ -404,8 +458,10 @@ impl Raft {
             let hint = self.log.last_at_or_before(prev);
             return self.send(from, Body::AppendRejected { prev: prev.index, hint }, out);
         }
+
         let end = if entries.is_empty() { prev } else { end };
         self.store(entries, out);
+
         // The log may go on after `end`, with entries of an earlier leader. This message has proven
         // only the part up to `end`, so nothing beyond that is committed or acknowledged.
         self.advance_commit(commit.min(end.index), out);
@@ -413,7 +469,7 @@ impl Raft {
     }
 
     /// Removes from an append the entries that are already committed here. Such an append is a
-    /// repeated one, or the first of a leader that does not know how far this log goes. Every
+    /// duplicate, or the first of a leader that does not know how far this log goes. Every
     /// leader has the committed entries (Leader Completeness), so the two logs must agree there.
     /// Returns whether they do.
     #[cold]
@@ -422,7 +478,9 @@ impl Raft {
         let mut committed =
             core::iter::once(*prev).chain(positions).take_while(|at| at.index <= self.commit);
         let agree = !committed.any(|at| self.contradicts_committed(at));
-        (*prev, *entries) = (self.committed(), entries.starting_at(self.commit.next()));
+
+        *prev = self.committed();
+        *entries = entries.starting_at(self.commit.next());
         agree
     }
 
@@ -432,6 +490,7 @@ impl Raft {
         if at.index > self.commit {
             return at.term < self.committed().term;
         }
+
         match self.log.term_at(at.index) {
             Some(term) => at.term != term,
             None => at.term > self.log.start().term,
@@ -443,7 +502,7 @@ impl Raft {
     fn store(&mut self, entries: Entries, out: &mut Vec<Action>) {
         match entries.first() {
             Some(first) if first.at.index > self.log.last().index => self.log.append(entries),
-            Some(_) => self.store_over(&entries, out),
+            Some(_) => self.store_overlapping(&entries, out),
             None => {}
         }
     }
@@ -451,10 +510,11 @@ impl Raft {
     /// Stores entries that overlap the log. Entries that are already here stay, and so does the
     /// rest of the log after them: a delayed append must not remove what a later one brought.
     #[cold]
-    fn store_over(&mut self, entries: &Entries, out: &mut Vec<Action>) {
+    fn store_overlapping(&mut self, entries: &Entries, out: &mut Vec<Action>) {
         let here = entries.iter().take_while(|entry| self.log.holds(entry.at)).count();
         let new = entries.slice(here..entries.len());
         let Some(first) = new.first() else { return };
+
         // This is the first entry that differs. Only from here on may the log be cut.
         if first.at.index <= self.log.last().index {
             self.truncate(first.at.index, out);
@@ -471,6 +531,7 @@ impl Raft {
         self.proposals.displace(from);
     }
 
+    /// Adopts the leader's commit index where that is safe, and confirms the round.
     pub(crate) fn on_heartbeat(
         &mut self,
         from: NodeId,
@@ -481,8 +542,10 @@ impl Raft {
         if !self.follow(from, out) {
             return;
         }
+
         // The leader limits the commit index to what this node has acknowledged.
         self.check_for_rollback(Position::new(Term::ZERO, commit));
+
         // A damaged or rolled-back log may have other entries there now, unless it ends in the
         // leader's term. If it does not, appends are still to come, and those commit.
         let last = self.log.last();
@@ -490,6 +553,7 @@ impl Raft {
         if self.installing.is_none() && is_leaders_log {
             self.advance_commit(commit.min(last.index), out);
         }
+
         // A deposed leader must not serve reads on the word of a node that forgot the election.
         let round = if self.doubts_term() { NO_ROUND } else { round };
         self.send(from, Body::HeartbeatReply { round }, out);
@@ -503,6 +567,7 @@ impl Raft {
         if commit <= self.commit {
             return;
         }
+
         self.commit = commit;
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted.committed(commit);

@@ -1,5 +1,5 @@
-//! The four roles, each with the data that only it has: there is no leader's table on a follower
-//! that could be out of date.
+//! The four roles of a node. Each role owns its data, so that no stale state survives a role
+//! change: a follower, for example, has no table of peers.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -27,23 +27,23 @@ pub(crate) struct Follower {
     pub(crate) reads: FollowerReads,
 }
 
-/// What each voter said.
+/// The ballots received so far, by voter.
 pub(crate) type Votes = BTreeMap<NodeId, Ballot>;
 
-/// How a voter answered a candidate.
+/// A voter's response to a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Ballot {
     Granted,
-    Refused,
+    Denied,
     /// The voter votes for no other node in this term. But its log is damaged, so it cannot tell
     /// whether the candidate's lacks anything: see [`recovery`](crate::recovery).
     Reserved,
 }
 
 impl Ballot {
-    /// The answer of a voter whose log is whole.
+    /// Returns the ballot of a voter whose log is intact.
     pub(crate) fn of(granted: bool) -> Self {
-        if granted { Self::Granted } else { Self::Refused }
+        if granted { Self::Granted } else { Self::Denied }
     }
 }
 
@@ -58,10 +58,11 @@ pub(crate) struct Candidate {
 pub(crate) struct Leader {
     /// Every other member.
     pub(crate) peers: Vec<Progress>,
+    /// When the next heartbeat is due.
     pub(crate) heartbeat_at: Time,
     /// The latest heartbeat round that was sent.
     pub(crate) round: u64,
-    /// The latest round that a quorum answered.
+    /// The latest round that a quorum has confirmed.
     pub(crate) proven_round: u64,
     pub(crate) lease: Lease,
     pub(crate) reads: LeaderReads,
@@ -81,10 +82,10 @@ impl Leader {
     }
 }
 
-/// Whether a leader's own disk keeps up with those that commit.
+/// Tracks whether a leader's own disk keeps up with the commit index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct OwnDisk {
-    /// What was committed at `since`.
+    /// The commit index at the time `since`.
     goal: Index,
     since: Time,
 }
@@ -94,8 +95,8 @@ impl OwnDisk {
         Self { goal: Index::ZERO, since: now }
     }
 
-    /// For how long something that was committed has not become durable here, as far as is known.
-    /// To be asked once in a heartbeat interval.
+    /// Returns for how long a committed entry is known to have waited for this disk. The leader
+    /// calls this once per heartbeat interval.
     pub(crate) fn lag(&mut self, now: Time, durable: Index, commit: Index) -> Duration {
         if durable >= self.goal {
             *self = Self { goal: commit, since: now };
@@ -104,7 +105,7 @@ impl OwnDisk {
     }
 }
 
-/// How many bytes a leader has taken in and not yet committed.
+/// How many bytes a leader has accepted and not yet committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Uncommitted {
     /// The last index of each batch, and its size.
@@ -148,7 +149,7 @@ impl Role {
         }
     }
 
-    /// The unanswered reads of this node's caller that end with the role.
+    /// Returns the tickets of the pending local reads, which cannot outlive the role.
     pub(crate) fn into_local_reads(self) -> Vec<Ticket> {
         match self {
             Self::Follower(follower) => follower.reads.into_tickets().collect(),

@@ -90,7 +90,7 @@ pub(crate) struct TermInquiry {
 }
 
 impl TermInquiry {
-    /// Takes the latest question to have been sent at the origin of time.
+    /// Resets the time of the latest request: see [`normal_form`](crate::normal_form).
     pub(crate) fn forget_times(&mut self) {
         self.asked_at = self.asked_at.map(|_| Time::ZERO);
     }
@@ -111,8 +111,8 @@ impl Raft {
         if self.is_rolled_back() {
             let needs_learners = self.committed().term < self.term();
             for cluster in self.log.configs_from(self.commit) {
-                awaited
-                    .extend(cluster.members().filter(|id| needs_learners || cluster.is_voter(*id)));
+                let needed = cluster.members().filter(|id| needs_learners || cluster.is_voter(*id));
+                awaited.extend(needed);
             }
             awaited.retain(|id| *id != self.config.id && !self.inquiry.responded.contains(id));
         }
@@ -130,6 +130,7 @@ impl Raft {
     pub(crate) fn check_for_rollback(&mut self, acknowledged: Position) {
         let last = self.log.last();
         let is_lost = last.index < acknowledged.index || last.term < acknowledged.term;
+
         // A node that recovers knows of its loss. One that installs a snapshot is about to have
         // another log, and is told again if that does not reach far enough.
         if is_lost && !self.hard_state.recovering && self.installing.is_none() {
@@ -140,8 +141,9 @@ impl Raft {
 
     /// Notes that a member has given its term. The rule of terms enters it, if it is higher.
     pub(crate) fn on_term_given(&mut self, from: NodeId) {
-        let is_member = || self.log.configs_from(self.commit).any(|it| it.is_member(from));
-        if self.is_rolled_back() && is_member() {
+        if self.is_rolled_back()
+            && self.log.configs_from(self.commit).any(|cluster| cluster.is_member(from))
+        {
             self.inquiry.responded.insert(from);
         }
     }
@@ -152,6 +154,7 @@ impl Raft {
     pub(crate) fn settle_inquiry(&mut self, out: &mut Vec<Action>) {
         let awaited = self.awaited_members();
         let was_complete = core::mem::replace(&mut self.inquiry.is_complete, awaited.is_empty());
+
         if awaited.is_empty() {
             self.inquiry.asked_at = None;
             if !was_complete {
@@ -159,15 +162,18 @@ impl Raft {
             }
         } else if self.inquiry.asked_at.is_none_or(|at| self.now.since(at) >= self.read_timeout()) {
             self.inquiry.asked_at = Some(self.now);
-            // The question promises nothing, so it does not wait for the disk.
-            let (from, term) = (self.config.id, Term::ZERO);
-            let body = Body::Heartbeat { commit: Index::ZERO, round: NO_ROUND };
-            let question = |to| Action::Send(Message { from, to, term, body: body.clone() });
-            out.extend(awaited.into_iter().map(question));
+
+            // The request promises nothing, so it does not wait for the disk.
+            let from = self.config.id;
+            out.extend(awaited.into_iter().map(|to| {
+                let body = Body::Heartbeat { commit: Index::ZERO, round: NO_ROUND };
+                Action::Send(Message { from, to, term: Term::ZERO, body })
+            }));
         }
     }
 
-    /// Before the rollback, this node may have voted and acknowledged entries in the current term.
+    /// Uses up this term's vote (rule 4). Before the rollback, this node may have voted and
+    /// acknowledged entries in the current term.
     fn take_term_as_used(&mut self) {
         let term = self.term();
         if self.hard_state.vote.is_none() {
@@ -179,10 +185,10 @@ impl Raft {
 
 /// At the leader.
 impl Raft {
-    /// Tells the peer with this number what it has acknowledged, if it seems to have lost that.
-    pub(crate) fn report_loss(&mut self, at: usize, out: &mut Vec<Action>) {
+    /// Tells the peer in `slot` which position it has acknowledged, if it seems to have lost that.
+    pub(crate) fn report_loss(&mut self, slot: usize, out: &mut Vec<Action>) {
         let Role::Leader(leader) = &self.role else { return };
-        let peer = &leader.peers[at];
+        let peer = &leader.peers[slot];
         if let Some(index) = peer.missing {
             let last = Position::new(self.log.term_at(index).unwrap_or(Term::ZERO), index);
             self.send(peer.id, Body::RecoverReply { id: UNASKED, last }, out);

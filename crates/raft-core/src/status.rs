@@ -127,7 +127,7 @@ pub enum PeerState {
     AwaitingSnapshot,
 }
 
-/// Single facts, which cost nothing to tell.
+/// Cheap accessors for single values of the status.
 impl Raft {
     /// Returns the node's role.
     pub fn role(&self) -> RoleKind {
@@ -176,6 +176,7 @@ impl Raft {
         };
         let cluster = Arc::clone(self.log.cluster());
         let is_committed = self.log.config_index() <= self.commit;
+
         Status {
             id: self.config.id,
             now: self.now,

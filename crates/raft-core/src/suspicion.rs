@@ -22,14 +22,17 @@ impl Raft {
     pub fn suspect(&mut self, now: Time, peer: NodeId) {
         self.now = self.now.max(now);
         let own = self.config.id;
+
         // A pre-candidate no longer names its leader.
         let suspicion = Some((self.term(), peer));
         let is_leader = self.role.leader(own) == Some(peer) || self.suspected == suspicion;
         if !is_leader || peer == own || self.config.lease_drift.is_some() {
             return;
         }
+
         self.suspected = suspicion;
         self.leader_heard_at = None;
+
         // All followers notice at nearly the same time. They campaign in the order of their ids, so
         // that they do not split the votes, and the first one lets the others notice.
         let voters = self.log.cluster().voters.iter();

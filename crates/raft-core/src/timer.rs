@@ -1,8 +1,8 @@
 //! The election timer (paper §5.2), and the small seeded generator behind it: the core has no
 //! source of randomness of its own, so the same inputs give the same actions.
 //!
-//! A follower sets its timer with every message of its leader, and hardly ever does it go off. So
-//! to set it is to note the moment; when that makes it due is worked out when somebody asks.
+//! A follower restarts its timer with every message of its leader, and the timer hardly ever
+//! expires. So a restart only records the time, and the deadline is computed on demand.
 
 use core::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::types::Time;
 
 const NEVER: Time = Time::from_nanos(u64::MAX);
 
-/// When a node that hears of no leader campaigns: after a time drawn afresh whenever it is set.
+/// Decides when a node without a leader campaigns. Every restart draws a new random timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ElectionTimer {
-    /// Where the random numbers begin: different on each node, even if all have one seed.
+    /// The seed mixed with the node id, so that nodes with the same seed draw different timeouts.
     origin: u64,
     is_set: bool,
     set_at: Time,
-    /// It is due at this time at the latest, until it is set again.
+    /// An upper bound on the deadline, until the timer is restarted.
     limit: Time,
     /// The [back-off](crate::backoff) of the minimum timeout.
     extension: Duration,
 }
 
 impl ElectionTimer {
-    /// A timer that was never set: it is due at once.
+    /// Returns a timer that was never started, and is due immediately.
     pub(crate) fn due_at(now: Time, config: &Config) -> Self {
         let origin = scramble(scramble(config.seed) ^ config.id.get());
         Self { origin, is_set: false, set_at: now, limit: NEVER, extension: Duration::ZERO }
@@ -45,7 +45,7 @@ impl ElectionTimer {
         self.extension = self.extension.max(extension);
     }
 
-    /// Makes it due at `limit`, if that is earlier. The campaign delay is still added.
+    /// Makes the timer due at `limit`, if that is earlier. The campaign delay is still added.
     pub(crate) fn shorten(&mut self, limit: Time) {
         self.limit = self.limit.min(limit);
     }
@@ -56,19 +56,22 @@ impl ElectionTimer {
         self.due(config) < full.due(config)
     }
 
-    /// When it goes off. The moment at which it was set picks the random number: so groups that
-    /// share their nodes and their seeds draw different ones, and not all elect the same node.
+    /// Returns the deadline. The start time selects the random timeout, so Raft groups that share
+    /// their nodes and seeds still draw different timeouts, and do not all elect the same node.
     pub(crate) fn due(&self, config: &Config) -> Time {
         if !self.is_set {
             return self.set_at;
         }
+
         let number = scramble(self.origin ^ self.set_at.as_nanos());
         let min = config.election_timeout_min.saturating_add(self.extension);
         let max = longest_timeout(config, self.extension);
-        (self.set_at + between(min, max, number)).min(self.limit) + config.campaign_delay
+        let expires_at = self.set_at + between(min, max, number);
+
+        expires_at.min(self.limit) + config.campaign_delay
     }
 
-    /// As it is when it has just been set, at the origin of time.
+    /// Restarts the timer at time zero: see [`normal_form`](crate::normal_form).
     pub(crate) fn normalise(&mut self) {
         self.set(Time::ZERO, Duration::ZERO);
     }
@@ -88,8 +91,7 @@ fn scramble(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The duration from `min` up to, but not including, `max` that `number` picks; `min` if that is no
-/// range.
+/// Maps `number` to a duration in `min..max`. Returns `min` if that range is empty.
 fn between(min: Duration, max: Duration, number: u64) -> Duration {
     let width = max.saturating_sub(min).as_nanos();
     match u64::try_from(width).unwrap_or(u64::MAX) {
@@ -118,14 +120,17 @@ mod tests {
         let now = Time::from_millis(1000);
         for n in 0..1000 {
             let config = config(1 + n % 7, n);
-            let (min, max) = (config.election_timeout_min, config.election_timeout_max);
+            let min = config.election_timeout_min;
+            let max = config.election_timeout_max;
             let drawn = draw(&config, Time::from_millis(n));
             assert!((min..max).contains(&drawn), "seed {n} drew {drawn:?}");
         }
+
         let drawn = draw(&config(1, 1), now);
         assert_ne!(drawn, draw(&config(1, 2), now));
         assert_ne!(drawn, draw(&config(2, 1), now));
         assert_ne!(drawn, draw(&config(1, 1), Time::from_millis(1001)));
+
         let min = Duration::from_millis(150);
         assert_eq!(between(min, min, 77), min);
     }

@@ -1,21 +1,20 @@
-//! Handing over leadership (thesis §3.10).
+//! Leadership transfer (thesis §3.10).
 //!
-//! The leader takes in nothing more, waits until the target has everything, and tells it to
-//! campaign at once. The target asks for votes in a way that a node which hears from its leader
-//! accepts, because that leader agreed. If nothing has come of it after the
-//! [progress timeout](Raft::progress_timeout), the leader goes on as before.
+//! The leader stops accepting proposals, waits until the target has the whole log, and tells it to
+//! campaign immediately. The target's vote requests carry the leader's consent, so even nodes that
+//! hear from the leader consider them. If the target is not elected within the
+//! [progress timeout](Raft::progress_timeout), the leader resumes.
 //!
-//! 1. One hand-over at a time, and it belongs to the term in which it was asked for. Its ticket is
-//!    resolved at the end of the first step in which its fate can be seen, at the latest when its
-//!    time is up.
+//! 1. There is one transfer at a time, and it belongs to the term in which it was requested. Its
+//!    ticket resolves at the end of the first step in which the outcome is known, or on timeout.
 //! 2. Nothing is proposed meanwhile; only a joint configuration may still be left.
 //! 3. The target obeys only a leader whose log ends where its own does. So it has the entry that
-//!    made it a voter, and a message that arrives when the leader has gone on does nothing.
-//! 4. The owner of the target may decline in its place, by refusing the leader its vote in the
-//!    leader's own term. The leader then goes on at once. Earlier releases ignore that message.
+//!    made it a voter, and a request that arrives after further entries has no effect.
+//! 4. The target's driver may decline, by denying the leader its vote in the leader's own term. The
+//!    leader then resumes immediately. Earlier releases ignore that message.
 //!
-//! A leader that steps down of its own accord, with nobody to choose its successor, asks one to
-//! take over in the same way, and does not wait to see what comes of it.
+//! A leader that steps down by itself chooses a successor, asks it to take over in the same way,
+//! and does not wait for the outcome.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -23,11 +22,10 @@ use core::time::Duration;
 use crate::api::{Action, Event, Outcome, Rejection};
 use crate::message::Body;
 use crate::node::Raft;
-use crate::progress::Progress;
 use crate::role::{Leader, Role};
 use crate::types::{NodeId, Position, Term, Ticket, Time};
 
-/// A hand-over under way. It outlives the leadership, until the outcome is known.
+/// A transfer in progress. It outlives the leadership, until the outcome is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Transfer {
     ticket: Ticket,
@@ -38,7 +36,7 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    /// The same, but begun at the origin of time.
+    /// Returns this transfer as if begun at time zero: see [`normal_form`](crate::normal_form).
     pub(crate) fn begun_at_origin(self, timeout: Duration) -> Self {
         Self { give_up_at: Time::ZERO + timeout, ..self }
     }
@@ -66,7 +64,7 @@ impl Raft {
         if is_voter { Ok(()) } else { Err(Rejection::UnknownMember { node: to }) }
     }
 
-    /// What this node has as the leader, or who leads instead.
+    /// Returns the leader's state, or a rejection that names the leader if this node does not lead.
     pub(crate) fn check_leads(&self) -> Result<&Leader, Rejection> {
         match &self.role {
             Role::Leader(leader) => Ok(leader),
@@ -81,11 +79,12 @@ impl Raft {
         }
     }
 
-    /// What this node has as the leader, if it takes in proposals. One that is about to leave does
-    /// not: it could not tell what became of them.
+    /// Returns the leader's state if this node accepts proposals. A leader that is about to leave
+    /// accepts none, because it would not learn their outcomes.
     pub(crate) fn check_takes_proposals(&self) -> Result<&Leader, Rejection> {
         let leader = self.check_leads()?;
         self.check_no_transfer()?;
+
         let stays = self.log.voters().contains(self.config.id);
         if stays { Ok(leader) } else { Err(Rejection::Leaving) }
     }
@@ -98,7 +97,9 @@ impl Raft {
     /// with every heartbeat, in case a message is lost.
     pub(crate) fn send_timeout_now(&mut self, out: &mut Vec<Action>) {
         let (Role::Leader(leader), Some(transfer)) = (&self.role, &self.transfer) else { return };
-        let (to, last) = (transfer.to, self.log.last());
+        let to = transfer.to;
+        let last = self.log.last();
+
         if leader.peer(to).is_some_and(|peer| peer.matched == last.index) {
             // From now on the target may be elected at any moment, and reads by lease would be
             // stale.
@@ -111,27 +112,35 @@ impl Raft {
     /// take over, so that the cluster need not wait for an election timeout.
     pub(crate) fn step_down(&mut self, why: Event, out: &mut Vec<Action>) {
         out.push(Action::Trace(why));
+
         let last = self.log.last();
         if let Some(target) = self.transfer_target() {
             self.send(target, Body::TimeoutNow { last }, out);
         }
+
         self.become_follower(self.term(), None, out);
     }
 
     /// Chooses the next leader among the voters that have the whole log: the target of a transfer
-    /// under way, or else the one that was heard from last.
+    /// in progress, or else the one that was heard from last.
     fn transfer_target(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
-        let (voters, last) = (&self.log.cluster().voters, self.log.last().index);
-        let may_lead = |peer: &&Progress| peer.matched == last && voters.contains(&peer.id);
-        let rank = |peer: &&Progress| (self.is_transfer_to(peer.id), peer.heard_at);
-        leader.peers.iter().filter(may_lead).max_by_key(rank).map(|peer| peer.id)
+        let voters = &self.log.cluster().voters;
+        let last = self.log.last().index;
+
+        leader
+            .peers
+            .iter()
+            .filter(|peer| peer.matched == last && voters.contains(&peer.id))
+            .max_by_key(|peer| (self.is_transfer_to(peer.id), peer.heard_at))
+            .map(|peer| peer.id)
     }
 
-    /// The end of a step: whether a hand-over has come to its end.
+    /// Runs at the end of each step: resolves a transfer that has succeeded, failed or timed out.
     pub(crate) fn settle_transfer(&mut self, out: &mut Vec<Action>) {
         let Some(Transfer { ticket, to, term, give_up_at }) = self.transfer else { return };
         let leader = self.role.leader(self.config.id);
+
         let is_possible = match leader {
             // If this node leads in a later term, another election came between, and the transfer
             // belongs to the leadership that it ended.
@@ -141,6 +150,7 @@ impl Raft {
             Some(_) => false,
             None => true,
         };
+
         let outcome = if leader == Some(to) {
             Outcome::Transferred
         } else if is_possible && self.now < give_up_at {
@@ -148,22 +158,25 @@ impl Raft {
         } else {
             Outcome::Rejected(Rejection::TransferFailed { leader })
         };
+
         self.transfer = None;
         out.push(Action::Resolved(ticket, outcome));
     }
 
-    /// Whether a refused vote from this node declines the hand-over (rule 4). A late reply from the
-    /// election looks the same, which costs no more than a hand-over that fails.
+    /// Whether a vote denied by `from` declines the transfer (rule 4). A late reply from the
+    /// election looks the same, which at worst fails one transfer.
     pub(crate) fn is_declining(&self, from: NodeId) -> bool {
         matches!(self.role, Role::Leader(_)) && self.is_transfer_to(from)
     }
 
-    /// Gives up the hand-over at the end of this step.
+    /// Makes the transfer time out at the end of this step.
     pub(crate) fn on_transfer_declined(&mut self) {
-        self.transfer = self.transfer.map(|it| Transfer { give_up_at: self.now, ..it });
+        if let Some(transfer) = &mut self.transfer {
+            transfer.give_up_at = self.now;
+        }
     }
 
-    /// When a hand-over is given up.
+    /// Returns when the transfer in progress times out.
     pub(crate) fn transfer_deadline(&self) -> Option<Time> {
         self.transfer.map(|transfer| transfer.give_up_at)
     }
@@ -171,7 +184,7 @@ impl Raft {
 
 /// At the target.
 impl Raft {
-    /// The leader, whose log ends at `last`, wants this node to take over.
+    /// Campaigns at the request of the leader, whose log ends at `last` (rule 3).
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, last: Position, out: &mut Vec<Action>) {
         let is_from_leader = self.follow(from, out);
         let is_able = last == self.log.last() && self.is_fit_to_campaign();

@@ -103,9 +103,9 @@ impl Index {
         Self(self.0.saturating_add(count))
     }
 
-    /// Whether a log may reach this far: there is room for more entries than there will ever be.
-    /// Without a bound, a forged message could bring a log to the last index there is.
-    pub(crate) const fn leaves_room(self) -> bool {
+    /// Whether this index is far enough from overflow for any number of real appends. Without a
+    /// bound, a forged message could move a log to the maximum index.
+    pub(crate) const fn is_far_from_overflow(self) -> bool {
         self.0 < u64::MAX / 2
     }
 
@@ -193,8 +193,7 @@ impl PersistId {
         Self(self.0 + 1)
     }
 
-    /// The number it has when the writes after `origin` are counted from 1; 0 if it is not one of
-    /// them.
+    /// Returns this id if the writes after `origin` are numbered from 1, or 0 for an earlier write.
     pub(crate) const fn counted_from(self, origin: Self) -> Self {
         Self(self.0.saturating_sub(origin.0))
     }

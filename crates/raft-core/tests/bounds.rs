@@ -71,7 +71,8 @@ fn a_command_of_the_largest_size_is_taken_and_one_byte_more_is_not() {
 fn a_follower_that_does_not_answer_is_sent_a_window_and_no_more() {
     for (messages, bytes, sent) in [(3, usize::MAX, 3), (usize::MAX, 100, 3), (usize::MAX, 1, 1)] {
         let mut cluster = led_by_1(|limits| {
-            (limits.max_inflight_messages, limits.max_inflight_bytes) = (messages, bytes);
+            limits.max_inflight_messages = messages;
+            limits.max_inflight_bytes = bytes;
         });
         cluster.cut((n(3), n(1)));
         // Each is a message of its own, of 40 bytes. The third begins below 100 bytes.

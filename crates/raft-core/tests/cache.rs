@@ -60,7 +60,8 @@ fn entries_for_a_paused_state_machine_wait_on_disk_and_so_do_reads() {
     commit_128_kib(&mut cluster);
     let read = cluster.read(n(3));
     cluster.run(Duration::from_millis(200));
-    let (status, last) = (cluster.status(n(3)), cluster.status(n(1)).last.index);
+    let status = cluster.status(n(3));
+    let last = cluster.status(n(1)).last.index;
     assert_eq!((status.commit, status.handed_out), (last, before));
     assert!(status.cached_bytes <= 16 << 10, "{}", status.cached_bytes);
     assert_eq!(cluster.outcome(read), None);

@@ -206,7 +206,8 @@ proptest! {
         inputs in vec((pause(), input()), 1..60),
     ) {
         let (mut raft, mut writes) = if is_leader { a_leader(size) } else { (a_node(size), 0) };
-        let (mut millis, mut actions) = (400_u64, Vec::new());
+        let mut millis = 400_u64;
+        let mut actions = Vec::new();
         for (pause, input) in inputs {
             millis = millis.saturating_add(pause);
             let before = raft.clone();
@@ -224,8 +225,11 @@ proptest! {
 
     #[test]
     fn the_same_inputs_give_the_same_actions(inputs in vec((pause(), input()), 1..60)) {
-        let (mut one, mut other) = (a_node(3), a_node(3));
-        let (mut millis, mut actions, mut others) = (0_u64, Vec::new(), Vec::new());
+        let mut one = a_node(3);
+        let mut other = a_node(3);
+        let mut millis = 0_u64;
+        let mut actions = Vec::new();
+        let mut others = Vec::new();
         for (pause, input) in inputs {
             millis = millis.saturating_add(pause);
             let now = Time::from_millis(millis);

@@ -33,7 +33,8 @@ fn vote(term: u64) -> Input {
 
 #[test]
 fn when_things_happened_and_in_how_many_writes_is_forgotten() {
-    let (mut one, mut other) = (node(), node());
+    let mut one = node();
+    let mut other = node();
     step(&mut one, 0, Input::Wake);
     step(&mut one, 10, heartbeat(1));
     step(&mut one, 11, Input::Persisted(PersistId::new(2)));

@@ -451,7 +451,8 @@ fn a_forged_index_does_not_use_up_all_indexes() {
     let term = Term::new(1);
     let alone = Arc::new(ClusterConfig::of_voters([n(3)]));
     for last in [u64::MAX, u64::MAX - 1, u64::MAX / 2] {
-        let (at, prev) = (Index::new(last), Index::new(last - 1));
+        let at = Index::new(last);
+        let prev = Index::new(last - 1);
         let [at, prev] = [at, prev].map(|index| Position::new(term, index));
         let snapshot = Body::Snapshot(Snapshot { at, cluster: Arc::clone(&alone) });
         let entries = Entries::from(Entry { at, payload: Payload::Noop });

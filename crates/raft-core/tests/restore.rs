@@ -146,7 +146,9 @@ fn a_cluster_can_be_founded_on_the_state_of_something_else() {
     };
     let mut nodes = [1, 2, 3].map(bootstrap_member);
     let mut inputs = VecDeque::from([(n(1), Input::Campaign)]);
-    let (mut actions, mut committed, mut applied) = (Vec::new(), None, Vec::new());
+    let mut actions = Vec::new();
+    let mut committed = None;
+    let mut applied = Vec::new();
     while let Some((id, input)) = inputs.pop_front() {
         let Some(node) = nodes.iter_mut().find(|node| node.status().id == id) else { continue };
         node.step(Time::ZERO, input, &mut actions);

@@ -83,7 +83,8 @@ fn the_wait_for_a_member_outlasts_restarts_and_counts_towards_no_quorum() {
     cluster.run(Duration::from_millis(100));
     for _ in 0..2 {
         let write = cluster.fresh_number().to_string();
-        let (write, read) = (cluster.propose(n(1), &[&write])[0], cluster.read(n(1)));
+        let write = cluster.propose(n(1), &[&write])[0];
+        let read = cluster.read(n(1));
         cluster.run(A_WHILE);
         assert_eq!(awaited(&cluster, 3), [2]);
         for ticket in [write, read] {
@@ -317,7 +318,8 @@ fn compacted_entries_are_acknowledged_only_to_a_leader_that_can_have_the_rest() 
 #[test]
 fn a_node_ahead_of_its_leader_serves_no_read() {
     for (index, is_served) in [(79, false), (80, true)] {
-        let (mut node, ticket) = (Ahead::following_in(3), Ticket::new(1));
+        let mut node = Ahead::following_in(3);
+        let ticket = Ticket::new(1);
         let asked = node.step(Input::Read(ticket, ReadMode::Confirmed));
         let [Action::Send(Message { body: Body::ReadIndex { id, .. }, .. })] = asked[..] else {
             panic!("{asked:?}");

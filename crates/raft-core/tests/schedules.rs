@@ -126,7 +126,9 @@ impl Happening {
     /// How a bulk run chooses: what brings a cluster forward more often than what disturbs it.
     fn roll(rng: &mut Rng) -> Self {
         let mut byte = || u8::try_from(rng.below(256)).unwrap_or(0);
-        let (a, b, c) = (byte(), byte(), byte());
+        let a = byte();
+        let b = byte();
+        let c = byte();
         match rng.below(1000) {
             0..450 => Self::Deliver { link: a, at: if b < 200 { 0 } else { b } },
             450..650 => Self::Persist { node: a, count: b % 4 },
@@ -149,7 +151,9 @@ impl Happening {
     /// The same, with changes of the members and of the leader now and then.
     fn roll_with_changes(rng: &mut Rng) -> Self {
         let mut byte = || u8::try_from(rng.below(256)).unwrap_or(0);
-        let (what, who, among) = (byte(), byte(), byte());
+        let what = byte();
+        let who = byte();
+        let among = byte();
         match rng.below(1000) {
             0..40 => Self::Change { what, who, among },
             40..50 => Self::Transfer { to: who },
@@ -161,7 +165,8 @@ impl Happening {
     /// The same, with logs that are cut and damaged.
     fn roll_with_snapshots(rng: &mut Rng, has_changes: bool) -> Self {
         let mut byte = || u8::try_from(rng.below(256)).unwrap_or(0);
-        let (a, b) = (byte(), byte());
+        let a = byte();
+        let b = byte();
         match rng.below(1000) {
             0..10 => Self::Save { node: a },
             10..40 => Self::Compact { node: a, keep: b % 4 },
@@ -370,7 +375,8 @@ fn is_commit(outcome: Outcome) -> bool {
 }
 
 fn is_recovered(cluster: &Cluster) -> bool {
-    let (committed, members) = (cluster.oracle.committed(), cluster.oracle.members());
+    let committed = cluster.oracle.committed();
+    let members = cluster.oracle.members();
     let is_open = cluster.oracle.open().any(|(node, _)| members.is_member(node));
     let is_up_to_date = members.members().all(|id| cluster.nodes[&id].applied == committed);
     !is_open && is_up_to_date && members.outgoing.is_none()
@@ -410,7 +416,8 @@ impl Plan {
 
 fn run_seed(seed: u64, plan: Plan, record: bool) -> Cluster {
     let mut rng = Rng::new(seed);
-    let (is_cramped, has_leases) = (rng.below(4) > 0, rng.below(2) > 0);
+    let is_cramped = rng.below(4) > 0;
+    let has_leases = rng.below(2) > 0;
     let mut cluster = plan.cluster(|config| {
         config.lease_drift = has_leases.then_some(Duration::ZERO);
         if is_cramped {

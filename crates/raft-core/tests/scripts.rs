@@ -498,7 +498,8 @@ fn forged(command: &Command) -> Result<Message, Box<dyn Error>> {
         return Err("not a forged message".into());
     };
     let at = |position: &Option<At>| position.unwrap_or_default().0;
-    let (commit, prev) = (Index::new(*commit), at(prev));
+    let commit = Index::new(*commit);
+    let prev = at(prev);
     let body = match kind.as_str() {
         "PreVote" => Body::PreVote { last: at(last) },
         "PreVoteReply" => Body::PreVoteReply { granted: *yes },

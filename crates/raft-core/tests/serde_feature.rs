@@ -42,7 +42,8 @@ fn entries() -> Entries {
 
 #[test]
 fn every_kind_of_message_comes_back() {
-    let (last, index) = (at(2, 9), Index::new(9));
+    let last = at(2, 9);
+    let index = Index::new(9);
     let bodies = [
         Body::PreVote { last },
         Body::PreVoteReply { granted: true },
@@ -62,14 +63,17 @@ fn every_kind_of_message_comes_back() {
         Body::ReadIndexReply { id: 5, index },
     ];
     for body in bodies {
-        let (from, to, term) = (NodeId::new(1), NodeId::new(2), Term::new(3));
+        let from = NodeId::new(1);
+        let to = NodeId::new(2);
+        let term = Term::new(3);
         comes_back(&Message { from, to, term, body });
     }
 }
 
 #[test]
 fn every_kind_of_input_comes_back() {
-    let (ticket, node) = (Ticket::new(1), NodeId::new(3));
+    let ticket = Ticket::new(1);
+    let node = NodeId::new(3);
     let replace = ConfigChange::Replace { voters: ids([1, 4]), learners: ids([2]) };
     let read =
         LogRead { purpose: ReadPurpose::Replicate(node), first: Index::new(7), entries: entries() };
@@ -95,13 +99,16 @@ fn every_kind_of_input_comes_back() {
 #[test]
 fn all_that_a_node_says_and_does_comes_back() {
     let me = NodeId::new(1);
-    let (config, boot) = (Config::new(me), Boot::new(ClusterConfig::of_voters([me])));
+    let config = Config::new(me);
+    let boot = Boot::new(ClusterConfig::of_voters([me]));
     comes_back(&config);
     comes_back(&boot);
     let mut raft = Raft::restore(config, boot, Time::ZERO).expect("it fits");
     let proposal = (Ticket::new(1), b"hello".as_slice().into());
     let mut inputs = vec![Input::Propose(vec![proposal]), Input::Wake];
-    let (mut actions, mut counters, mut is_applied) = (Vec::new(), Counters::default(), false);
+    let mut actions = Vec::new();
+    let mut counters = Counters::default();
+    let mut is_applied = false;
     while let Some(input) = inputs.pop() {
         raft.step(Time::ZERO, input, &mut actions);
         comes_back(&raft.status());
@@ -124,7 +131,8 @@ fn rare_outcomes_and_events_come_back() {
     comes_back(&Outcome::Overwritten);
     comes_back(&Outcome::Rejected(Rejection::NotLeader { leader: Some(NodeId::new(2)) }));
     comes_back(&Outcome::Rejected(Rejection::TooLarge { size_bytes: 9, limit_bytes: 8 }));
-    let (candidate, term) = (NodeId::new(2), Term::new(4));
+    let candidate = NodeId::new(2);
+    let term = Term::new(4);
     comes_back(&Event::VoteAsked { candidate, term, pre: true, answer: VoteAnswer::LeaderAlive });
     comes_back(&Event::MessageDropped { from: candidate, reason: DropReason::SecondLeader });
 }

@@ -40,6 +40,7 @@ fn a_log_is_cut_as_far_as_the_state_is_saved_but_for_what_is_to_be_kept() {
     for (upto, keep, start) in [(2, 0, 2), (4, 0, 4), (99, 0, 4), (4, 1, 3), (2, 1, 2), (4, 9, 0)] {
         let mut cluster = with_three_commands();
         cluster.save(n(1));
+
         cluster.step(n(1), Input::Compact { upto: Index::new(upto), keep });
         assert_eq!(cluster.status(n(1)).start.index, Index::new(start), "{upto}, keep {keep}");
     }
@@ -56,10 +57,12 @@ fn what_was_not_handed_out_is_not_cut() {
         ..Boot::new(ClusterConfig::of_voters([n(1), n(2)]))
     };
     let mut raft = Raft::restore(Config::new(n(1)), boot, Time::ZERO).expect("it holds together");
+
     let mut actions = Vec::new();
     for input in [Input::Wake, Input::Compact { upto: Index::new(4), keep: 0 }] {
         raft.step(Time::ZERO, input, &mut actions);
     }
+
     let is_cut = |action: &Action| matches!(action, Action::Compact(_));
     assert!(!actions.iter().any(is_cut), "{actions:?}");
     assert_eq!(raft.status().start, Position::ORIGIN);
@@ -74,7 +77,9 @@ fn a_snapshot_that_brings_no_news_is_not_installed() {
             cluster.run(HEARTBEAT);
         }
         assert_eq!(cluster.status(n(2)).commit, Index::new(known));
+
         cluster.receive(of_leader(2, snapshot(end)));
+
         let status = cluster.status(n(2));
         assert_eq!((status.installing, status.last), (None, at(4)));
         assert_eq!(status.commit, end.index.max(Index::new(known)), "what it covers is committed");
@@ -83,7 +88,7 @@ fn a_snapshot_that_brings_no_news_is_not_installed() {
     }
 }
 
-/// From the order to install until the answer, the node is as it was. If that is no, it goes on.
+/// A node does not change during an installation. If the installation fails, the node continues.
 #[test]
 fn nothing_moves_while_a_snapshot_is_installed() {
     let mut cluster = with_three_commands();
@@ -93,6 +98,7 @@ fn nothing_moves_while_a_snapshot_is_installed() {
     cluster.settle_among(&[n(1), n(2)]);
     cluster.propose(n(1), &["e"]);
     cluster.deliver((n(1), n(3)), 0);
+
     // n3 knows that d is committed, and has neither d nor e on its disk.
     let writes: Vec<_> = cluster.nodes[&n(3)].disk.pending.iter().map(|write| write.id).collect();
     let before = cluster.status(n(3));
@@ -104,8 +110,10 @@ fn nothing_moves_while_a_snapshot_is_installed() {
         raft.step(cluster.now, input, &mut actions);
         actions.iter().map(show::action).collect()
     };
+
     let ordered = step(Input::Message(of_leader(3, snapshot(at(9)))));
     assert_eq!(ordered, ["install the snapshot at=1/9 {n1 n2 n3}"]);
+
     let append =
         Body::Append { prev: at(6), entries: [].into_iter().collect(), commit: at(6).index };
     let heartbeat = Body::Heartbeat { commit: at(6).index, round: 99 };
@@ -114,10 +122,12 @@ fn nothing_moves_while_a_snapshot_is_installed() {
         assert!(answered.iter().all(|action| action.contains("HeartbeatReply")), "{answered:?}");
     }
     assert_eq!(step(Input::Campaign), [""; 0], "it has no whole log to lead with");
+
     for write in writes {
         let told = step(Input::Persisted(write));
         assert!(!told.iter().any(|action| action.starts_with("apply")), "{told:?}");
     }
+
     assert_eq!(step(Input::SnapshotInstalled(false)), ["apply [1/5 'd']"]);
     let after = raft.status();
     assert_eq!((after.commit, after.last, after.installing), (before.commit, before.last, None));
@@ -131,6 +141,7 @@ fn with_a_snapshot_requested() -> Cluster {
     cluster.propose(n(1), &["a", "b", "c"]);
     cluster.settle();
     cluster.compact(n(1), 0);
+
     cluster.restart(n(3));
     cluster.persist(n(3), usize::MAX);
     cluster.advance(HEARTBEAT);
@@ -148,6 +159,7 @@ fn a_snapshot_of_another_log_counts_as_not_arrived() {
     for strange in [at(99), Position::new(Term::new(7), Index::new(4)), at(1)] {
         let mut cluster = with_a_snapshot_requested();
         cluster.step(n(1), Input::SnapshotSent { to: n(3), arrived: Some(strange) });
+
         let status = cluster.status(n(1));
         let peer = status.peers.iter().find(|peer| peer.id == n(3)).expect("a member");
         assert!(peer.state == PeerState::Probing && peer.next <= status.last.index.next());
@@ -160,9 +172,11 @@ fn a_snapshot_of_another_log_counts_as_not_arrived() {
 fn a_snapshot_that_cannot_be_is_dropped() {
     let of = |term, index| snapshot(Position::new(Term::new(term), Index::new(index)));
     let nobody = Snapshot { at: at(9), cluster: Arc::default() };
+
     for body in [of(0, 9), of(2, 9), of(1, u64::MAX), Body::Snapshot(nobody)] {
         let mut cluster = with_three_commands();
         cluster.receive(of_leader(2, body));
+
         let status = cluster.status(n(2));
         assert_eq!((status.installing, status.dropped_messages), (None, 1));
         assert_eq!((status.last, status.commit), (at(4), Index::new(1)));
@@ -176,6 +190,7 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
     let mut cluster = Cluster::with_disks(3, |_| {}, disk);
     cluster.settle();
     cluster.win(n(1));
+
     // n1 has to read its log back before it can apply anything, and that takes time.
     let ticket = cluster.propose(n(1), &["a"])[0];
     for kind in ["Append", "Appended", "Append", "Appended"] {
@@ -185,6 +200,7 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
     let Some(Outcome::Committed(promised)) = cluster.outcome(ticket) else {
         panic!("it is committed: {:?}", cluster.outcome(ticket))
     };
+
     cluster.isolate(n(1));
     cluster.now = cluster.now + Duration::from_millis(300);
     cluster.time_out(n(2));
@@ -192,6 +208,7 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
     cluster.propose(n(2), &["b"]);
     cluster.settle_among(&[n(2), n(3)]);
     cluster.compact(n(2), 0);
+
     cluster.heal();
     cluster.advance(HEARTBEAT);
     for kind in ["Heartbeat", "HeartbeatReply", "Append", "AppendRejected"] {
@@ -199,10 +216,12 @@ fn a_snapshot_may_take_the_place_of_the_apply_that_was_promised() {
         cluster.persist_everywhere();
     }
     assert!(cluster.nodes[&n(1)].applied.is_empty());
+
     cluster.send_snapshot(n(2), n(1));
     cluster.deliver_kind("Snapshot");
     let installing = cluster.nodes[&n(1)].installing.as_ref().expect("it needs one");
     assert!(installing.at >= promised);
+
     cluster.install(n(1), true);
     assert!(cluster.status(n(1)).handed_out >= promised.index, "no Apply will carry it");
 }
@@ -236,10 +255,12 @@ fn a_snapshot_whose_outcome_nobody_tells_is_asked_for_again() {
 
     pass(&mut cluster, Duration::from_secs(100));
     assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+
     // If the first was under way all the time, the driver gives it up now. The second goes on.
     cluster.step(n(1), Input::SnapshotSent { to: n(3), arrived: None });
     pass(&mut cluster, HEARTBEAT);
     assert_eq!(cluster.transfers(), [(n(1), n(3), false)]);
+
     cluster.settle();
     assert_eq!(cluster.status(n(3)).last, cluster.status(n(1)).last);
 }
@@ -248,6 +269,7 @@ fn a_snapshot_whose_outcome_nobody_tells_is_asked_for_again() {
 fn the_log_is_not_kept_for_ever_for_a_snapshot_whose_outcome_nobody_tells() {
     let mut cluster = with_a_snapshot_nobody_speaks_of();
     cluster.crash(n(3), usize::MAX);
+
     cluster.now = cluster.now + Duration::from_mins(30);
     cluster.compact(n(1), 0);
     assert_eq!(cluster.status(n(1)).start, at(5));
@@ -260,6 +282,7 @@ fn a_removed_node_keeps_nobody_from_cutting_the_log_and_gets_its_snapshot_when_i
     cluster.settle();
     cluster.compact(n(1), 0);
     assert_eq!(cluster.status(n(1)).start, at(6));
+
     cluster.change(n(1), ConfigChange::AddLearner(n(3)));
     cluster.run(4 * HEARTBEAT);
     assert_eq!(cluster.status(n(3)).last, cluster.status(n(1)).last);

@@ -15,7 +15,8 @@ fn peer(cluster: &Cluster, leader: u64, follower: u64) -> PeerStatus {
 fn what_is_in_flight_and_on_the_disk_comes_and_goes() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
-    let (given_at, before) = (cluster.now, cluster.status(n(1)));
+    let given_at = cluster.now;
+    let before = cluster.status(n(1));
     assert_eq!((before.disk_stands_since, before.uncommitted_bytes), (None, 0));
     cluster.propose(n(1), &["a", "b"]);
     let status = cluster.status(n(1));
@@ -26,7 +27,8 @@ fn what_is_in_flight_and_on_the_disk_comes_and_goes() {
     assert_eq!(follower.inflight_bytes, status.uncommitted_bytes, "the same two commands");
     assert_eq!(follower.matched, before.last.index);
     cluster.settle();
-    let (status, follower) = (cluster.status(n(1)), peer(&cluster, 1, 2));
+    let status = cluster.status(n(1));
+    let follower = peer(&cluster, 1, 2);
     assert_eq!((status.pending_proposals, status.disk_stands_since), (0, None));
     assert_eq!((follower.inflight_messages, follower.inflight_bytes), (0, 0));
     assert_eq!((follower.matched, status.uncommitted_bytes), (status.last.index, 0));
@@ -43,7 +45,8 @@ fn a_follower_that_falls_silent_is_seen_by_its_age() {
     assert!(peer(&cluster, 1, 3).heard_at <= parted_at);
     assert!(peer(&cluster, 1, 2).heard_at > parted_at);
     assert!(peer(&cluster, 1, 2).heard_at <= status.now);
-    let (connected, parted) = (cluster.status(n(2)), cluster.status(n(3)));
+    let connected = cluster.status(n(2));
+    let parted = cluster.status(n(3));
     assert!(connected.leader_heard_at > Some(parted_at));
     assert!(parted.leader_heard_at <= Some(parted_at));
 }

@@ -27,6 +27,7 @@ fn thesis_3_3_terms_grow_and_each_has_one_leader_or_none() {
     for round in 0..12 {
         cluster.elect(n(1 + round % 3));
     }
+
     let terms: Vec<_> = cluster.oracle.leaders().keys().copied().collect();
     assert!(terms.len() >= 12 && terms.is_sorted(), "the oracle knows of no second leader");
     for id in [1, 2, 3].map(n) {
@@ -38,13 +39,15 @@ fn thesis_3_3_terms_grow_and_each_has_one_leader_or_none() {
 fn thesis_3_4_a_candidate_that_loses_to_nobody_tries_again() {
     let mut cluster = Cluster::new(4);
     cluster.settle();
-    // Two ask at once, and each gets one vote beside its own: nobody wins.
+
+    // Two nodes campaign concurrently, and each reaches one other voter, so neither wins.
     for id in [1, 2] {
         cluster.time_out(n(id));
     }
     cluster.cut_between(&[1, 3], &[2, 4]);
     cluster.settle();
     assert_eq!(cluster.leader(), None);
+
     cluster.heal();
     cluster.run(4 * ELECTION_TIMEOUT_MAX);
     assert!(cluster.leader().is_some(), "the timeouts are drawn anew");
@@ -53,6 +56,7 @@ fn thesis_3_4_a_candidate_that_loses_to_nobody_tries_again() {
 #[test]
 fn thesis_3_5_logs_that_agree_at_one_place_agree_before_it() {
     let mut cluster = Cluster::new(3);
+
     // Each leads alone for a while, and leaves entries that nobody else has.
     for id in [1, 2, 3].map(n) {
         cluster.elect(id);
@@ -64,6 +68,7 @@ fn thesis_3_5_logs_that_agree_at_one_place_agree_before_it() {
         cluster.heal();
     }
     cluster.run(2 * SECOND);
+
     // The oracle looked at every position on the way. In the end there is one log.
     let logs = [1, 2, 3].map(|id| cluster.terms(n(id)));
     assert!(logs.iter().all(|log| *log == logs[0]), "{logs:?}");
@@ -76,6 +81,7 @@ fn thesis_3_6_1_a_candidate_without_all_committed_entries_cannot_win() {
     cluster.isolate(n(3));
     cluster.propose(n(1), &["x"]);
     cluster.settle();
+
     cluster.heal();
     cluster.crash(n(1), 0);
     cluster.now = cluster.now + ELECTION_TIMEOUT_MAX;
@@ -84,6 +90,7 @@ fn thesis_3_6_1_a_candidate_without_all_committed_entries_cannot_win() {
         cluster.settle();
         assert_ne!(cluster.status(n(3)).role, RoleKind::Leader, "it lacks x");
     }
+
     cluster.run(SECOND);
     assert_eq!(cluster.leader(), Some(n(2)));
 }
@@ -95,10 +102,12 @@ fn thesis_3_6_2_entries_of_earlier_terms_are_committed_by_one_of_the_leaders_own
     cluster.propose(n(1), &["x"]);
     cluster.deliver_kind("Append");
     cluster.persist_everywhere();
+
     // Everybody has x, and nobody knows that it is committed, when n1 dies.
     cluster.crash(n(1), 0);
     cluster.network.lose_all_to(n(2));
     cluster.run(SECOND);
+
     let leader = cluster.leader().expect("two of three");
     assert_eq!(applied(&cluster, leader), ["x"], "without any other command being proposed");
 }
@@ -110,8 +119,10 @@ fn thesis_3_6_3_whoever_leads_later_has_what_was_committed() {
         cluster.elect(n(1));
         cluster.propose(n(1), &["x", "y"]);
         cluster.settle();
+
         cluster.crash(dead, 0);
         cluster.run(2 * SECOND);
+
         let leader = cluster.leader().expect("two of three");
         assert_eq!(applied(&cluster, leader), ["x", "y"]);
     }
@@ -121,6 +132,7 @@ fn thesis_3_6_3_whoever_leads_later_has_what_was_committed() {
 fn thesis_3_7_requests_that_come_twice_do_what_they_do_once() {
     let mut cluster = Cluster::new(3);
     cluster.time_out(n(1));
+
     let mut is_proposed = false;
     for _ in 0..30 {
         for link in cluster.network.busy_links() {
@@ -137,6 +149,7 @@ fn thesis_3_7_requests_that_come_twice_do_what_they_do_once() {
             is_proposed = true;
         }
     }
+
     assert_eq!(cluster.leader(), Some(n(1)));
     assert_eq!(applied(&cluster, n(1)), ["x"]);
 }
@@ -150,6 +163,7 @@ fn thesis_3_7_a_candidate_that_crashes_holds_nobody_up() {
     cluster.deliver_kind("PreVoteReply");
     cluster.persist(n(1), usize::MAX);
     cluster.deliver_kind("Vote");
+
     cluster.crash(n(1), 0);
     cluster.run(3 * ELECTION_TIMEOUT_MAX);
     assert!(cluster.leader().is_some(), "the votes it was given bind for one term alone");
@@ -163,11 +177,13 @@ fn thesis_3_8_term_vote_and_log_outlive_a_restart_and_the_rest_is_found_again() 
     cluster.settle();
     cluster.run(HEARTBEAT);
     let before = cluster.status(n(2));
+
     cluster.crash(n(2), 0);
     cluster.restart(n(2));
     let after = cluster.status(n(2));
     assert_eq!((after.term, after.vote, after.last), (before.term, before.vote, before.last));
     assert_eq!(after.leader, None, "who leads is found out again");
+
     cluster.run(2 * HEARTBEAT);
     assert_eq!(cluster.status(n(2)).commit, before.commit);
     assert_eq!(applied(&cluster, n(2)), ["x"], "the state machine is made anew from the log");
@@ -179,6 +195,7 @@ fn thesis_3_8_the_whole_cluster_restarts_at_once() {
     cluster.elect(n(1));
     cluster.propose(n(1), &["x"]);
     cluster.settle();
+
     for id in [1, 2, 3, 4, 5].map(n) {
         cluster.crash(id, 0);
     }
@@ -186,6 +203,7 @@ fn thesis_3_8_the_whole_cluster_restarts_at_once() {
         cluster.restart(id);
     }
     cluster.run(2 * SECOND);
+
     for id in [1, 2, 3, 4, 5].map(n) {
         assert_eq!(applied(&cluster, id), ["x"]);
     }
@@ -207,6 +225,7 @@ fn thesis_3_9_a_node_that_should_not_lead_waits_for_the_others() {
             config.campaign_delay = SECOND;
         }
     };
+
     for seed in 0..20 {
         let mut cluster = Cluster::configured(3, |config| {
             patient(config);
@@ -222,16 +241,19 @@ fn thesis_4_2_4_the_cluster_serves_clients_through_every_change() {
     let mut cluster = Cluster::with_joining(3, 3);
     cluster.elect(n(1));
     cluster.run(HEARTBEAT);
+
     let add = |id| ConfigChange::AddLearner(n(id));
     let mut changes = vec![add(4), add(5), add(6)];
     changes.extend([4, 5, 6].map(|id| ConfigChange::Promote(n(id))));
     changes.extend([1, 2].map(|id| ConfigChange::Remove(n(id))));
     changes.push(replace(&[4, 5, 6]));
+
     for (number, change) in changes.into_iter().enumerate() {
         let leader = cluster.leader().expect("there is always a leader");
         let ticket = cluster.change(leader, change.clone());
         cluster.run(2 * ELECTION_TIMEOUT_MAX);
         assert!(cluster.is_committed(ticket), "{change:?}: {:?}", cluster.outcome(ticket));
+
         let leader = cluster.leader().expect("or one that takes over at once");
         let written = cluster.propose(leader, &[&format!("write {number}")])[0];
         let read = cluster.read(leader);
@@ -252,11 +274,13 @@ fn section_6_two_majorities_decide_between_two_configurations() {
             cluster.settle();
         }
         cluster.run(HEARTBEAT);
+
         let others: Vec<_> = (1..=6).filter(|id| !reached.contains(id)).collect();
         cluster.cut_between(&reached, &others);
         let ticket = cluster.change(n(1), replace(&[4, 5, 6]));
         cluster.settle();
         assert_eq!(cluster.outcome(ticket), None, "with {reached:?}");
+
         cluster.heal();
         cluster.run(2 * HEARTBEAT);
         assert!(cluster.is_committed(ticket), "with all of them");
@@ -271,15 +295,18 @@ fn section_7_a_snapshot_takes_the_place_of_the_log() {
     cluster.propose(n(1), &["x", "y", "z"]);
     cluster.settle();
     cluster.run(HEARTBEAT);
+
     for id in [1, 2].map(n) {
         cluster.compact(id, 0);
         assert_eq!(cluster.terms(id), [] as [u64; 0], "nothing is left in the log");
     }
+
     // Each server cuts its own log, whoever leads, and starts again with what is left.
     cluster.crash(n(2), 0);
     cluster.restart(n(2));
     cluster.restart(n(3));
     cluster.run(SECOND);
+
     for id in [1, 2, 3].map(n) {
         assert_eq!(applied(&cluster, id), ["x", "y", "z"]);
     }
@@ -293,9 +320,11 @@ fn thesis_5_1_a_log_keeps_what_spares_a_slow_follower_the_snapshot() {
     cluster.crash(n(3), 0);
     cluster.propose(n(1), &["x", "y", "z"]);
     cluster.settle();
+
     cluster.compact(n(1), 3);
     cluster.restart(n(3));
     cluster.run(SECOND);
+
     assert_eq!(applied(&cluster, n(3)), ["x", "y", "z"]);
     assert!(!cluster.marks.contains_key("snapshot needed"), "the log reached back far enough");
 }
@@ -305,10 +334,12 @@ fn thesis_6_2_a_node_that_does_not_lead_says_who_does() {
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.run(HEARTBEAT);
+
     let not_leader = |leader| Some(Rejection::NotLeader { leader });
     let ticket = cluster.propose(n(2), &["x"])[0];
     assert_eq!(cluster.rejection(ticket), not_leader(Some(n(1))));
-    // Cut off, it knows for a while, and then knows that it does not.
+
+    // A partitioned follower forgets its leader after an election timeout.
     cluster.isolate(n(2));
     cluster.run(3 * ELECTION_TIMEOUT_MAX);
     let ticket = cluster.propose(n(2), &["y"])[0];
@@ -317,13 +348,15 @@ fn thesis_6_2_a_node_that_does_not_lead_says_who_does() {
 
 #[test]
 fn thesis_6_3_a_command_that_is_proposed_again_is_applied_again() {
-    // To tell is up to the state machine: its clients number what they ask for.
+    // Only the state machine can detect a duplicate, by the request ids of its clients.
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
+
     for _ in 0..2 {
         cluster.propose(n(1), &["x"]);
         cluster.settle();
     }
+
     assert_eq!(applied(&cluster, n(1)), ["x", "x"]);
 }
 
@@ -332,16 +365,19 @@ fn thesis_6_4_a_read_needs_a_commit_of_this_term_a_round_and_the_state() {
     let mut cluster = Cluster::new(3);
     cluster.settle();
     cluster.win(n(1));
+
     // 1. An entry of its own term is to be committed.
     let ticket = cluster.read(n(1));
     assert_eq!(cluster.deliver_kind("Heartbeat"), 0);
     cluster.deliver_kind("Append");
     cluster.persist_everywhere();
     cluster.deliver_kind("Appended");
+
     // 2. and 3. The commit index is noted, and a round of heartbeats confirms the leader.
     assert_eq!(cluster.outcome(ticket), None);
     assert_eq!(cluster.deliver_kind("Heartbeat"), 2);
     assert_eq!(cluster.outcome(ticket), None);
+
     // 4. The state machine has come that far: the oracle checks that it was told before.
     cluster.deliver_kind("HeartbeatReply");
     assert_eq!(cluster.outcome(ticket), Some(Outcome::ReadAt(cluster.oracle.commit())));
@@ -353,9 +389,11 @@ fn thesis_6_4_1_a_lease_read_takes_no_message_and_no_lease_means_a_round() {
     let mut cluster = Cluster::configured(3, lease);
     cluster.elect(n(1));
     cluster.run(HEARTBEAT);
+
     let ticket = cluster.read_by(n(1), ReadMode::Lease);
     assert!(matches!(cluster.outcome(ticket), Some(Outcome::ReadAt(_))));
     assert!(cluster.network.busy_links().is_empty(), "by the clock alone");
+
     // The process is paused for longer than a lease. What it thinks it knows is not enough.
     cluster.now = cluster.now + Duration::from_millis(141);
     let ticket = cluster.read_by(n(1), ReadMode::Lease);
@@ -363,7 +401,8 @@ fn thesis_6_4_1_a_lease_read_takes_no_message_and_no_lease_means_a_round() {
     assert_eq!(cluster.deliver_kind("Heartbeat"), 2);
     cluster.deliver_kind("HeartbeatReply");
     assert!(matches!(cluster.outcome(ticket), Some(Outcome::ReadAt(_))));
-    // Who does not opt in has no lease.
+
+    // Without `lease_drift`, there is no lease.
     let mut cluster = Cluster::new(3);
     cluster.elect(n(1));
     cluster.run(HEARTBEAT);

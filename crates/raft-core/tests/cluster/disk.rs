@@ -65,7 +65,8 @@ impl Stored {
     fn apply(&mut self, write: &Write) {
         self.hard_state = write.hard_state;
         if let Some(at) = write.reset {
-            (self.start, self.log) = (at, Vec::new());
+            self.start = at;
+            self.log = Vec::new();
         }
         if let Some(first) = write.entries.first() {
             assert!(first.at.index <= self.last().index.next(), "a write leaves a gap in the log");
@@ -127,7 +128,8 @@ impl Disk {
         }
         self.pending.clear();
         self.newest = self.durable.clone();
-        (self.last_write, self.cut) = (PersistId::ZERO, Index::ZERO);
+        self.last_write = PersistId::ZERO;
+        self.cut = Index::ZERO;
     }
 
     /// Of a node that is down: the log is damaged from this index on, and what is left is what lies

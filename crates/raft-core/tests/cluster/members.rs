@@ -15,7 +15,8 @@ pub(crate) fn ids(numbers: &[u64]) -> BTreeSet<NodeId> {
 
 /// These voters, on the way from the others.
 pub(crate) fn joint(voters: &[u64], outgoing: &[u64]) -> ClusterConfig {
-    let (voters, outgoing) = (ids(voters), Some(ids(outgoing)));
+    let voters = ids(voters);
+    let outgoing = Some(ids(outgoing));
     ClusterConfig { voters, outgoing, learners: BTreeSet::new() }
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Node {
     pub(crate) transfers: BTreeMap<NodeId, Transfer>,
     /// What its disk lost after it was durable, until it has recovered.
     lost: Vec<Entry>,
-    /// Whether another node, or this one with a later disk, answered in its name before.
+    /// Whether another node, or this one with a later disk, has used this id before.
     is_successor: bool,
     /// Entries it asked for and has not received, as the log was when it asked.
     pub(crate) log_reads: VecDeque<(ReadLog, Entries)>,
@@ -57,7 +57,7 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) now: Time,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// Who was there from the beginning; the others start as nodes that join.
+    /// The initial members. All other nodes start as joining nodes.
     bootstrap_members: BTreeSet<NodeId>,
     pub(crate) network: Network,
     pub(crate) oracle: Oracle,
@@ -66,7 +66,7 @@ pub(crate) struct Cluster {
     /// How often rare things happened, by name: so that a test notices when it no longer reaches
     /// what it is for.
     pub(crate) marks: BTreeMap<&'static str, usize>,
-    /// What happened since it was last taken; None if nobody wants to know.
+    /// The events since the transcript was last taken; `None` unless the test records them.
     transcript: Option<String>,
 }
 
@@ -122,6 +122,7 @@ impl Cluster {
             marks: BTreeMap::new(),
             transcript: None,
         };
+
         for id in (1..=size).map(n) {
             let mut config = Config::new(id);
             change(&mut config);
@@ -247,19 +248,21 @@ fn members_in(entries: &[Entry]) -> Option<ClusterConfig> {
 
 /// One step of one node.
 impl Cluster {
-    /// Takes one step of a node that is up, checks everything, and carries out what it wants.
+    /// Steps a running node, checks all invariants, and executes its actions.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let Some(mut node) = self.nodes.remove(&id) else { return };
         let Some(raft) = &mut node.raft else {
             self.nodes.insert(id, node);
             return;
         };
+
         let before = raft.clone();
         let mut actions = Vec::new();
         raft.step(self.now, input, &mut actions);
         if let Err(violation) = invariants::check(&before, raft) {
             panic!("{id}: {violation}");
         }
+
         // The disk is told first and the oracle looks next, so that the other actions are judged
         // by what is true after the step.
         for action in &actions {
@@ -267,6 +270,7 @@ impl Cluster {
                 let prev = write.entries.first().map(|entry| entry.at.index.prev());
                 let prev = prev.and_then(|index| node.disk.newest.position(index));
                 self.oracle.writes(write.reset.or(prev).unwrap_or_default(), &write.entries);
+
                 let first = write.entries.first().map(|first| first.at.index);
                 let replaced = write.reset.map(|at| at.index).or(first);
                 let is_safe = replaced.is_none_or(|first| first > node.checked_commit);
@@ -274,23 +278,26 @@ impl Cluster {
                 node.disk.accept(write.clone());
             }
         }
+
         if !node.disk.durable.hard_state.recovering {
             node.lost.clear();
         }
         self.oracle.observe(&before, &node, &self.nodes);
         node.checked_commit = node.status().map_or(Index::ZERO, |status| status.commit);
+
         for action in actions {
             self.note(|| line(id, &action));
-            self.carry_out(&mut node, action);
+            self.execute(&mut node, action);
         }
         self.nodes.insert(id, node);
     }
 
-    fn carry_out(&mut self, node: &mut Node, action: Action) {
+    fn execute(&mut self, node: &mut Node, action: Action) {
         node.counters.count(&action);
         if let Some(mark) = marks::of(&action) {
             *self.marks.entry(mark).or_default() += 1;
         }
+
         match action {
             Action::Send(message) => {
                 self.oracle.sends(node, &message, &self.nodes);
@@ -347,11 +354,13 @@ impl Cluster {
         if node.raft.is_some() {
             return;
         }
+
         let cluster = members_in(node.saved()).unwrap_or(bootstrap_members);
         let boot = node.disk.boot(last_of(node.saved()), cluster);
         let mut config = node.config.clone();
         config.seed += 1000 * boot.hard_state.starts();
         node.raft = Some(Raft::restore(config, boot, now).expect("the disk holds together"));
+
         self.note(|| format!("start {id}"));
         self.step(id, Input::Wake);
     }
@@ -366,12 +375,13 @@ impl Cluster {
         node.transfers.clear();
         node.log_reads.clear();
         node.checked_commit = Index::ZERO;
+
         self.network.lose_all_to(id);
         self.oracle.crashed(id);
         self.note(|| format!("crash {id}"));
     }
 
-    /// Wakes a node; one that had been due may not be due again at once.
+    /// Wakes a node, and checks that its next deadline lies in the future.
     pub(crate) fn wake(&mut self, id: NodeId) {
         self.note(|| format!("wake {id}"));
         self.step(id, Input::Wake);
@@ -396,12 +406,13 @@ impl Cluster {
         }
     }
 
-    /// Answers the oldest question for entries of a node with at most `max_entries` of them.
+    /// Responds to a node's oldest log read with at most `max_entries` entries.
     pub(crate) fn answer_log_read(&mut self, id: NodeId, max_entries: usize) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Some((request, entries)) = node.log_reads.pop_front() else { return };
         let entries = entries.slice(0..max_entries.min(entries.len()));
         let ReadLog { purpose, first, .. } = request;
+
         self.note(|| format!("log read {id} {}", show::entries(&entries)));
         self.step(id, Input::LogRead(LogRead { purpose, first, entries }));
     }
@@ -421,6 +432,7 @@ impl Cluster {
             self.oracle.proposes(id, ticket, command.clone());
             proposals.push((ticket, command));
         }
+
         let tickets: Vec<_> = proposals.iter().map(|(ticket, _)| *ticket).collect();
         self.note(|| format!("propose {id} '{}'", commands.join("' '")));
         let input = match &proposals[..] {
@@ -438,6 +450,7 @@ impl Cluster {
     pub(crate) fn read_by(&mut self, id: NodeId, mode: ReadMode) -> Ticket {
         let ticket = self.ticket();
         self.oracle.reads(id, ticket);
+
         let how = if mode == ReadMode::Lease { " by lease" } else { "" };
         self.note(|| format!("read {id}{how}"));
         self.step(id, Input::Read(ticket, mode));
@@ -449,7 +462,7 @@ impl Cluster {
         Ticket::new(self.tickets)
     }
 
-    /// Tells a node that its connection to `peer` broke, which loses what was under way on it.
+    /// Tells a node that its connection to `peer` broke, and drops the messages in flight on it.
     pub(crate) fn unreachable(&mut self, id: NodeId, peer: NodeId) {
         self.note(|| format!("unreachable {peer} from {id}"));
         while self.network.take((id, peer), 0).is_some() {}
@@ -475,7 +488,7 @@ impl Cluster {
         self.step(message.to, Input::Message(message));
     }
 
-    /// Delivers every message of this kind that is under way, in order; returns how many.
+    /// Delivers every message of this kind that is in flight, in order. Returns how many.
     pub(crate) fn deliver_kind(&mut self, kind: &str) -> usize {
         let mut count = 0;
         for link in self.network.busy_links() {
@@ -536,6 +549,7 @@ impl Cluster {
             let links = self.network.busy_links();
             let is_inside = |link: &&Link| ids.contains(&link.0) && ids.contains(&link.1);
             let nodes = || ids.iter().map(|id| &self.nodes[id]);
+
             if let Some(link) = links.iter().find(is_inside) {
                 self.deliver(*link, 0);
             } else if let Some(node) = nodes().find(|node| !node.disk.pending.is_empty()) {

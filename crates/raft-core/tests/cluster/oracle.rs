@@ -1,4 +1,4 @@
-//! The one who sees the whole cluster, and knows what must never happen in it.
+//! The oracle: observes the whole cluster, and checks its safety properties after every step.
 //!
 //! 1. Election Safety: one leader a term.
 //! 2. Log Matching: wherever two logs hold the same position, the entry and the position before it
@@ -31,7 +31,7 @@ pub(crate) struct Oracle {
     /// Every entry ever written anywhere, with the position before it.
     written: BTreeMap<Position, (Payload, Position)>,
     committed: Vec<Entry>,
-    /// Commands of which it was said that nothing will come of them.
+    /// The commands that were reported as rejected or overwritten, and must never be committed.
     refused: BTreeSet<Command>,
     open: BTreeMap<Ticket, Open>,
     outcomes: BTreeMap<Ticket, Outcome>,
@@ -75,7 +75,7 @@ impl Oracle {
         self.open.insert(ticket, Open { node, asked });
     }
 
-    /// Whoever asked a node that stopped gets no answer.
+    /// Forgets the tickets of a crashed node, which never resolve.
     pub(crate) fn crashed(&mut self, node: NodeId) {
         self.open.retain(|_, open| open.node != node);
     }
@@ -85,6 +85,7 @@ impl Oracle {
             panic!("ticket {} was resolved twice, or never given out", ticket.get());
         };
         assert_eq!(open.node, node.id, "a ticket is answered where it was given");
+
         match (open.asked, outcome) {
             (Asked::Proposal(command), Outcome::Committed(at)) => {
                 let entry = &self.committed[place(at.index)];
@@ -117,6 +118,7 @@ impl Oracle {
             | (Asked::Read(_) | Asked::Change(_) | Asked::Transfer(_), Outcome::Rejected(_)) => {}
             (asked, outcome) => panic!("{asked:?} has the outcome {outcome:?}"),
         }
+
         self.outcomes.insert(ticket, outcome);
     }
 
@@ -157,6 +159,7 @@ impl Oracle {
                 let before = self.members_at(prev);
                 assert!(overlap(before, config), "{before:?} and {config:?} are apart");
             }
+
             let seen =
                 self.written.entry(entry.at).or_insert_with(|| (entry.payload.clone(), prev));
             assert_eq!(seen.0, entry.payload, "two entries at {}", entry.at);
@@ -187,6 +190,7 @@ impl Oracle {
         let Some(raft) = &node.raft else { return };
         let status = raft.status();
         check_disk(&status, node);
+
         let is_whole = !status.recovering && node.installing.is_none();
         assert!(is_whole || status.role == RoleKind::Follower, "{} is not fit to lead", node.id);
         if status.role == RoleKind::Leader {
@@ -199,6 +203,7 @@ impl Oracle {
         let durable = node.disk.durable.hard_state;
         let is_own_vote_durable = durable.term == status.term && durable.vote == Some(node.id);
         assert!(is_own_vote_durable, "{} leads, and may forget that it voted", node.id);
+
         match self.leaders.insert(status.term, node.id) {
             Some(leader) => assert_eq!(leader, node.id, "two leaders of term {}", status.term),
             None => {
@@ -223,14 +228,16 @@ impl Oracle {
                 assert_eq!(entry, committed, "{} takes another entry for committed", node.id);
                 continue;
             }
+
             self.committed.push(entry.clone());
             let everyone = nodes.values().chain([node]);
-            // A node that lost it, and knows, elects nobody who lacks it.
+            // A node that knows that it lost the entry still counts: it elects nobody who lacks it.
             let holders =
                 everyone.filter(|other| other.has_durably(entry.at) || other.has_lost(entry.at));
             let holders: BTreeSet<_> = holders.map(|holder| holder.id).collect();
             let is_safe = is_quorum(cluster, &holders);
             assert!(is_safe, "{} is committed on {holders:?} of {cluster:?}", entry.at);
+
             if let Payload::Command(command) = &entry.payload {
                 assert!(!self.refused.contains(command), "{} was said to be dead", entry.at);
             }
@@ -258,10 +265,12 @@ impl Oracle {
 
     /// Checks that what a message promises is on the sender's disk.
     pub(crate) fn sends(&self, node: &Node, message: &Message, nodes: &BTreeMap<NodeId, Node>) {
-        let (disk, shown) = (&node.disk, super::show::message(message));
+        let disk = &node.disk;
+        let shown = super::show::message(message);
         let durable = disk.durable.hard_state;
         assert_eq!(message.from, node.id);
         assert_ne!(message.to, node.id);
+
         let spoken = match message.body {
             Body::PreVote { .. } => {
                 assert_eq!(message.term, disk.newest.hard_state.term.next(), "{shown}");
@@ -274,6 +283,7 @@ impl Oracle {
         };
         assert_eq!(spoken, disk.newest.hard_state.term, "said in a term that is over: {shown}");
         assert_eq!(spoken, durable.term, "its term is not durable: {shown}");
+
         match &message.body {
             Body::Vote { last } | Body::TransferVote { last } => {
                 assert_eq!(durable.vote, Some(node.id), "the candidate's own vote: {shown}");
@@ -313,6 +323,7 @@ impl Oracle {
             panic!("{} promised {matched}, which is not durable", node.id);
         };
         assert!(node.has(promised), "{} promised what it replaced", node.id);
+
         let Some(leader) = nodes.get(&leader) else { return };
         let leads = leader.raft.as_ref().map(raft_core::Raft::status).is_some_and(|status| {
             status.role == RoleKind::Leader && status.term == node.disk.durable.hard_state.term
@@ -332,6 +343,7 @@ fn is_quorum(cluster: &ClusterConfig, nodes: &BTreeSet<NodeId>) -> bool {
 fn overlap(one: &ClusterConfig, other: &ClusterConfig) -> bool {
     let voters = one.members().chain(other.members()).collect::<BTreeSet<_>>();
     assert!(voters.len() < 12, "every set of them is looked at");
+
     let pick = |chosen: u32, wanted: u32| -> BTreeSet<NodeId> {
         let numbered = voters.iter().enumerate();
         numbered.filter(|(at, _)| (chosen >> at) & 1 == wanted).map(|(_, id)| *id).collect()
@@ -359,6 +371,7 @@ fn check_disk(status: &Status, node: &Node) {
     assert_eq!(status.vote, disk.newest.hard_state.vote, "{id} has not written its vote");
     assert_eq!(status.last, disk.newest.last(), "{id} has not written its log");
     assert!(status.start >= disk.newest.start(), "{id} needs what was cut off");
+
     let durable = node.durable_position(status.durable);
     assert_eq!(durable, node.position(status.durable), "{id} is wrong on what is durable");
     assert!(durable.is_some(), "{id} takes for durable what is not");

@@ -136,7 +136,8 @@ pub(crate) fn change(change: &ConfigChange) -> String {
         ConfigChange::Demote(id) => format!("demote {id}"),
         ConfigChange::Remove(id) => format!("remove {id}"),
         ConfigChange::Replace { voters, learners } => {
-            let (voters, learners) = (voters.clone(), learners.clone());
+            let voters = voters.clone();
+            let learners = learners.clone();
             let target = ClusterConfig { voters, outgoing: None, learners };
             format!("replace by {}", members(&target))
         }
@@ -145,7 +146,9 @@ pub(crate) fn change(change: &ConfigChange) -> String {
 
 fn persist(write: &Write) -> String {
     let vote = write.hard_state.vote.map_or("none".to_owned(), |vote| vote.to_string());
-    let (id, term, commit) = (write.id.get(), write.hard_state.term, write.commit);
+    let id = write.id.get();
+    let term = write.hard_state.term;
+    let commit = write.commit;
     let reset = write.reset.map_or(String::new(), |at| format!("log after {at} "));
     let recovering = if write.hard_state.recovering { "recovering " } else { "" };
     format!(

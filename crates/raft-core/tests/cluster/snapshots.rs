@@ -157,7 +157,8 @@ impl Cluster {
         if state.iter().any(|entry| is_config(&entry.payload)) {
             assert_eq!(members_in(&state).as_ref(), Some(&**cluster), "it brings the members");
         }
-        (node.applied, node.saved) = (state, length);
+        node.applied = state;
+        node.saved = length;
     }
 }
 

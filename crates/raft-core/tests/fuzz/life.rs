@@ -161,7 +161,8 @@ fn first_boot(bytes: &mut Bytes<'_>) -> Boot {
 impl<S: Subject> Life<S> {
     /// None if such a node cannot be.
     fn begin(bytes: &mut Bytes<'_>) -> Option<Self> {
-        let (config, bootstrap_members) = (config(bytes), first_boot(bytes));
+        let config = config(bytes);
+        let bootstrap_members = first_boot(bytes);
         let raft = Raft::restore(config.clone(), bootstrap_members.clone(), Time::ZERO).ok()?;
         Some(Self {
             model: Model::new(ME, &bootstrap_members, Vec::new()),
@@ -204,7 +205,8 @@ impl<S: Subject> Life<S> {
             | Input::Unreachable(_)
             | Input::Compact { .. } => {}
         }
-        let (before, mut actions) = (self.node.raft().clone(), Vec::new());
+        let before = self.node.raft().clone();
+        let mut actions = Vec::new();
         self.node.step(self.now, input.clone(), &mut actions);
         let tell = |why: String| format!("{input:?} gave {actions:?}: {why}");
         let after = self.node.raft();

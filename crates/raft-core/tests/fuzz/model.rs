@@ -53,7 +53,8 @@ impl Stored {
         self.hard_state = write.hard_state;
         self.commit = write.commit;
         if let Some(at) = write.reset {
-            (self.start, self.log) = (at, Vec::new());
+            self.start = at;
+            self.log = Vec::new();
         }
         if let Some(first) = write.entries.first() {
             self.log.retain(|entry| entry.at.index < first.at.index);
@@ -218,7 +219,8 @@ impl Model {
     }
 
     fn observe_write(&mut self, write: &Write) -> Result<(), String> {
-        let (old, new) = (self.newest.hard_state, write.hard_state);
+        let old = self.newest.hard_state;
+        let new = write.hard_state;
         let vote_stays = old.vote.is_none() || old.vote == new.vote;
         promise(write.id.get() == self.last_write.get() + 1, "numbers its writes", write)?;
         promise(new.term >= old.term, "never goes back in term", write)?;
@@ -256,7 +258,8 @@ impl Model {
     }
 
     fn observe_message(&self, message: &Message) -> Result<(), String> {
-        let (own, durable) = (self.newest.hard_state, self.reported.hard_state);
+        let own = self.newest.hard_state;
+        let durable = self.reported.hard_state;
         promise(message.from == self.id, "speaks for itself", message)?;
         promise(message.to != self.id, "does not talk to itself", message)?;
         let is_own_term = message.term == own.term;
