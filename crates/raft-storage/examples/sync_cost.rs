@@ -25,7 +25,7 @@ const ROUNDS: usize = 1000;
 const VALUE_BYTES: usize = 256;
 const FILE_BYTES: usize = 256 << 20;
 
-/// How many entries are synced at once, and in how many writes.
+/// How many entries are synced together, and in how many writes.
 const SHAPES: [(usize, usize); 4] = [(1, 1), (16, 1), (256, 1), (256, 256)];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         Some(path) => tempfile::tempdir_in(path)?,
         None => tempfile::tempdir_in(".")?,
     };
+
     compare_with_the_disk(directory.path())?;
     open_a_million(&directory.path().join("million"))?;
     compare_ways_to_make_a_file(directory.path())?;
@@ -46,16 +47,21 @@ fn compare_with_the_disk(directory: &Path) -> Result<(), Box<dyn Error>> {
         let bytes = log.bytes_of(entries, writes)?;
         let raw = zeroed(&directory.join(format!("{entries}-{writes}.raw")), FILE_BYTES)?;
         let payload = noise(bytes);
-        let (mut log_times, mut raw_times) = (Vec::new(), Vec::new());
+
+        let mut log_times = Vec::new();
+        let mut raw_times = Vec::new();
         for round in 0..ROUNDS {
             log_times.push(log.append(entries, writes)?);
+
             let at = (round * bytes) % (FILE_BYTES - bytes);
             let begin = Instant::now();
             raw.write_all_at(&payload, at as u64)?;
             raw.sync_data()?;
             raw_times.push(begin.elapsed());
         }
-        let (log_us, raw_us) = (median_us(log_times), median_us(raw_times));
+
+        let log_us = median_us(log_times);
+        let raw_us = median_us(raw_times);
         let ratio = log_us / raw_us;
         println!(
             "{entries:>7}  {writes:>6}  {bytes:>7}  {log_us:>8.1}  {raw_us:>8.1}  {ratio:>6.2}"
@@ -102,6 +108,7 @@ impl Appender {
         };
         let run: Entries = (self.next..).take(entries).map(entry).collect();
         self.next += entries as u64;
+
         Write {
             id: PersistId::new(self.next),
             hard_state: HardState { term, vote: None, boots: 1, recovering: false },
@@ -132,6 +139,7 @@ fn open_a_million(path: &Path) -> Result<(), Box<dyn Error>> {
     const ENTRIES: usize = 256;
     const BATCHES: usize = 4096;
     const OPENINGS: usize = 5;
+
     println!("\nopening a log of {} entries, medians of {OPENINGS}", ENTRIES * BATCHES);
     println!("entries in a record      MB        ms    MB/s");
     for record in [1, 16, 256] {
@@ -142,6 +150,7 @@ fn open_a_million(path: &Path) -> Result<(), Box<dyn Error>> {
             log.append(ENTRIES, ENTRIES / record)?;
         }
         drop(log);
+
         let mut times = Vec::new();
         for _ in 0..OPENINGS {
             let begin = Instant::now();
@@ -150,8 +159,10 @@ fn open_a_million(path: &Path) -> Result<(), Box<dyn Error>> {
             assert_eq!(recovered.last.index.get(), (ENTRIES * BATCHES) as u64);
             drop(log);
         }
+
         let kilobytes = u32::try_from(segments_bytes(&path)? / 1000)?;
-        let (megabytes, ms) = (f64::from(kilobytes) / 1e3, median_us(times) / 1e3);
+        let megabytes = f64::from(kilobytes) / 1e3;
+        let ms = median_us(times) / 1e3;
         println!("{record:>19}  {megabytes:>6.0}  {ms:>8.1}  {:>6.0}", megabytes / ms * 1e3);
         std::fs::remove_dir_all(&path)?;
     }
@@ -172,13 +183,16 @@ fn segments_bytes(path: &Path) -> std::io::Result<u64> {
 
 fn compare_ways_to_make_a_file(directory: &Path) -> Result<(), Box<dyn Error>> {
     const SIZE_BYTES: usize = 16 << 20;
+
     let growing = create(&directory.join("growing"))?;
     let reserved = create(&directory.join("reserved"))?;
     rustix::fs::fallocate(&reserved, rustix::fs::FallocateFlags::empty(), 0, SIZE_BYTES as u64)?;
     reserved.sync_all()?;
+
     let begin = Instant::now();
     let zeros = zeroed(&directory.join("zeros"), SIZE_BYTES)?;
     let made = begin.elapsed();
+
     let payload = noise(4096);
     let files = [("growing", growing), ("reserved", reserved), ("zeros", zeros)];
     let mut times = files.each_ref().map(|_| Vec::new());
@@ -190,6 +204,7 @@ fn compare_ways_to_make_a_file(directory: &Path) -> Result<(), Box<dyn Error>> {
             times.push(begin.elapsed());
         }
     }
+
     println!("\n4 KiB and fdatasync, by how the file was made (16 MiB of zeros took {made:.1?})");
     for ((name, _), times) in files.iter().zip(times) {
         println!("{name:>9}  {:>8.1} us", median_us(times));

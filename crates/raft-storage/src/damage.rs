@@ -7,7 +7,8 @@ pub use crate::sector::BadSector;
 /// Log corruption that a crash cannot explain: the storage medium or another program changed it.
 ///
 /// Entries that this node has acknowledged may be lost.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{file} is damaged at byte {offset_bytes}: {fault}")]
 pub struct Damage {
     /// The path of the file.
     pub file: String,
@@ -81,11 +82,3 @@ impl fmt::Display for Fault {
         }
     }
 }
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged at byte {}: {}", self.file, self.offset_bytes, self.fault)
-    }
-}
-
-impl std::error::Error for Damage {}

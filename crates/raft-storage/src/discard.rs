@@ -28,7 +28,7 @@ use crate::preallocation::{make_with, remove_reserve};
 use crate::record::RecordBuilder;
 use crate::recovery::{Collector, Recovered};
 use crate::scan::{Mode, Resumption, ScanResult, examine, examine_in, segment_numbers};
-use crate::sector::{Place, SECTOR_BYTES};
+use crate::sector::{SECTOR_BYTES, SectorAddress};
 use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
 
 /// The size of the entries in one copied record.
@@ -47,25 +47,34 @@ pub fn discard_damage<D: Disk>(
     options: &Options,
     applied: Position,
 ) -> Result<bool, OpenError> {
-    let Some(Intact { mut log, recovered, scanned, copy, is_whole }) =
-        find_intact(disk, options, applied)?
+    let Some(IntactSuffix { mut log, recovered, scanned, copy, is_whole }) =
+        find_intact_suffix(disk, options, applied)?
     else {
         return Ok(false);
     };
+
     let failed = |error| OpenError::io("repair the log in", &disk.directory(), error);
-    scanned.strays.iter().try_for_each(|place| erase(disk, *place)).map_err(failed)?;
+    for stray in &scanned.strays {
+        erase(disk, *stray).map_err(failed)?;
+    }
     if is_whole {
         return Ok(true);
     }
+
     let number = scanned.end.segment;
     let (sectors, bytes) =
         encode(&mut log, &recovered, applied, number, options).map_err(failed)?;
+
+    // Step 1: the copied records have new numbers, so the witness must not name an old one.
     let copy =
         HardStateCopy { durable: 0, segment: number, hard_state: recovered.hard_state, ..copy };
     HardStateCopyWriter::open(disk, log.id(), copy)?.write(copy).map_err(IoError::from)?;
-    // The disk may be full. The next start creates the reserve again.
+
+    // Step 2. The disk may be full, so the reserve goes first. The next start creates it again.
     remove_reserve(disk).map_err(failed)?;
     make_with(disk, number, sectors, |file| file.write_at(&bytes, 0)).map_err(failed)?;
+
+    // Step 3: the new segment becomes the whole log.
     Meta { first_segment: number, ..log.meta.clone() }.replace(disk)?;
     Ok(true)
 }
@@ -81,24 +90,26 @@ pub fn skip_damage<D: Disk>(
     options: &Options,
     applied: Position,
 ) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
-    Ok(find_intact(disk, options, applied)?.map(|it| (it.log, it.recovered)))
+    let suffix = find_intact_suffix(disk, options, applied)?;
+    Ok(suffix.map(|suffix| (suffix.log, suffix.recovered)))
 }
 
-/// The end of a damaged log, which has everything that the state lacks.
-struct Intact<D: Disk> {
+/// The intact end of a damaged log, which has every entry that the state machine lacks.
+struct IntactSuffix<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
     scanned: ScanResult,
     copy: HardStateCopy,
-    /// No record is damaged.
+    /// Whether the suffix is the whole log, because only unwritten sectors are damaged.
     is_whole: bool,
 }
 
-fn find_intact<D: Disk>(
+/// Returns `None` if the log is undamaged, or if no intact suffix continues from `applied`.
+fn find_intact_suffix<D: Disk>(
     disk: &D,
     options: &Options,
     applied: Position,
-) -> Result<Option<Intact<D>>, OpenError> {
+) -> Result<Option<IntactSuffix<D>>, OpenError> {
     options.validate()?;
     let lock = lock(disk)?;
     let Some(meta) = Meta::read(disk)? else { return Ok(None) };
@@ -108,6 +119,8 @@ fn find_intact<D: Disk>(
     let (scanned, copy) = examine(disk, &meta, &mut Collector::default())?;
     // Only the witness shows that the intact end is the end of the log.
     let (Some(damage), Some(copy)) = (scanned.damage, copy) else { return Ok(None) };
+
+    // Resume after each damaged record, until a scan reaches the end of the log.
     let mut from = None;
     let (scanned, collector) = loop {
         let mut collector = Collector::default();
@@ -120,28 +133,35 @@ fn find_intact<D: Disk>(
             return Ok(None);
         }
     };
+
     let is_whole = from.is_none();
     if !is_whole && collector.index.term_at(applied.index) != Some(applied.term) {
         return Ok(None);
     }
+
     let recovered = collector.recovered(disk, &scanned, Some(copy));
-    let (writer, index) = (Err(WriteError::Damaged(damage)), collector.index);
+    let writer = Err(WriteError::Damaged(damage));
+    let index = collector.index;
     let log = Log { writer, disk: disk.clone(), meta, index, reader: None, _lock: lock };
-    Ok(Some(Intact { log, recovered, scanned, copy, is_whole }))
+    Ok(Some(IntactSuffix { log, recovered, scanned, copy, is_whole }))
 }
 
-fn erase<D: Disk>(disk: &D, place: Place) -> io::Result<()> {
-    let file = disk.open(&file_name(place.segment), Access::Write)?;
-    file.write_at(&[0; SECTOR_BYTES], place.offset_bytes())?;
+fn erase<D: Disk>(disk: &D, address: SectorAddress) -> io::Result<()> {
+    let file = disk.open(&file_name(address.segment), Access::Write)?;
+    file.write_at(&[0; SECTOR_BYTES], address.offset_bytes())?;
     file.sync()
 }
 
-/// Returns the first whole record after `place`.
-fn next_record<D: Disk>(disk: &D, meta: &Meta, place: Place) -> io::Result<Option<Resumption>> {
+/// Returns the first whole record after `address`.
+fn next_record<D: Disk>(
+    disk: &D,
+    meta: &Meta,
+    address: SectorAddress,
+) -> io::Result<Option<Resumption>> {
     let mut payload = Vec::new();
-    for number in segment_numbers(&disk.list()?, place.segment) {
+    for number in segment_numbers(&disk.list()?, address.segment) {
         let mut reader = SegmentReader::open(disk, meta, number, Access::Read)?;
-        let first = if number == place.segment { place.sector + 1 } else { 1 };
+        let first = if number == address.segment { address.sector + 1 } else { 1 };
         for sector in first..reader.sectors {
             if let ReadOutcome::Record { header, .. } = reader.record(sector, &mut payload)? {
                 let tail = LogTail {
@@ -151,7 +171,7 @@ fn next_record<D: Disk>(disk: &D, meta: &Meta, place: Place) -> io::Result<Optio
                     hard_state: header.hard_state,
                     commit: Index::ZERO,
                 };
-                return Ok(Some(Resumption { place: Place::new(number, sector), tail }));
+                return Ok(Some(Resumption { address: SectorAddress::new(number, sector), tail }));
             }
         }
     }
@@ -167,7 +187,11 @@ fn encode<D: Disk>(
     options: &Options,
 ) -> io::Result<(u32, Vec<u8>)> {
     let sector_of = |bytes: &[u8]| u32::try_from(bytes.len() / SECTOR_BYTES).unwrap_or(u32::MAX);
-    let (mut bytes, mut tail) = (vec![0; SECTOR_BYTES], LogTail::default());
+    // Sector 0 is left for the segment header, which needs the final size.
+    let mut bytes = vec![0; SECTOR_BYTES];
+    let mut tail = LogTail::default();
+
+    // The first record resets the log to `applied`. The others carry the entries.
     let mut write = Write {
         id: PersistId::default(),
         hard_state: recovered.hard_state,
@@ -178,24 +202,33 @@ fn encode<D: Disk>(
     loop {
         let prev = write.reset.unwrap_or(tail.last);
         let mut record = RecordBuilder::new(&write, prev).map_err(io::Error::other)?;
-        // The segment gets its name only when all of it is durable.
-        (record.header.sequence, record.header.durable) = (tail.sequence + 1, tail.sequence);
+
+        // Each record may call its predecessor durable, because the segment gets its name only
+        // when all of it is synced.
+        record.header.sequence = tail.sequence + 1;
+        record.header.durable = tail.sequence;
         record.header.previous_checksum = tail.checksum;
         tail.check(&record.header).map_err(io::Error::other)?;
-        let checksum = record.encode(log.id(), Place::new(number, sector_of(&bytes)), &mut bytes);
+
+        let checksum =
+            record.encode(log.id(), SectorAddress::new(number, sector_of(&bytes)), &mut bytes);
         tail = tail.after(&record.header, checksum);
         if tail.last == recovered.last {
             break;
         }
+
         let entries = log.read(tail.last.index.next(), recovered.last.index, RECORD_BYTES);
-        (write.reset, write.entries) = (None, entries.map_err(io::Error::other)?);
+        write.entries = entries.map_err(io::Error::other)?;
+        write.reset = None;
         let last = write.entries.last_position().unwrap_or(tail.last);
         write.commit = recovered.commit.min(last.index);
     }
+
     if bytes.len() as u64 > Options::MAX_SEGMENT_BYTES {
         return Err(io::Error::other("the entries after the state do not fit into a segment"));
     }
     let sectors = sector_of(&bytes).max(options.segment_sectors());
+
     let mut header = Vec::with_capacity(SECTOR_BYTES);
     SegmentHeader { number, sectors, tail: LogTail::default() }
         .encode(&log.meta.identity, &mut header);

@@ -9,16 +9,25 @@ use raft_core::{Index, NodeId};
 use crate::damage::Damage;
 
 /// Why a log could not be opened. Nothing was changed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// An I/O error occurred.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// Another process has the log open.
+    #[error(
+        "{directory} is in use by another process: stop that process, or give this node its own \
+         directory"
+    )]
     Locked {
         /// The directory.
         directory: String,
     },
     /// The directory belongs to another node.
+    #[error(
+        "{directory} belongs to node {owner}, not to node {node}: start it as {owner}, or give \
+         {node} its own directory"
+    )]
     OtherNode {
         /// The directory.
         directory: String,
@@ -28,6 +37,10 @@ pub enum OpenError {
         node: NodeId,
     },
     /// The directory belongs to a node of another cluster.
+    #[error(
+        "{directory} belongs to the cluster created as '{founded_as}', not to '{cluster}': start \
+         with the original members, or give this node its own directory"
+    )]
     OtherCluster {
         /// The directory.
         directory: String,
@@ -37,6 +50,11 @@ pub enum OpenError {
         cluster: String,
     },
     /// The directory was written with another format version.
+    #[error(
+        "{file} has format version {version}, but this program supports version {}: use the \
+         release that wrote it",
+        crate::segment::VERSION
+    )]
     OtherVersion {
         /// The file that names the version.
         file: String,
@@ -44,6 +62,10 @@ pub enum OpenError {
         version: u32,
     },
     /// The `meta` file, which names the owner, is corrupt.
+    #[error(
+        "{file} is damaged ({rule}), so the owner of this log is unknown: restore that file from a \
+         copy, or replace this node with a new one that has a new id"
+    )]
     DamagedMeta {
         /// The file.
         file: String,
@@ -51,11 +73,16 @@ pub enum OpenError {
         rule: &'static str,
     },
     /// There is a log, but its `meta` file is missing.
+    #[error(
+        "{file} is missing, but the directory contains log files: restore that file from a copy, \
+         or replace this node with a new one that has a new id"
+    )]
     MissingMeta {
         /// The file.
         file: String,
     },
     /// The [`Options`](crate::Options) are invalid.
+    #[error("{sentence}")]
     BadOption {
         /// A message with the invalid value and the allowed range.
         sentence: String,
@@ -65,61 +92,6 @@ pub enum OpenError {
 impl OpenError {
     pub(crate) fn io(action: &'static str, object: &dyn fmt::Display, error: io::Error) -> Self {
         Self::Io(IoError::new(action, object, error))
-    }
-}
-
-impl From<IoError> for OpenError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Locked { directory } => write!(
-                f,
-                "{directory} is in use by another process: stop that process, or give this node \
-                 its own directory"
-            ),
-            Self::OtherNode { directory, owner, node } => write!(
-                f,
-                "{directory} belongs to node {owner}, not to node {node}: start it as {owner}, or \
-                 give {node} its own directory"
-            ),
-            Self::OtherCluster { directory, founded_as, cluster } => write!(
-                f,
-                "{directory} belongs to the cluster created as '{founded_as}', not to '{cluster}': \
-                 start with the original members, or give this node its own directory"
-            ),
-            Self::OtherVersion { file, version } => write!(
-                f,
-                "{file} has format version {version}, but this program supports version {}: use \
-                 the release that wrote it",
-                crate::segment::VERSION
-            ),
-            Self::DamagedMeta { file, rule } => write!(
-                f,
-                "{file} is damaged ({rule}), so the owner of this log is unknown: restore that \
-                 file from a copy, or replace this node with a new one that has a new id"
-            ),
-            Self::MissingMeta { file } => write!(
-                f,
-                "{file} is missing, but the directory contains log files: restore that file from a \
-                 copy, or replace this node with a new one that has a new id"
-            ),
-            Self::BadOption { sentence } => write!(f, "{sentence}"),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            _ => None,
-        }
     }
 }
 
@@ -177,6 +149,7 @@ impl fmt::Display for IoError {
     }
 }
 
+// Not derived: the source must be the `io::Error` and not its `Arc`, so that callers can downcast.
 impl std::error::Error for IoError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(&*self.source)
@@ -186,17 +159,20 @@ impl std::error::Error for IoError {
 /// Why a write failed. Every error except [`WriteError::NoSpace`] is permanent: the log accepts no
 /// more writes, and every call returns the first error, because a later sync does not write the
 /// data that a failed one lost.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum WriteError {
     /// An I/O error occurred.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The write does not follow from the log, which is a bug in the caller. Nothing in its batch
     /// is acknowledged.
+    #[error("invalid log write: {rule}")]
     Malformed {
         /// The violated rule.
         rule: &'static str,
     },
     /// The write exceeds the maximum record size.
+    #[error("a write of {bytes} bytes exceeds the limit of {limit}: split it")]
     TooLarge {
         /// Its size in bytes.
         bytes: usize,
@@ -206,50 +182,25 @@ pub enum WriteError {
     /// There is no disk space for another segment or, on a copy-on-write file system, for
     /// overwriting this one. This is the only transient error: nothing is lost, and the remaining
     /// writes may be retried.
+    #[error("{error}")]
     NoSpace {
         /// The number of leading writes that are durable. The log holds none of the others, but
         /// some may reappear after a crash, as with any torn write.
         written: usize,
         /// The underlying I/O error.
+        #[source]
         error: IoError,
     },
     /// The log was corrupt when it was opened, and is read-only.
-    Damaged(Damage),
-}
-
-impl From<IoError> for WriteError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for WriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) | Self::NoSpace { error, .. } => error.fmt(f),
-            Self::Malformed { rule } => write!(f, "invalid log write: {rule}"),
-            Self::TooLarge { bytes, limit } => {
-                write!(f, "a write of {bytes} bytes exceeds the limit of {limit}: split it")
-            }
-            Self::Damaged(damage) => damage.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for WriteError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) | Self::NoSpace { error, .. } => Some(error),
-            Self::Damaged(damage) => Some(damage),
-            Self::Malformed { .. } | Self::TooLarge { .. } => None,
-        }
-    }
+    #[error("{0}")]
+    Damaged(#[source] Damage),
 }
 
 /// Why entries could not be read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The log does not have the first requested entry.
+    #[error("entry {first} is not in the log, which holds the entries after {start} up to {last}")]
     NotInLog {
         /// The first index requested.
         first: Index,
@@ -259,41 +210,12 @@ pub enum ReadError {
         last: Index,
     },
     /// An I/O error occurred.
-    Io(IoError),
+    #[error("{0}")]
+    Io(#[from] IoError),
     /// The entries are corrupt.
-    Damaged(Damage),
+    #[error("{0}")]
+    Damaged(#[source] Damage),
     /// An earlier write failed.
-    Failed(WriteError),
-}
-
-impl From<IoError> for ReadError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotInLog { first, start, last } => write!(
-                f,
-                "entry {first} is not in the log, which holds the entries after {start} up to \
-                 {last}"
-            ),
-            Self::Io(error) => error.fmt(f),
-            Self::Damaged(damage) => damage.fmt(f),
-            Self::Failed(error) => write!(f, "the log stopped after a failed write: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io(error) => Some(error),
-            Self::Damaged(damage) => Some(damage),
-            Self::Failed(error) => Some(error),
-            Self::NotInLog { .. } => None,
-        }
-    }
+    #[error("the log stopped after a failed write: {0}")]
+    Failed(#[source] WriteError),
 }

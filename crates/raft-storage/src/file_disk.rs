@@ -52,6 +52,7 @@ impl FileDisk {
     ) -> Result<Self, OpenError> {
         let failed = |error| OpenError::io("create the directory", &path.display(), error);
         create_durably(file_system, &path).map_err(failed)?;
+
         #[cfg(target_os = "linux")]
         linux::write_in_place(&path);
         Ok(Self::new(path))
@@ -93,6 +94,7 @@ impl FileDisk {
             matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
                 && self.waits_for_descriptors.load(Ordering::Relaxed)
         };
+
         let mut attempts = 0;
         loop {
             match operation() {
@@ -123,9 +125,10 @@ fn create_durably(file_system: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return file_system.sync_name(path);
     }
+
     create_durably(file_system, durable_fs::parent(path))?;
     match file_system.create_directory(path) {
-        // Another node of the same cluster may be making the directory above its own, too.
+        // Another node of the same cluster may be creating a shared parent concurrently.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
         _ => file_system.sync_name(path),
     }
@@ -191,6 +194,7 @@ impl Disk for FileDisk {
             .truncate(false)
             .mode(FILE_MODE)
             .open(self.at(name))?;
+
         match file.try_lock() {
             Ok(()) => Ok(file),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -208,7 +212,7 @@ impl Disk for FileDisk {
     }
 
     fn unique_number(&self) -> u64 {
-        // The standard library seeds it from the operating system.
+        // The standard library seeds `RandomState` from the operating system.
         RandomState::new().build_hasher().finish()
     }
 }

@@ -63,7 +63,7 @@ impl FreeSpace {
 
         match find_allowance(directory) {
             Ok(found) => *self.allowance.get_or_init(|| found),
-            // The next call tries again: file descriptors may only be short for the moment.
+            // An error is not cached: the process may only be out of file descriptors for now.
             Err(_) => Allowance::Ordinary,
         }
     }

@@ -1,5 +1,4 @@
-//! The `witness` file: a second copy of the hard state (term and vote), and of how far the log had
-//! come.
+//! The `witness` file: a second copy of the hard state (term and vote), and of the log's extent.
 //!
 //! Other nodes can restore the entries of a damaged log, but not its latest term and vote: only
 //! this node knows them. A node that forgot its vote could vote twice in one term. So each new hard
@@ -7,7 +6,7 @@
 //! record. Without that, a log that lost its end would look like a shorter log.
 //!
 //! The file has two sectors, 4096 bytes apart, which are written in turn. So one of them is always
-//! whole:
+//! intact:
 //!
 //! ```text
 //! offset  size  what
@@ -37,8 +36,8 @@ use crate::fields::{put_u32, put_u64, u32_at, u64_at};
 use crate::record::{HARD_STATE_FLAGS, flags, hard_state_at, put_hard_state};
 use crate::room::{self, WriteFailure};
 use crate::sector::{
-    CONTENT_BYTES, Place, SECTOR_BYTES, Sector, SectorBytes, finish_sector, judge, offset_bytes,
-    push_content,
+    CONTENT_BYTES, SECTOR_BYTES, Sector, SectorAddress, SectorBytes, classify, finish_sector,
+    offset_bytes, push_content,
 };
 
 /// The name of the file. It is part of the format, and older than the name of this module.
@@ -46,9 +45,9 @@ pub(crate) const FILE: &str = "witness";
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTWIT\0");
 
-/// The places of the two sectors. Segments are numbered from 1, so no sector of a segment has the
-/// same place.
-const PLACES: [Place; 2] = [Place::new(0, 0), Place::new(0, 8)];
+/// The addresses of the two sectors. Segments are numbered from 1, so no sector of a segment has
+/// the same address.
+const ADDRESSES: [SectorAddress; 2] = [SectorAddress::new(0, 0), SectorAddress::new(0, 8)];
 
 /// The contents of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,9 +70,10 @@ impl HardStateCopy {
         put_u32(&mut content, 24, flags(self.hard_state));
         put_u32(&mut content, 28, self.segment);
         put_hard_state(&mut content, 32, self.hard_state);
+
         let mut out = Vec::with_capacity(SECTOR_BYTES);
         push_content(&mut out, &content);
-        finish_sector(log_id, place_of(self.generation), 0, &mut out);
+        finish_sector(log_id, address_of(self.generation), 0, &mut out);
         out
     }
 
@@ -90,8 +90,8 @@ impl HardStateCopy {
     }
 }
 
-fn place_of(generation: u64) -> Place {
-    PLACES[usize::from(generation % 2 == 1)]
+fn address_of(generation: u64) -> SectorAddress {
+    ADDRESSES[usize::from(generation % 2 == 1)]
 }
 
 /// Reads the file. Returns `None` if it is missing, or if either sector is damaged: the damaged one
@@ -101,24 +101,27 @@ pub(crate) fn read<D: Disk>(disk: &D, log_id: u64) -> Result<Option<HardStateCop
     if !disk.list().map_err(failed)?.iter().any(|name| name == FILE) {
         return Ok(None);
     }
+
     let file = disk.open(FILE, Access::Read).map_err(failed)?;
-    let needed_bytes = PLACES[1].offset_bytes() + SECTOR_BYTES as u64;
+    let needed_bytes = ADDRESSES[1].offset_bytes() + SECTOR_BYTES as u64;
     if file.size_bytes().map_err(failed)? < needed_bytes {
         return Ok(None);
     }
-    let mut latest = None;
-    for place in PLACES {
+
+    let mut latest: Option<HardStateCopy> = None;
+    for address in ADDRESSES {
         let mut bytes: SectorBytes = [0; SECTOR_BYTES];
-        file.read_at(&mut bytes, place.offset_bytes()).map_err(failed)?;
-        let copy = match judge(log_id, 0, place, &bytes) {
+        file.read_at(&mut bytes, address.offset_bytes()).map_err(failed)?;
+        let copy = match classify(log_id, 0, address, &bytes) {
             Sector::Good(good) => HardStateCopy::decode(good.content),
             Sector::Unwritten | Sector::Bad(_) => None,
         };
-        match copy {
-            Some(copy) if place_of(copy.generation) == place => {
-                latest = latest.or_later(copy);
-            }
-            _ => return Ok(None),
+        let Some(copy) = copy.filter(|copy| address_of(copy.generation) == address) else {
+            return Ok(None);
+        };
+
+        if latest.is_none_or(|latest| latest.generation <= copy.generation) {
+            latest = Some(copy);
         }
     }
     Ok(latest)
@@ -130,33 +133,26 @@ pub(crate) fn shows_earlier_use<D: Disk>(disk: &D) -> io::Result<bool> {
     if !disk.list()?.iter().any(|name| name == FILE) {
         return Ok(false);
     }
+
     let file = disk.open(FILE, Access::Read)?;
     let size_bytes = file.size_bytes()?;
-    for place in PLACES {
+    for address in ADDRESSES {
         let mut bytes: SectorBytes = [0; SECTOR_BYTES];
-        let start = place.offset_bytes();
+        let start = address.offset_bytes();
         if size_bytes < start + SECTOR_BYTES as u64 {
             continue;
         }
         file.read_at(&mut bytes, start)?;
+
         // The checksum cannot be verified here: it covers the id of the log, and the `meta` file,
         // which has the id, is missing. So any value but the initial one counts.
-        let (durable, flags) = (u64_at(&bytes, 16), u32_at(&bytes, 24));
+        let durable = u64_at(&bytes, 16);
+        let flags = u32_at(&bytes, 24);
         if durable != 0 || flags != 0 || hard_state_at(&bytes, 32, flags) != HardState::default() {
             return Ok(true);
         }
     }
     Ok(false)
-}
-
-trait Latest {
-    fn or_later(self, other: HardStateCopy) -> Self;
-}
-
-impl Latest for Option<HardStateCopy> {
-    fn or_later(self, other: HardStateCopy) -> Self {
-        Some(self.filter(|held| held.generation > other.generation).unwrap_or(other))
-    }
 }
 
 /// Writes the file.
@@ -177,8 +173,9 @@ impl<F: DiskFile> HardStateCopyWriter<F> {
         first: HardStateCopy,
     ) -> Result<Self, IoError> {
         let path = disk.path(FILE);
-        let made = disk.create(FILE).map_err(|error| IoError::new("make", &path, error))?;
-        let mut writer = Self { file: made, log_id, path, copy: first };
+        let file = disk.create(FILE).map_err(|error| IoError::new("make", &path, error))?;
+        let mut writer = Self { file, log_id, path, copy: first };
+
         // Twice, because a file with an unwritten sector counts as damaged.
         writer.write(first)?;
         writer.write(first)?;
@@ -213,7 +210,7 @@ impl<F: DiskFile> HardStateCopyWriter<F> {
     /// The first half of [`write`](Self::write). After a success, [`sync`](Self::sync) must follow.
     pub(crate) fn write_unsynced(&mut self, next: HardStateCopy) -> Result<(), WriteFailure> {
         let copy = HardStateCopy { generation: self.copy.generation.wrapping_add(1), ..next };
-        let offset_bytes = offset_bytes(place_of(copy.generation).sector);
+        let offset_bytes = offset_bytes(address_of(copy.generation).sector);
         room::write(&self.file, || self.path.clone(), &copy.encode(self.log_id), offset_bytes)?;
         self.copy = copy;
         Ok(())
@@ -250,11 +247,15 @@ mod tests {
 
     #[test]
     fn the_later_copy_counts_and_no_vote_is_forgotten() {
-        let (old, new) = (hard_state(3, Some(1), 4), hard_state(4, None, 3));
+        let old = hard_state(3, Some(1), 4);
+        let new = hard_state(4, None, 3);
         assert_eq!(merge(old, new), hard_state(4, None, 4), "a vote of an earlier term is over");
         assert_eq!(merge(new, old), merge(old, new));
-        let (voted, not_yet) = (hard_state(4, Some(2), 1), hard_state(4, None, 1));
+
+        let voted = hard_state(4, Some(2), 1);
+        let not_yet = hard_state(4, None, 1);
         assert_eq!(merge(not_yet, voted), voted);
+
         let recovering = HardState { recovering: true, ..not_yet };
         assert!(merge(recovering, voted).recovering && merge(voted, recovering).recovering);
     }
@@ -263,8 +264,9 @@ mod tests {
     fn a_copy_comes_back_as_it_was_written() {
         let hard_state = hard_state(4, Some(2), 9);
         let copy = HardStateCopy { generation: 7, durable: 12, segment: 3, hard_state };
+
         let bytes: SectorBytes = copy.encode(5).try_into().expect("one sector");
-        let Sector::Good(good) = judge(5, 0, PLACES[1], &bytes) else { panic!("it is good") };
+        let Sector::Good(good) = classify(5, 0, ADDRESSES[1], &bytes) else { panic!("it is good") };
         assert_eq!(HardStateCopy::decode(good.content), Some(copy));
     }
 }

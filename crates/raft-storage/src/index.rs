@@ -1,13 +1,13 @@
-//! [`LogIndex`]: the place and the term of every entry, without the entries.
+//! [`LogIndex`]: the address and the term of every entry, without the entries.
 //!
 //! It takes 16 bytes for each record with entries, and 16 bytes for each term. A million entries
 //! take 16 MB if each has its own record, and 1 MB in records of sixteen.
 
 use raft_core::{Index, Position, Term};
 
-use crate::sector::Place;
+use crate::sector::SectorAddress;
 
-/// The place and the term of every entry.
+/// The address and the term of every entry.
 ///
 /// Invariants:
 /// 1. Slots are ordered by first index. Each reaches up to the first index of the next slot, and
@@ -25,7 +25,7 @@ pub(crate) struct LogIndex {
     checkpoint: Checkpoint,
 }
 
-/// The state to which the index can be restored, as far as it has changed since.
+/// An undo record: enough to restore the index if a batch cannot be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Checkpoint {
     start: Position,
@@ -77,11 +77,11 @@ struct SegmentStart {
     last: Position,
 }
 
-/// The record at `place` has the entries from `first` on.
+/// The record at `address` has the entries from `first` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) first: Index,
-    pub(crate) place: Place,
+    pub(crate) address: SectorAddress,
 }
 
 impl LogIndex {
@@ -110,6 +110,7 @@ impl LogIndex {
         if index < self.start.index || index > self.last.index {
             return None;
         }
+
         let later = self.term_starts.partition_point(|start| start.index <= index);
         let term_start = later.checked_sub(1).map(|before| self.term_starts[before]);
         Some(term_start.unwrap_or(self.start).term)
@@ -137,7 +138,9 @@ impl LogIndex {
     pub(crate) fn restore_checkpoint(&mut self) {
         let Checkpoint { start, last, slots, term_starts, segment_starts } =
             std::mem::take(&mut self.checkpoint);
-        (self.start, self.last) = (start, last);
+
+        self.start = start;
+        self.last = last;
         slots.restore(&mut self.slots);
         term_starts.restore(&mut self.term_starts);
         self.segment_starts.truncate(segment_starts);
@@ -147,7 +150,8 @@ impl LogIndex {
     pub(crate) fn reset(&mut self, start: Position) {
         self.checkpoint.slots.truncate(&mut self.slots, 0);
         self.checkpoint.term_starts.truncate(&mut self.term_starts, 0);
-        (self.start, self.last) = (start, start);
+        self.start = start;
+        self.last = start;
     }
 
     /// Adds entries of these terms after `prev`, and removes all earlier entries there.
@@ -159,9 +163,10 @@ impl LogIndex {
         &mut self,
         prev: Position,
         terms: impl Iterator<Item = Term>,
-        place: Place,
+        address: SectorAddress,
     ) {
         self.cut_after(prev);
+
         let mut last = prev;
         for term in terms {
             let at = Position::new(term, last.index.next());
@@ -170,8 +175,9 @@ impl LogIndex {
             }
             last = at;
         }
+
         if last != prev {
-            self.slots.push(Slot { first: prev.index.next(), place });
+            self.slots.push(Slot { first: prev.index.next(), address });
         }
         self.last = last;
     }
@@ -180,6 +186,7 @@ impl LogIndex {
         if prev.index < self.start.index {
             return self.reset(prev);
         }
+
         let kept = self.slots.partition_point(|slot| slot.first <= prev.index);
         self.checkpoint.slots.truncate(&mut self.slots, kept);
         let kept = self.term_starts.partition_point(|start| start.index <= prev.index);
@@ -192,16 +199,17 @@ impl LogIndex {
         if index <= self.start.index || index > self.last.index {
             return None;
         }
+
         let after = self.slots.partition_point(|slot| slot.first <= index);
         let slot = self.slots[after.checked_sub(1)?];
         let end = self.slots.get(after).map_or(self.last.index, |next| next.first.prev());
         Some((slot, end))
     }
 
-    /// Returns the place and the last index of every record with entries, in order.
-    pub(crate) fn records(&self) -> impl Iterator<Item = (Place, Index)> {
+    /// Returns the address and the last index of every record with entries, in order.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (SectorAddress, Index)> {
         let ends = self.slots.iter().skip(1).map(|next| next.first.prev());
-        self.slots.iter().map(|slot| slot.place).zip(ends.chain([self.last.index]))
+        self.slots.iter().map(|slot| slot.address).zip(ends.chain([self.last.index]))
     }
 
     /// Notes that a segment begins here.
@@ -223,12 +231,14 @@ impl LogIndex {
     pub(crate) fn forget_before(&mut self, segment: u32) {
         self.segment_starts.retain(|segment_start| segment_start.segment >= segment);
         let Some(segment_start) = self.segment_starts.first() else { return };
-        let gone = self.slots.partition_point(|slot| slot.place.segment < segment);
+        let gone = self.slots.partition_point(|slot| slot.address.segment < segment);
+
         // The first record of the segment may replace entries of a removed segment. Then the log
         // begins before that record, not after the entries that it replaced.
         let first_kept = self.slots.get(gone).map(|slot| slot.first.prev());
         let index = first_kept.unwrap_or(segment_start.last.index).min(segment_start.last.index);
         let Some(term) = self.term_at(index) else { return };
+
         self.slots.drain(..gone);
         self.start = Position::new(term, index);
         self.term_starts = self.term_starts_after(self.start);
@@ -256,18 +266,18 @@ mod tests {
         terms.iter().copied().map(Term::new)
     }
 
-    fn place(segment: u32, sector: u32) -> Place {
-        Place::new(segment, sector)
+    fn address(segment: u32, sector: u32) -> SectorAddress {
+        SectorAddress::new(segment, sector)
     }
 
     /// Entries 1-3 of term 1, 4 of term 2 and 5-6 of term 4, in three records of two segments.
     fn index() -> LogIndex {
         let mut index = LogIndex::default();
         index.begin_segment(1);
-        index.extend(at(0, 0), terms(&[1, 1]), place(1, 1));
-        index.extend(at(1, 2), terms(&[1, 2]), place(1, 2));
+        index.extend(at(0, 0), terms(&[1, 1]), address(1, 1));
+        index.extend(at(1, 2), terms(&[1, 2]), address(1, 2));
         index.begin_segment(2);
-        index.extend(at(2, 4), terms(&[4, 4]), place(2, 1));
+        index.extend(at(2, 4), terms(&[4, 4]), address(2, 1));
         index
     }
 
@@ -276,43 +286,48 @@ mod tests {
         let index = index();
         assert_eq!(index.last(), at(4, 6));
         assert_eq!(index.term_starts(), [at(1, 1), at(2, 4), at(4, 5)]);
+
         let found: Vec<_> = (0..8).map(|n| index.term_at(Index::new(n)).map(Term::get)).collect();
         let expected = [0, 1, 1, 1, 2, 4, 4].map(Some).into_iter().chain([None]);
         assert_eq!(found, expected.collect::<Vec<_>>());
+
         let (slot, end) = index.locate(Index::new(4)).expect("in the log");
-        assert_eq!((slot.first, slot.place, end), (Index::new(3), place(1, 2), Index::new(4)));
+        assert_eq!((slot.first, slot.address, end), (Index::new(3), address(1, 2), Index::new(4)));
         assert!(index.locate(Index::new(0)).is_none() && index.locate(Index::new(7)).is_none());
     }
 
     #[test]
     fn entries_put_within_replace_the_rest() {
         let mut index = index();
-        index.extend(at(1, 3), terms(&[5]), place(2, 2));
+        index.extend(at(1, 3), terms(&[5]), address(2, 2));
+
         assert_eq!(index.last(), at(5, 4));
         assert_eq!(index.term_starts(), [at(1, 1), at(5, 4)]);
         let (slot, end) = index.locate(Index::new(3)).expect("kept");
-        assert_eq!((slot.place, end), (place(1, 2), Index::new(3)));
-        assert_eq!(index.locate(Index::new(4)).map(|found| found.0.place), Some(place(2, 2)));
+        assert_eq!((slot.address, end), (address(1, 2), Index::new(3)));
+        assert_eq!(index.locate(Index::new(4)).map(|found| found.0.address), Some(address(2, 2)));
     }
 
     #[test]
     fn everything_since_the_mark_can_be_taken_back() {
         let changes: [fn(&mut LogIndex); 4] = [
-            |index| index.extend(at(4, 6), terms(&[4, 5]), place(2, 2)),
-            |index| index.extend(at(1, 3), terms(&[5]), place(2, 2)),
+            |index| index.extend(at(4, 6), terms(&[4, 5]), address(2, 2)),
+            |index| index.extend(at(1, 3), terms(&[5]), address(2, 2)),
             |index| index.reset(at(7, 90)),
             |index| index.begin_segment(3),
         ];
+
         let before = index();
         for first in changes {
             for second in changes {
                 let mut index = before.clone();
                 index.checkpoint();
                 first(&mut index);
-                // What does not fit behind the first one is refused before it comes here.
+                // The writer rejects a change that cannot follow the first one.
                 if index.last().index >= Index::new(6) {
                     second(&mut index);
                 }
+
                 index.restore_checkpoint();
                 assert_eq!(index, before);
             }
@@ -324,6 +339,7 @@ mod tests {
         let mut index = index();
         assert_eq!(index.first_needed(Index::new(3)), Some(1));
         assert_eq!(index.first_needed(Index::new(4)), Some(2));
+
         index.forget_before(2);
         assert_eq!((index.start(), index.last()), (at(2, 4), at(4, 6)));
         assert_eq!(index.term_starts(), [at(4, 5)]);
@@ -334,11 +350,13 @@ mod tests {
     #[test]
     fn entries_that_reached_back_into_a_removed_segment_move_the_start_back() {
         let mut live = index();
-        live.extend(at(1, 3), terms(&[5, 5]), place(2, 2));
+        live.extend(at(1, 3), terms(&[5, 5]), address(2, 2));
+
         let mut recovered = LogIndex::starting_after(at(2, 4));
         recovered.begin_segment(2);
-        recovered.extend(at(2, 4), terms(&[4, 4]), place(2, 1));
-        recovered.extend(at(1, 3), terms(&[5, 5]), place(2, 2));
+        recovered.extend(at(2, 4), terms(&[4, 4]), address(2, 1));
+        recovered.extend(at(1, 3), terms(&[5, 5]), address(2, 2));
+
         live.forget_before(2);
         assert_eq!(recovered, live);
         assert_eq!(live.start(), at(1, 3));

@@ -1,6 +1,5 @@
 //! Prints a log in human-readable form, record by record. It only reads, and needs no lock.
 
-use std::fmt;
 use std::io::{self, Write};
 
 use raft_core::{HardState, Term};
@@ -12,7 +11,7 @@ use crate::meta::{FILE, Meta};
 use crate::record::{EntryMeta, Header};
 use crate::recovery::{Collector, Recovered};
 use crate::scan::{ScanResult, Visitor, examine, segment_numbers};
-use crate::sector::Place;
+use crate::sector::SectorAddress;
 use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name};
 
 /// Prints the log in `disk` to `out`: one line for each record, any corruption with the readable
@@ -28,12 +27,14 @@ pub fn inspect<D: Disk>(disk: &D, out: &mut dyn Write) -> Result<Recovered, Insp
         "log of node {} in cluster {:016x}, created as '{}'",
         meta.identity.node, meta.identity.cluster, meta.description
     )?;
+
     let mut printer = Printer { collector: Collector::default(), out, records: 0, failed: None };
     let (scanned, copy) = examine(disk, &meta, &mut printer)?;
     let Printer { collector, records, failed, .. } = printer;
     if let Some(error) = failed {
         return Err(error.into());
     }
+
     let recovered = collector.recovered(disk, &scanned, copy);
     if let Some(torn) = &recovered.torn {
         writeln!(
@@ -46,21 +47,25 @@ pub fn inspect<D: Disk>(disk: &D, out: &mut dyn Write) -> Result<Recovered, Insp
         writeln!(out, "DAMAGE: {damage}")?;
         print_after_damage(disk, &meta, &scanned, out)?;
     }
+
     print_summary(&recovered, records, out)?;
     Ok(recovered)
 }
 
 /// Why a log could not be printed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// The directory holds no log.
+    #[error("there is no log: {file} does not exist; specify a log directory")]
     NoLog {
         /// The file that every log has.
         file: String,
     },
     /// The log cannot be opened.
+    #[error("{0}")]
     Open(OpenError),
     /// Writing the output failed.
+    #[error("cannot print the log: {0}")]
     Output(io::Error),
 }
 
@@ -82,20 +87,7 @@ impl From<io::Error> for InspectError {
     }
 }
 
-impl fmt::Display for InspectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoLog { file } => {
-                write!(f, "there is no log: {file} does not exist; specify a log directory")
-            }
-            Self::Open(error) => error.fmt(f),
-            Self::Output(error) => write!(f, "cannot print the log: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for InspectError {}
-
+/// Prints each segment and record of a scan, and passes it on to a [`Collector`].
 struct Printer<'o> {
     collector: Collector,
     out: &'o mut dyn Write,
@@ -121,20 +113,20 @@ impl Visitor for Printer<'_> {
 
     fn record(
         &mut self,
-        place: Place,
+        address: SectorAddress,
         header: &Header,
         metas: &[EntryMeta],
     ) -> Result<(), &'static str> {
-        self.collector.record(place, header, metas)?;
+        self.collector.record(address, header, metas)?;
         self.records += 1;
-        let printed = print_record(place, header, "", self.out);
+        let printed = print_record(address, header, "", self.out);
         self.note(printed);
         Ok(())
     }
 }
 
 fn print_segment(header: &SegmentHeader, out: &mut dyn Write) -> io::Result<()> {
-    let size_bytes = Place::new(0, header.sectors).offset_bytes();
+    let size_bytes = SectorAddress::new(0, header.sectors).offset_bytes();
     writeln!(
         out,
         "\n{}: {size_bytes} bytes, starts after record {} and entry {}",
@@ -150,26 +142,29 @@ fn print_segment(header: &SegmentHeader, out: &mut dyn Write) -> io::Result<()> 
 }
 
 fn print_record(
-    place: Place,
+    address: SectorAddress,
     header: &Header,
     remark: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (first, last) = (header.prev.index.next(), header.last());
+    let first = header.prev.index.next();
+    let last = header.last();
     let entries = match header.entries {
         0 => "-".to_owned(),
         1 => first.to_string(),
         _ => format!("{first}-{}", last.index),
     };
+
     let HardState { term, vote, recovering, .. } = header.hard_state;
     let recovering = if recovering { "  recovering" } else { "" };
-    let anew = format!("  log restarts after {}", header.prev);
-    let reset = if header.is_reset { &anew } else { "" };
+    let reset_remark = format!("  log restarts after {}", header.prev);
+    let reset = if header.is_reset { &reset_remark } else { "" };
+
     writeln!(
         out,
         "{:>10}  {:>8}  {:>8}  {entries:>17}  {:>6}  {:>6}  {:>6}  {:>8}  {:>7}{recovering}{reset}\
          {remark}",
-        place.offset_bytes(),
+        address.offset_bytes(),
         header.sequence,
         header.durable,
         terms(header.prev.term, last.term),
@@ -193,6 +188,7 @@ fn print_after_damage<D: Disk>(
 ) -> Result<(), InspectError> {
     let names = disk.list().map_err(|error| OpenError::io("read", &disk.directory(), error))?;
     let mut payload = Vec::new();
+
     for number in segment_numbers(&names, meta.first_segment.max(scanned.end.segment)) {
         let failed = |error| OpenError::io("read", &disk.path(&file_name(number)), error);
         let mut reader = SegmentReader::open(disk, meta, number, Access::Read).map_err(failed)?;
@@ -203,7 +199,7 @@ fn print_after_damage<D: Disk>(
             at += match found {
                 ReadOutcome::Record { header, sectors, .. } => {
                     let remark = format!("  intact, after the damage, {}", file_name(number));
-                    print_record(Place::new(number, at), &header, &remark, out)?;
+                    print_record(SectorAddress::new(number, at), &header, &remark, out)?;
                     sectors
                 }
                 ReadOutcome::Nothing | ReadOutcome::Torn | ReadOutcome::Bad(..) => 1,
@@ -226,6 +222,7 @@ fn print_summary(recovered: &Recovered, records: u64, out: &mut dyn Write) -> io
         None => "sound".to_owned(),
         Some(Damage { .. }) => "DAMAGED; the figures cover the part before the damage".to_owned(),
     };
+
     writeln!(
         out,
         "\n{}, {} after {start} up to {last} (term/index), term {}, {vote}, {}, commit \

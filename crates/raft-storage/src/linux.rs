@@ -16,12 +16,12 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 /// Turns copy-on-write off for new files in a directory. On btrfs, each overwrite of a segment
-/// would need new space otherwise, and a full disk would refuse all of them.
+/// would need new space otherwise, and a full disk would reject all of them.
 ///
 /// This also turns off the checksums of btrfs for these files; all files of the log have their own.
-/// Errors are ignored: other file systems do not know the flag, and btrfs refuses it for a
+/// Errors are ignored: other file systems do not know the flag, and btrfs rejects it for a
 /// directory whose files are to be compressed. After a snapshot, btrfs copies each block once all
-/// the same. In those cases the log waits until a refused write succeeds.
+/// the same. In those cases the log waits until a rejected write succeeds.
 pub(crate) fn write_in_place(directory: &Path) {
     let Ok(directory) = File::open(directory) else { return };
     if let Ok(flags) = ioctl_getflags(&directory) {
@@ -32,7 +32,7 @@ pub(crate) fn write_in_place(directory: &Path) {
 /// Whether btrfs copies this file on write.
 fn is_copied_on_write(file: &File) -> bool {
     const BTRFS: i128 = 0x9123_683e;
-    // The field has 32 bits. Some processors extend it with its sign.
+    // The magic number has 32 bits, which some architectures sign-extend.
     fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) & 0xffff_ffff == BTRFS)
         && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
 }
@@ -40,12 +40,16 @@ fn is_copied_on_write(file: &File) -> bool {
 /// Reads from a file with `O_DIRECT`, which needs aligned offsets, lengths and memory.
 fn read_aligned(file: &File, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
     const BLOCK_BYTES: usize = 4096;
+
     let skipped = usize::try_from(offset_bytes % BLOCK_BYTES as u64).unwrap_or_default();
     let needed = skipped + bytes.len();
+
+    // One spare block lets the slice begin at an aligned memory address.
     let mut buffer = vec![0; needed.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES];
     let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
     let blocks = &mut buffer[start..][..needed.next_multiple_of(BLOCK_BYTES)];
-    // Only the end of the file or an error cuts it short. The usual read then tells which.
+
+    // A short read means the end of the file or an error. The caller's fallback reports which.
     if FileExt::read_at(file, blocks, offset_bytes - skipped as u64)? < needed {
         return Err(io::ErrorKind::InvalidInput.into());
     }
@@ -54,14 +58,15 @@ fn read_aligned(file: &File, bytes: &mut [u8], offset_bytes: u64) -> io::Result<
 }
 
 pub(crate) fn read_uncached_at(file: &File, bytes: &mut [u8], offset_bytes: u64) -> io::Result<()> {
-    // The flag belongs to an open file, which other threads read through the cache.
+    // `O_DIRECT` would affect the other threads that read this open file, so it is opened again.
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let direct = rustix::fs::open(path, flags, Mode::empty()).map(File::from);
+
     match direct.map(|direct| read_aligned(&direct, bytes, offset_bytes)) {
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
         Ok(read) => return read,
-        // Not every file system supports it, and descriptors may be short.
+        // The file system may not support `O_DIRECT`, or the process may be out of descriptors.
         Err(_) => {}
     }
     file.read_exact_at(bytes, offset_bytes)

@@ -14,7 +14,7 @@ use crate::options::Options;
 use crate::record::{decode_metas, entries_from};
 use crate::recovery::Recovered;
 use crate::room::Room;
-use crate::sector::{Place, offset_bytes};
+use crate::sector::{SectorAddress, offset_bytes};
 use crate::segment::{ReadOutcome, SegmentReader, file_name};
 use crate::writer::Writer;
 
@@ -34,6 +34,7 @@ pub struct Log<D: Disk> {
     pub(crate) disk: D,
     pub(crate) meta: Meta,
     pub(crate) index: LogIndex,
+    /// The reader of the segment that was read last, kept open for the next read.
     pub(crate) reader: Option<SegmentReader<D::File>>,
     pub(crate) _lock: LockGuard<D>,
 }
@@ -68,24 +69,24 @@ impl<D: Disk> Log<D> {
     /// Any other error is permanent: the log accepts no more writes, and the process should exit.
     /// Some of the writes may be present after a restart.
     pub fn append(&mut self, writes: &[Write]) -> Result<(), WriteError> {
-        let end = self.writer.as_mut().map_err(|error| error.clone())?;
-        let appended = end.append(&mut self.index, writes);
+        let log_writer = self.writer.as_mut().map_err(|error| error.clone())?;
+        let appended = log_writer.append(&mut self.index, writes);
         self.stop_on_error(appended)
     }
 
-    /// Remembers a final error, with which every later call then ends. A failed sync may have
-    /// dropped data that no later sync writes again, so going on would risk acknowledged writes.
+    /// Stores a permanent error, which every later call then returns. A failed sync may have
+    /// dropped data that no later sync writes again, so continuing would risk acknowledged writes.
     fn stop_on_error<E: Into<WriteError>>(
         &mut self,
-        done: Result<(), E>,
+        result: Result<(), E>,
     ) -> Result<(), WriteError> {
-        done.map_err(|error| {
-            let error = error.into();
-            if !matches!(error, WriteError::NoSpace { .. }) {
-                self.writer = Err(error.clone());
-            }
-            error
-        })
+        let Err(error) = result else { return Ok(()) };
+
+        let error = error.into();
+        if !matches!(error, WriteError::NoSpace { .. }) {
+            self.writer = Err(error.clone());
+        }
+        Err(error)
     }
 
     /// Returns how much disk space the log has left. A log that accepts no writes reports ample
@@ -120,18 +121,24 @@ impl<D: Disk> Log<D> {
             Ok(_) | Err(WriteError::Damaged(_)) => {}
             Err(error) => return Err(ReadError::Failed(error.clone())),
         }
+
+        // The reader's buffer may predate the latest appends.
         if let Some(reader) = &mut self.reader {
             reader.refresh();
         }
-        let (start, end) = (self.index.start().index, self.index.last().index);
+
+        let start = self.index.start().index;
+        let end = self.index.last().index;
         if first <= start || first > end || last < first {
             return Err(ReadError::NotInLog { first, start, last: end });
         }
+
         let mut entries = Vec::new();
-        let (mut next, mut size_bytes) = (first, 0_usize);
+        let mut next = first;
+        let mut size_bytes = 0_usize;
         while next <= last && (size_bytes < max_bytes || entries.is_empty()) {
             let Some((slot, slot_end)) = self.index.locate(next) else { break };
-            for entry in self.record_entries(slot.place, next, slot_end.min(last))? {
+            for entry in self.record_entries(slot.address, next, slot_end.min(last))? {
                 size_bytes = size_bytes.saturating_add(entry.size_bytes());
                 if size_bytes > max_bytes && !entries.is_empty() {
                     return Ok(entries.into());
@@ -143,16 +150,17 @@ impl<D: Disk> Log<D> {
         Ok(entries.into())
     }
 
-    /// Returns the entries from `first` to `last` of the record at `place`.
+    /// Returns the entries from `first` to `last` of the record at `address`.
     fn record_entries(
         &mut self,
-        place: Place,
+        address: SectorAddress,
         first: Index,
         last: Index,
     ) -> Result<Vec<Entry>, ReadError> {
         let mut payload = Vec::new();
-        let found = self.find(place, &mut payload);
-        let file = || self.disk.path(&file_name(place.segment));
+        let found = self.read_record(address, &mut payload);
+
+        let file = || self.disk.path(&file_name(address.segment));
         let damaged = |sector: u32, fault| {
             let offset_bytes = offset_bytes(sector);
             ReadError::Damaged(Damage { file: file(), offset_bytes, fault })
@@ -162,18 +170,23 @@ impl<D: Disk> Log<D> {
             ReadOutcome::Bad(sector, fault) => return Err(damaged(sector, fault)),
             ReadOutcome::Nothing | ReadOutcome::Torn => {
                 let rule = "some of its sectors have reverted to unwritten";
-                return Err(damaged(place.sector, Fault::Record { rule }));
+                return Err(damaged(address.sector, Fault::Record { rule }));
             }
         };
+
         let (metas, commands) = decode_metas(&header, &payload)
-            .map_err(|rule| damaged(place.sector, Fault::Record { rule }))?;
+            .map_err(|rule| damaged(address.sector, Fault::Record { rule }))?;
         let entries = entries_from(&header, &metas, commands, first);
         Ok(entries.take_while(|entry| entry.at.index <= last).collect())
     }
 
-    /// Reads the record at `place`. Its payload goes to `payload`.
-    fn find(&mut self, place: Place, payload: &mut Vec<u8>) -> std::io::Result<ReadOutcome> {
-        self.reader_of(place.segment)?.record(place.sector, payload)
+    /// Reads the record at `address`. Its payload goes to `payload`.
+    fn read_record(
+        &mut self,
+        address: SectorAddress,
+        payload: &mut Vec<u8>,
+    ) -> std::io::Result<ReadOutcome> {
+        self.reader_of(address.segment)?.record(address.sector, payload)
     }
 
     fn reader_of(&mut self, segment: u32) -> std::io::Result<&mut SegmentReader<D::File>> {
@@ -203,10 +216,12 @@ impl<D: Disk> Log<D> {
         let Some(segment) = self.index.first_needed(upto).filter(|needed| *needed > first) else {
             return Ok(());
         };
+
         let removed = self.remove_before(segment);
-        // On a disk that is too full even for compaction, the index must still match the segments.
-        let is_removed = *removed.as_ref().unwrap_or(&false);
+        let is_removed = matches!(removed, Ok(true));
         self.stop_on_error(removed.map(drop))?;
+
+        // On a disk that is too full even for compaction, the index must still match the segments.
         if is_removed {
             self.look_for_room();
             self.reader = None;
@@ -221,6 +236,8 @@ impl<D: Disk> Log<D> {
         if open::remove_before(&self.disk, &mut self.meta, segment, preallocated)? {
             return Ok(true);
         }
+
+        // There was no space for the new `meta` file. Retry with the space of the reserve.
         let released = preallocated.release_reserve();
         if released.map_err(|error| IoError::new("clean up", &self.disk.directory(), error))? {
             return Ok(open::remove_before(&self.disk, &mut self.meta, segment, preallocated)?);
@@ -249,28 +266,34 @@ impl<D: Disk> Log<D> {
     /// If a file was removed, moved or replaced. The log then accepts no more writes.
     pub fn check_files(&mut self) -> Result<(), WriteError> {
         let writer = self.writer.as_ref().map_err(Clone::clone)?;
+
+        // The current segment is compared with its open file. The other files only have to exist.
         let current = (file_name(writer.segment.number), Some(&writer.segment.file));
         let earlier = self.meta.first_segment..writer.segment.number;
         let others = [meta::FILE, hard_state_copy::FILE].map(str::to_owned).into_iter();
         let others = others.chain(earlier.map(file_name)).map(|name| (name, None));
-        // Any other error does not prove that the file is missing. The next write will show it.
+
+        // A failed check does not prove that a file is missing. The next write reports a bad disk.
         let missing = std::iter::once(current)
             .chain(others)
             .find(|(name, open)| matches!(self.disk.is_in_place(name, *open), Ok(false)));
-        let missing = missing.map(|(name, _)| IoError::missing(&self.disk.path(&name)));
-        self.stop_on_error(missing.map_or(Ok(()), Err))
+        let Some((name, _)) = missing else { return Ok(()) };
+
+        let error = IoError::missing(&self.disk.path(&name));
+        self.stop_on_error(Err(error))
     }
 
     /// Returns the last index and the approximate size in bytes of every record with entries, in
     /// order. A record counts until the next one, or the end of its segment. It reads no data.
     pub fn record_sizes(&self) -> impl Iterator<Item = (Index, u64)> {
         let writer = self.writer.as_ref().ok();
-        let end = writer.map(|writer| Place::new(writer.segment.number, writer.next));
+        let end = writer.map(|writer| SectorAddress::new(writer.segment.number, writer.next));
         let segment_sectors = writer.map_or(0, |writer| writer.segment.sectors);
-        let next_places = self.index.records().skip(1).map(|(place, _)| place).chain(end);
-        self.index.records().zip(next_places).map(move |((place, last), next)| {
-            let until = if next.segment == place.segment { next.sector } else { segment_sectors };
-            (last, offset_bytes(until.saturating_sub(place.sector)))
+
+        let next_addresses = self.index.records().skip(1).map(|(address, _)| address).chain(end);
+        self.index.records().zip(next_addresses).map(move |((address, last), next)| {
+            let until = if next.segment == address.segment { next.sector } else { segment_sectors };
+            (last, offset_bytes(until.saturating_sub(address.sector)))
         })
     }
 

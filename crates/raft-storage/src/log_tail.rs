@@ -61,6 +61,7 @@ impl LogTail {
             (header.hard_state.boots >= self.hard_state.boots, "it decreases the boot count"),
             (header.commit <= header.last().index, "it commits entries that do not exist"),
         ];
+
         match rules.iter().find(|(holds, _)| !holds) {
             Some((_, broken)) => Err(broken),
             None => Ok(()),

@@ -31,6 +31,7 @@ impl MemoryLog {
             commit: self.commit.max(self.start.index),
             ..Recovered::default()
         };
+
         for entry in &self.entries {
             if recovered.term_starts.last().is_none_or(|start| start.term != entry.at.term) {
                 recovered.term_starts.push(entry.at);
@@ -66,6 +67,7 @@ impl MemoryLog {
         let outside = WriteError::Malformed { rule: "its first entry is outside the log" };
         let kept = first.prev().get().checked_sub(self.start.index.get());
         let kept = kept.and_then(|kept| usize::try_from(kept).ok()).ok_or(outside.clone())?;
+
         let prev = match kept.checked_sub(1) {
             None => self.start,
             Some(last) => self.entries.get(last).ok_or(outside)?.at,
@@ -73,6 +75,7 @@ impl MemoryLog {
         if !entries.follows(prev) {
             return Err(WriteError::Malformed { rule: "its entries are not consecutive" });
         }
+
         self.entries.truncate(kept);
         self.entries.extend_from_slice(entries);
         Ok(())
@@ -89,21 +92,20 @@ impl MemoryLog {
         last: Index,
         max_bytes: usize,
     ) -> Result<Entries, ReadError> {
-        let wanted: Vec<Entry> = self
-            .entries
-            .iter()
-            .filter(|entry| (first..=last).contains(&entry.at.index))
-            .scan(0_usize, |before, entry| {
-                let is_first = *before == 0;
-                *before = before.saturating_add(entry.size_bytes());
-                (is_first || *before <= max_bytes).then(|| entry.clone())
-            })
-            .collect();
+        let mut wanted = Vec::new();
+        let mut size_bytes = 0_usize;
+        for entry in self.entries.iter().filter(|entry| (first..=last).contains(&entry.at.index)) {
+            size_bytes = size_bytes.saturating_add(entry.size_bytes());
+            if size_bytes > max_bytes && !wanted.is_empty() {
+                break;
+            }
+            wanted.push(entry.clone());
+        }
+
         match wanted.first() {
             Some(entry) if entry.at.index == first => Ok(wanted.into()),
             _ => {
-                let (start, last) = (self.start.index, self.last().index);
-                Err(ReadError::NotInLog { first, start, last })
+                Err(ReadError::NotInLog { first, start: self.start.index, last: self.last().index })
             }
         }
     }

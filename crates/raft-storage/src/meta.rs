@@ -10,7 +10,7 @@
 //!     32     8  id of the node
 //!     40     4  number of the first segment that is kept
 //!     44     4  length of the text in bytes, at most 65536
-//!     48     n  how the cluster was described when it was founded: UTF-8, for people
+//!     48     n  description of the cluster when the log was created: UTF-8, for people
 //!   48+n     4  CRC-32C of everything before
 //! ```
 //!
@@ -60,6 +60,7 @@ impl Meta {
         put_u32(&mut out, 8, VERSION);
         let checksum = wire::checksum(&out[..12]);
         put_u32(&mut out, 12, checksum);
+
         put_u64(&mut out, 16, self.identity.log);
         put_u64(&mut out, 24, self.identity.cluster);
         put_u64(&mut out, 32, self.identity.node.get());
@@ -67,6 +68,7 @@ impl Meta {
         // `Options::validate` has checked the length.
         put_u32(&mut out, 44, u32::try_from(self.description.len()).unwrap_or(u32::MAX));
         out.extend_from_slice(self.description.as_bytes());
+
         let checksum = wire::checksum(&out);
         out.extend_from_slice(&checksum.to_le_bytes());
         out
@@ -77,6 +79,8 @@ impl Meta {
         if bytes.len() < FIXED_BYTES + CHECKSUM_BYTES {
             return damaged("it is too short");
         }
+
+        // The version is checked first, because another version may define the rest differently.
         if u64_at(bytes, 0) != MAGIC || wire::checksum(&bytes[..12]) != u32_at(bytes, 12) {
             return damaged("its header does not match its checksum");
         }
@@ -84,10 +88,12 @@ impl Meta {
             VERSION => {}
             other => return Err(MetaFault::OtherVersion(other)),
         }
+
         let (body, checksum) = bytes.split_at(bytes.len() - CHECKSUM_BYTES);
         if wire::checksum(body) != u32_at(checksum, 0) {
             return damaged("its checksum does not match");
         }
+
         let text = &body[FIXED_BYTES..];
         match std::str::from_utf8(text) {
             Ok(description) if text.len() == u32_at(bytes, 44) as usize => Ok(Self {
@@ -110,6 +116,7 @@ impl Meta {
         if !disk.list().map_err(failed)?.iter().any(|name| name == FILE) {
             return Ok(None);
         }
+
         let file = disk.open(FILE, Access::Read).map_err(failed)?;
         let size_bytes = file.size_bytes().map_err(failed)?;
         let limit_bytes = FIXED_BYTES + MAX_DESCRIPTION_BYTES + CHECKSUM_BYTES;
@@ -117,6 +124,7 @@ impl Meta {
             Ok(size_bytes) if size_bytes <= limit_bytes => size_bytes,
             _ => return Err(OpenError::DamagedMeta { file: path, rule: "it is too long" }),
         };
+
         let mut bytes = vec![0; size_bytes];
         file.read_at(&mut bytes, 0).map_err(failed)?;
         match Self::decode(&bytes) {
@@ -135,6 +143,7 @@ impl Meta {
             file.sync()
         });
         written.map_err(|error| IoError::new("write", &disk.path(NEW_FILE), error))?;
+
         let renamed = disk.rename(NEW_FILE, FILE).and_then(|()| disk.sync_directory());
         renamed.map_err(|error| IoError::new("write", &disk.path(FILE), error))
     }
@@ -167,11 +176,13 @@ mod tests {
     #[test]
     fn every_flipped_bit_and_every_cut_of_a_meta_file_is_damage() {
         let good = meta().encode();
+
         for bit in 0..good.len() * 8 {
             let mut bytes = good.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(matches!(Meta::decode(&bytes), Err(MetaFault::Damaged(_))), "bit {bit}");
         }
+
         for len in 0..good.len() {
             assert!(matches!(Meta::decode(&good[..len]), Err(MetaFault::Damaged(_))), "{len}");
         }
@@ -183,6 +194,7 @@ mod tests {
         put_u32(&mut bytes, 8, 2);
         let checksum = wire::checksum(&bytes[..12]);
         put_u32(&mut bytes, 12, checksum);
+
         assert_eq!(Meta::decode(&bytes), Err(MetaFault::OtherVersion(2)));
     }
 }

@@ -40,7 +40,7 @@ pub fn is_file_of_log(name: &str) -> bool {
 /// The number of the first segment of every log.
 const FIRST_SEGMENT: u32 = 1;
 
-/// How many bytes are copied at once.
+/// The size of the buffer for rewriting sectors.
 const COPY_BYTES: usize = 1 << 20;
 
 pub(crate) fn open<D: Disk>(disk: D, options: &Options) -> Result<(Log<D>, Recovered), OpenError> {
@@ -50,19 +50,21 @@ pub(crate) fn open<D: Disk>(disk: D, options: &Options) -> Result<(Log<D>, Recov
         Some(meta) => check_identity(&disk, meta, options)?,
         None => create(&disk, options)?,
     };
+
     let mut collector = Collector::default();
     let (scanned, copy) = examine(&disk, &meta, &mut collector)?;
     let recovered = collector.recovered(&disk, &scanned, copy);
+
     let writer = match &scanned.damage {
         Some(damage) => Err(WriteError::Damaged(damage.clone())),
-        None => Ok(writer(&disk, &meta, &scanned, copy, options)?),
+        None => Ok(open_writer(&disk, &meta, &scanned, copy, options)?),
     };
-    let (index, reader) = (collector.index, None);
-    Ok((Log { writer, disk, meta, index, reader, _lock: lock }, recovered))
+    let log = Log { writer, disk, meta, index: collector.index, reader: None, _lock: lock };
+    Ok((log, recovered))
 }
 
-/// Prepares an undamaged log for writing.
-fn writer<D: Disk>(
+/// Prepares an undamaged log for writing (steps 2 to 4).
+fn open_writer<D: Disk>(
     disk: &D,
     meta: &Meta,
     scanned: &ScanResult,
@@ -72,6 +74,7 @@ fn writer<D: Disk>(
     let name = file_name(scanned.end.segment);
     let segment = open_segment(disk, scanned.end.segment)
         .map_err(|error| OpenError::io("open", &disk.path(&name), error))?;
+
     let mut rewritten = rewrite_tail(&segment.file, scanned);
     if rewritten.as_ref().is_err_and(is_full) {
         // Only a copy-on-write file system needs space to overwrite a file. The reserve is large
@@ -81,23 +84,18 @@ fn writer<D: Disk>(
         rewritten = rewrite_tail(&segment.file, scanned);
     }
     rewritten.map_err(|error| OpenError::io("sync", &disk.path(&name), error))?;
+
     let hard_state_copy = open_hard_state_copy(disk, meta, scanned, copy)?;
-    let (segment_sectors, reserve_sectors) = (options.segment_sectors(), options.reserve_sectors());
+
     let ready = remove_leftovers(disk, meta, scanned)?;
-    let reserve = find_reserve(disk, reserve_sectors)
+    let reserve = find_reserve(disk, options.reserve_sectors())
         .map_err(|error| OpenError::io("open", &disk.path(RESERVE_FILE), error))?;
     let found = ExistingFiles { ready, reserve };
-    let in_background = options.background;
-    let preallocated = PreallocatedSegments::new(
-        disk.clone(),
-        segment_sectors,
-        reserve_sectors,
-        found,
-        in_background,
-    )
-    .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
+    let preallocated = PreallocatedSegments::new(disk.clone(), options, found)
+        .map_err(|error| OpenError::io("preallocate files in", &disk.directory(), error))?;
+
     Ok(Writer {
-        // Their sizes are unknown, so they count as small.
+        // The sizes of the existing batches are unknown, so each sector counts as a small batch.
         batches: scanned.end.sector.into(),
         disk: disk.clone(),
         identity: meta.identity,
@@ -108,20 +106,22 @@ fn writer<D: Disk>(
         next: scanned.end.sector,
         preallocated,
         batch: Vec::new(),
-        refused: Vec::new(),
+        rejected: Vec::new(),
         uses_threads: options.background,
     })
 }
 
 /// Opens the second copy of the hard state, or creates it again if it is missing or damaged. The
-/// log is sound, so its own hard state is complete.
+/// log is intact, so its own hard state is complete.
 fn open_hard_state_copy<D: Disk>(
     disk: &D,
     meta: &Meta,
     scanned: &ScanResult,
     copy: Option<HardStateCopy>,
 ) -> Result<HardStateCopyWriter<D::File>, IoError> {
-    let (log_id, tail) = (meta.identity.log, &scanned.tail);
+    let log_id = meta.identity.log;
+    let tail = &scanned.tail;
+
     if let Some(copy) = copy {
         let mut writer = HardStateCopyWriter::open(disk, log_id, copy)?;
 
@@ -138,9 +138,13 @@ fn open_hard_state_copy<D: Disk>(
 
     let path = disk.path(hard_state_copy::FILE);
     log::warn!("{path} was missing or damaged and has been recreated; the log itself is intact");
-    let (segment, hard_state) = (scanned.end.segment, tail.hard_state);
-    let copy =
-        HardStateCopy { durable: tail.sequence, segment, hard_state, ..HardStateCopy::default() };
+
+    let copy = HardStateCopy {
+        durable: tail.sequence,
+        segment: scanned.end.segment,
+        hard_state: tail.hard_state,
+        ..HardStateCopy::default()
+    };
     HardStateCopyWriter::create(disk, log_id, copy)
 }
 
@@ -167,12 +171,18 @@ pub(crate) fn check_identity<D: Disk>(
 ) -> Result<Meta, OpenError> {
     let directory = disk.directory();
     if meta.identity.cluster != options.cluster_id {
-        let (founded_as, cluster) = (meta.description, options.description.clone());
-        return Err(OpenError::OtherCluster { directory, founded_as, cluster });
+        return Err(OpenError::OtherCluster {
+            directory,
+            founded_as: meta.description,
+            cluster: options.description.clone(),
+        });
     }
     if meta.identity.node != options.node_id {
-        let (owner, node) = (meta.identity.node, options.node_id);
-        return Err(OpenError::OtherNode { directory, owner, node });
+        return Err(OpenError::OtherNode {
+            directory,
+            owner: meta.identity.node,
+            node: options.node_id,
+        });
     }
     Ok(meta)
 }
@@ -186,6 +196,7 @@ pub(crate) fn check_identity<D: Disk>(
 fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
     let failed = |error| OpenError::io("create a log in", &disk.directory(), error);
     let first = file_name(FIRST_SEGMENT);
+
     if hard_state_copy::shows_earlier_use(disk).map_err(failed)? {
         return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
     }
@@ -196,6 +207,7 @@ fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
             return Err(OpenError::MissingMeta { file: disk.path(meta::FILE) });
         }
     }
+
     preallocation::make_with(disk, FIRST_SEGMENT, options.segment_sectors(), |_| Ok(()))
         .map_err(failed)?;
     let log = disk.unique_number();
@@ -204,6 +216,7 @@ fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
         log,
         HardStateCopy { segment: FIRST_SEGMENT, ..HardStateCopy::default() },
     )?;
+
     let meta = Meta {
         identity: Identity { log, cluster: options.cluster_id, node: options.node_id },
         first_segment: FIRST_SEGMENT,
@@ -219,14 +232,17 @@ fn create<D: Disk>(disk: &D, options: &Options) -> Result<Meta, OpenError> {
 fn rewrite_tail<F: DiskFile>(file: &F, scanned: &ScanResult) -> std::io::Result<()> {
     let end = scanned.end.sector;
     if let Some(until) = scanned.torn_until {
+        // The buffer starts out as zeros, and this source leaves it so.
         let zeros = |_: &mut [u8], _| Ok(());
         rewrite(file, end, until, zeros)?;
     }
+
     // Earlier batches were synced before this one was written, so only this one may be missing on
     // the disk.
     if let Some(start) = scanned.last_batch {
         rewrite(file, start, end, |buffer, at| file.read_at(buffer, at))?;
     }
+
     file.sync()
 }
 
@@ -238,13 +254,15 @@ fn rewrite<F: DiskFile>(
     until: u32,
     source: impl Fn(&mut [u8], u64) -> std::io::Result<()>,
 ) -> std::io::Result<()> {
-    let (mut at, end) = (offset_bytes(start), offset_bytes(until));
+    let mut at = offset_bytes(start);
+    let end = offset_bytes(until);
     let mut buffer = vec![0; COPY_BYTES.min(usize::try_from(end - at).unwrap_or(usize::MAX))];
+
     while at < end {
-        let now = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        source(&mut buffer[..now], at)?;
-        file.write_at(&buffer[..now], at)?;
-        at += now as u64;
+        let length = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
+        source(&mut buffer[..length], at)?;
+        file.write_at(&buffer[..length], at)?;
+        at += length as u64;
     }
     Ok(())
 }
@@ -260,7 +278,7 @@ fn remove_leftovers<D: Disk>(
         disk.remove(name).map_err(|error| OpenError::io("remove", &disk.path(name), error))
     };
 
-    // Names that were given just before a crash: from here on the log relies on them.
+    // A crash may have left new names unsynced, and the log relies on them from here on.
     disk.sync_directory().map_err(failed)?;
 
     let next = scanned.end.segment.checked_add(1);
@@ -296,6 +314,7 @@ pub(crate) fn remove_before<D: Disk>(
 ) -> Result<bool, IoError> {
     let first = meta.first_segment;
     let new = Meta { first_segment: segment, ..meta.clone() };
+
     // If only the sync of the new name fails, the next start may find either `meta` file. Both are
     // right: the segments between them still exist, and are not needed.
     match new.replace(disk) {
@@ -303,6 +322,7 @@ pub(crate) fn remove_before<D: Disk>(
         replaced => replaced?,
     }
     *meta = new;
+
     for number in first..segment {
         let name = file_name(number);
         let failed = |error| IoError::new("remove", &disk.path(&name), error);

@@ -53,10 +53,12 @@ impl Options {
     }
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {
-        let (min, max) = (Self::MIN_SEGMENT_BYTES, Self::MAX_SEGMENT_BYTES);
+        let min = Self::MIN_SEGMENT_BYTES;
+        let max = Self::MAX_SEGMENT_BYTES;
         let bad = |sentence| Err(OpenError::BadOption { sentence });
         let is_possible =
             |size: u64| size.is_multiple_of(SECTOR_BYTES as u64) && (min..=max).contains(&size);
+
         let size = self.segment_bytes;
         if !is_possible(size) {
             return bad(format!(
@@ -64,6 +66,7 @@ impl Options {
                  {max}"
             ));
         }
+
         let size = self.reserve_bytes;
         if size != 0 && !is_possible(size) {
             return bad(format!(
@@ -71,6 +74,7 @@ impl Options {
                  {max}, or 0 for none"
             ));
         }
+
         let length = self.description.len();
         if length > MAX_DESCRIPTION_BYTES {
             return bad(format!(

@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::disk::{Access, Disk, DiskFile};
+use crate::options::Options;
 use crate::preallocation::{
     NEW_RESERVE_FILE, RESERVE_FILE, SegmentFile, Urgency, make, make_from_recycled, make_reserve,
     remove_reserve,
@@ -30,38 +31,57 @@ pub(crate) struct PreallocatedSegments<D: Disk> {
     disk: D,
     /// How many sectors a segment has unless it needs more.
     segment_sectors: u32,
-    /// How many the reserve has; 0 for none.
+    /// How many sectors the reserve has; 0 for no reserve.
     reserve_sectors: u32,
+
+    /// The next segment, if it has been created.
     ready: Option<SegmentFile<D::File>>,
     reserve: Option<D::File>,
     /// The number of the next segment, once the current one is half full.
     wanted: Option<u32>,
-    is_bulk: bool,
+    workload: Workload,
     in_progress: Option<Job>,
     /// Segments that wait for a new number, the oldest first.
     recycled: VecDeque<u32>,
+
     is_disk_full: bool,
     /// The disk had no space to overwrite a segment, and none was found since. Implies
     /// `is_disk_full`.
-    is_overwrite_refused: bool,
+    is_overwrite_rejected: bool,
     worker: Option<Worker<D::File>>,
 }
 
 /// How many segments wait for a new number at most.
 const MAX_RECYCLED: usize = 4;
 
+/// The size of the recent batches, which decides how the next segment is prepared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    /// Latency limits the log. The segment is filled with zeros, which makes each sync cheaper.
+    SmallBatches,
+    /// Bandwidth limits the log. Zeros would cost more than they save, so space is only reserved.
+    Bulk,
+}
+
+/// Whether to wait for the file that the worker is creating.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Block,
+    Poll,
+}
+
 /// A file to create.
 #[derive(Clone, Copy, Debug)]
 enum Job {
-    /// A segment of this number, from the recycled segment `of` if there is one.
-    Segment { number: u32, of: Option<u32>, is_bulk: bool },
+    /// Segment `number`, made from the `recycled` segment if there is one.
+    Segment { number: u32, recycled: Option<u32>, workload: Workload },
     /// The reserve.
     Reserve,
 }
 
 /// A file that was created.
 #[derive(Debug)]
-enum Made<F> {
+enum CreatedFile<F> {
     Segment(SegmentFile<F>),
     Reserve(F),
 }
@@ -73,55 +93,57 @@ pub(crate) struct ExistingFiles<F> {
     pub(crate) reserve: Option<F>,
 }
 
+/// The thread that creates files in the background.
 #[derive(Debug)]
 struct Worker<F> {
-    /// `None` tells the worker to end.
+    /// Dropping the sender makes the thread exit.
     jobs: Option<Sender<Job>>,
     /// Set while the log waits for the file that is being created.
     urgency: Urgency,
-    made: Receiver<io::Result<Made<F>>>,
+    made: Receiver<io::Result<CreatedFile<F>>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl<D: Disk> PreallocatedSegments<D> {
-    /// Creates missing files, beginning with the files that were `found`.
+    /// Adopts the files that were `found`, and begins to create the missing ones.
     pub(crate) fn new(
         disk: D,
-        segment_sectors: u32,
-        reserve_sectors: u32,
+        options: &Options,
         found: ExistingFiles<D::File>,
-        in_background: bool,
     ) -> io::Result<Self> {
-        let worker = if in_background {
+        let segment_sectors = options.segment_sectors();
+        let reserve_sectors = options.reserve_sectors();
+        let worker = if options.background {
             Some(start_worker(&disk, segment_sectors, reserve_sectors)?)
         } else {
             None
         };
+
         let ExistingFiles { ready, reserve } = found;
-        let (wanted, in_progress, recycled, is_disk_full) = (None, None, VecDeque::new(), false);
         let mut preallocated = Self {
             disk,
             segment_sectors,
             reserve_sectors,
             ready,
             reserve,
-            wanted,
-            is_bulk: false,
-            in_progress,
-            recycled,
-            is_disk_full,
-            is_overwrite_refused: false,
+            wanted: None,
+            workload: Workload::SmallBatches,
+            in_progress: None,
+            recycled: VecDeque::new(),
+            is_disk_full: false,
+            is_overwrite_rejected: false,
             worker,
         };
-        preallocated.make_missing(true)?;
+        preallocated.make_missing()?;
         Ok(preallocated)
     }
 
-    /// Requests segment `number`, which is created in the background. For `is_bulk` writes, it is
-    /// not filled with zeros.
-    pub(crate) fn request(&mut self, number: u32, is_bulk: bool) {
-        (self.wanted, self.is_bulk) = (Some(number), is_bulk);
-        if self.worker.is_some() && !self.is_disk_full && self.collect(false).is_ok() {
+    /// Requests segment `number`, which is created in the background to suit `workload`.
+    pub(crate) fn request(&mut self, number: u32, workload: Workload) {
+        self.wanted = Some(number);
+        self.workload = workload;
+
+        if self.worker.is_some() && !self.is_disk_full && self.collect(Wait::Poll).is_ok() {
             self.start_next_job();
         }
     }
@@ -131,17 +153,18 @@ impl<D: Disk> PreallocatedSegments<D> {
         self.is_disk_full
     }
 
-    /// Whether the disk refuses to overwrite a segment. Then even existing segments may be of no
-    /// use.
-    pub(crate) fn is_overwrite_refused(&self) -> bool {
-        self.is_overwrite_refused
+    /// Whether the disk rejects overwrites. Then even existing segments may be of no use.
+    pub(crate) fn is_overwrite_rejected(&self) -> bool {
+        self.is_overwrite_rejected
     }
 
-    /// Frees space after the disk refused to overwrite a segment, as a full copy-on-write file
+    /// Frees space after the disk rejected an overwrite of a segment, as a full copy-on-write file
     /// system does. There, only the space of the reserve helps. Returns `false` if there is no
     /// reserve.
     pub(crate) fn release_space(&mut self) -> io::Result<bool> {
-        (self.is_disk_full, self.is_overwrite_refused) = (true, true);
+        self.is_disk_full = true;
+        self.is_overwrite_rejected = true;
+
         self.remove_recycled()?;
         self.release_reserve()
     }
@@ -159,22 +182,26 @@ impl<D: Disk> PreallocatedSegments<D> {
 
     /// Tries again to create the files for which there was no space.
     pub(crate) fn look_for_room(&mut self) {
-        self.is_overwrite_refused = self.is_overwrite_refused && !self.has_space_again();
-        if self.is_disk_full && !self.is_overwrite_refused {
+        if self.is_overwrite_rejected && self.has_space_again() {
+            self.is_overwrite_rejected = false;
+        }
+
+        if self.is_disk_full && !self.is_overwrite_rejected {
             // Other errors of the disk are reported when the log needs the file.
-            let _ = self.make_missing(false);
-            // Nothing is missing if the disk only refused an overwrite.
+            let _ = self.make_missing();
+            // Nothing is missing if the disk only rejected an overwrite.
             self.is_disk_full &= self.missing().is_some();
         }
     }
 
     /// Whether the disk has space for the reserve and one more segment. Space for the reserve alone
-    /// is not enough: it was freed a moment ago, and the next overwrite would be refused again.
+    /// is not enough: it was freed a moment ago, and the next overwrite would be rejected again.
     fn has_space_again(&mut self) -> bool {
         // The worker may be creating a file of the same name.
-        if self.collect(false).is_err() || self.in_progress.is_some() {
+        if self.collect(Wait::Poll).is_err() || self.in_progress.is_some() {
             return false;
         }
+
         let wanted = offset_bytes(self.reserve_sectors) + offset_bytes(self.segment_sectors);
         let probe = self.disk.create(NEW_RESERVE_FILE).and_then(|file| file.allocate(wanted));
         probe.and(self.disk.remove(NEW_RESERVE_FILE)).is_ok()
@@ -189,7 +216,7 @@ impl<D: Disk> PreallocatedSegments<D> {
     ) -> io::Result<SegmentFile<D::File>> {
         // An error of the worker is ignored: if its cause persists, creating the file here fails
         // too.
-        let _ = self.collect(true);
+        let _ = self.collect(Wait::Block);
         self.wanted = None;
         match self.ready.take() {
             Some(ready) if ready.number == number && ready.sectors >= min_sectors => {
@@ -201,13 +228,15 @@ impl<D: Disk> PreallocatedSegments<D> {
             // Not preallocated, or too small: it is created below.
             Some(_) | None => {}
         }
+
         // A recycled segment has the usual size, which may be too small for a large record.
-        let of = self.recycled.pop_front_if(|_| min_sectors <= self.segment_sectors);
+        let recycled = self.recycled.pop_front_if(|_| min_sectors <= self.segment_sectors);
         let sectors = self.segment_sectors.max(min_sectors);
         // The log waits, so space that is only reserved has to do. Without a worker the log always
         // waits, and every segment would stay without zeros; then filling it is worth the time.
         let urgency = if self.worker.is_some() { Urgency::urgent() } else { Urgency::default() };
-        match make_segment(&self.disk, number, sectors, of, &urgency) {
+
+        match make_segment(&self.disk, number, sectors, recycled, &urgency) {
             Ok(ready) => {
                 self.is_disk_full &= self.missing().is_some();
                 Ok(ready)
@@ -231,6 +260,7 @@ impl<D: Disk> PreallocatedSegments<D> {
         self.remove_recycled()
     }
 
+    /// Turns the reserve into segment `number`. Returns `None` if it is missing or too small.
     fn take_reserve(
         &mut self,
         number: u32,
@@ -238,6 +268,7 @@ impl<D: Disk> PreallocatedSegments<D> {
     ) -> io::Result<Option<SegmentFile<D::File>>> {
         let sectors = self.reserve_sectors;
         let Some(file) = self.reserve.take_if(|_| sectors >= min_sectors) else { return Ok(None) };
+
         // The reserve is already full of zeros and durable. So only its name has to change, which
         // needs no space for data.
         self.disk.rename(RESERVE_FILE, &file_name(number))?;
@@ -252,13 +283,14 @@ impl<D: Disk> PreallocatedSegments<D> {
         if self.is_disk_full || self.recycled.len() >= MAX_RECYCLED {
             return Ok(false);
         }
+
         let file = self.disk.open(&file_name(number), Access::Write)?;
-        let is_usual = file.size_bytes()? == offset_bytes(self.segment_sectors)
+        let is_reusable = file.size_bytes()? == offset_bytes(self.segment_sectors)
             && file.unshare().unwrap_or(false);
-        if is_usual {
+        if is_reusable {
             self.recycled.push_back(number);
         }
-        Ok(is_usual)
+        Ok(is_reusable)
     }
 
     /// Removes the segments that wait for a new number, to free their space.
@@ -274,6 +306,7 @@ impl<D: Disk> PreallocatedSegments<D> {
         if self.reserve.take().is_none() {
             return Ok(false);
         }
+
         self.is_disk_full = true;
         remove_reserve(&self.disk)?;
         Ok(true)
@@ -285,34 +318,35 @@ impl<D: Disk> PreallocatedSegments<D> {
             return Some(Job::Reserve);
         }
         let number = self.wanted.filter(|_| self.ready.is_none())?;
-        Some(Job::Segment { number, of: self.recycled.front().copied(), is_bulk: self.is_bulk })
+        let recycled = self.recycled.front().copied();
+        Some(Job::Segment { number, recycled, workload: self.workload })
     }
 
     /// Removes the recycled segment that `job` uses up.
     fn consume_input(&mut self, job: Job) {
-        if let Job::Segment { of: Some(_), .. } = job {
+        if let Job::Segment { recycled: Some(_), .. } = job {
             self.recycled.pop_front();
         }
     }
 
     /// Starts creating the missing files in the background, or creates them now if there is no
     /// worker.
-    fn make_missing(&mut self, is_first: bool) -> io::Result<()> {
+    fn make_missing(&mut self) -> io::Result<()> {
         if self.worker.is_some() {
-            self.collect(false)?;
+            self.collect(Wait::Poll)?;
             self.start_next_job();
             return Ok(());
         }
+
         while let Some(job) = self.missing() {
             self.consume_input(job);
-            let (segment, reserve) = (self.segment_sectors, self.reserve_sectors);
-            let made = run_job(&self.disk, job, segment, reserve, &Urgency::default());
+            let urgency = Urgency::default();
+            let made =
+                run_job(&self.disk, job, self.segment_sectors, self.reserve_sectors, &urgency);
             match self.accept(made) {
                 // A full disk is no error here: the log can still use the rest of its segment.
-                // Other errors are reported only when the log is opened; later, the log meets them
-                // when it needs the file.
-                Err(error) if is_full(&error) || !is_first => return Ok(()),
-                kept => kept?,
+                Err(error) if is_full(&error) => return Ok(()),
+                accepted => accepted?,
             }
         }
         Ok(())
@@ -324,6 +358,7 @@ impl<D: Disk> PreallocatedSegments<D> {
         let (None, Some(jobs), Some(job)) = (self.in_progress, jobs, self.missing()) else {
             return;
         };
+
         // The channel holds one job, and at most one is in progress. So it is never full.
         if jobs.try_send(job).is_ok() {
             self.in_progress = Some(job);
@@ -331,26 +366,34 @@ impl<D: Disk> PreallocatedSegments<D> {
         }
     }
 
-    /// Takes the file that the worker has created. Waits for it if `waits`.
-    fn collect(&mut self, waits: bool) -> io::Result<()> {
+    /// Takes the result of the worker's current job, if there is one.
+    fn collect(&mut self, wait: Wait) -> io::Result<()> {
         let (Some(_), Some(worker)) = (self.in_progress, &self.worker) else { return Ok(()) };
-        worker.urgency.set(waits);
-        let made = if waits { worker.made.recv().ok() } else { worker.made.try_recv().ok() };
+
+        // While the log waits, the worker may skip the remaining zeros.
+        worker.urgency.set(wait == Wait::Block);
+        let made = match wait {
+            Wait::Block => worker.made.recv().ok(),
+            Wait::Poll => worker.made.try_recv().ok(),
+        };
         worker.urgency.set(false);
+
         let Some(made) = made else { return Ok(()) };
         self.in_progress = None;
         self.accept(made)
     }
 
-    fn accept(&mut self, made: io::Result<Made<D::File>>) -> io::Result<()> {
+    /// Stores the result of a job. The disk stops counting as full once no file is missing.
+    fn accept(&mut self, made: io::Result<CreatedFile<D::File>>) -> io::Result<()> {
         match made {
-            Ok(Made::Segment(ready)) => self.ready = Some(ready),
-            Ok(Made::Reserve(file)) => self.reserve = Some(file),
+            Ok(CreatedFile::Segment(ready)) => self.ready = Some(ready),
+            Ok(CreatedFile::Reserve(file)) => self.reserve = Some(file),
             Err(error) => {
                 self.record_full_disk(&error)?;
                 return Err(error);
             }
         }
+
         self.is_disk_full &= self.missing().is_some();
         Ok(())
     }
@@ -362,13 +405,13 @@ fn run_job<D: Disk>(
     segment_sectors: u32,
     reserve_sectors: u32,
     urgency: &Urgency,
-) -> io::Result<Made<D::File>> {
+) -> io::Result<CreatedFile<D::File>> {
     match job {
-        Job::Segment { number, of, is_bulk } => {
-            let urgency = if is_bulk { &Urgency::urgent() } else { urgency };
-            make_segment(disk, number, segment_sectors, of, urgency).map(Made::Segment)
+        Job::Segment { number, recycled, workload } => {
+            let urgency = if workload == Workload::Bulk { &Urgency::urgent() } else { urgency };
+            make_segment(disk, number, segment_sectors, recycled, urgency).map(CreatedFile::Segment)
         }
-        Job::Reserve => make_reserve(disk, reserve_sectors, urgency).map(Made::Reserve),
+        Job::Reserve => make_reserve(disk, reserve_sectors, urgency).map(CreatedFile::Reserve),
     }
 }
 
@@ -376,10 +419,10 @@ fn make_segment<D: Disk>(
     disk: &D,
     number: u32,
     sectors: u32,
-    of: Option<u32>,
+    recycled: Option<u32>,
     urgency: &Urgency,
 ) -> io::Result<SegmentFile<D::File>> {
-    match of {
+    match recycled {
         Some(old) => make_from_recycled(disk, number, sectors, old),
         None => make(disk, number, sectors, urgency),
     }
@@ -393,11 +436,12 @@ fn start_worker<D: Disk>(
     let (jobs, requests) = bounded(1);
     let (done, made) = bounded(1);
     let urgency = Urgency::default();
-    let waits = urgency.clone();
+    let worker_urgency = urgency.clone();
     let disk = disk.clone();
+
     let work = move || {
         for job in requests {
-            let made = run_job(&disk, job, segment_sectors, reserve_sectors, &waits);
+            let made = run_job(&disk, job, segment_sectors, reserve_sectors, &worker_urgency);
             if let Err(error) = &made {
                 warn_unless_full(&disk, job, error);
             }
@@ -406,6 +450,7 @@ fn start_worker<D: Disk>(
             }
         }
     };
+
     let thread = thread::Builder::new().name("log-spare".into()).spawn(work)?;
     Ok(Worker { jobs: Some(jobs), urgency, made, thread: Some(thread) })
 }
@@ -415,6 +460,7 @@ fn warn_unless_full<D: Disk>(disk: &D, job: Job, error: &io::Error) {
         Job::Segment { number, .. } => disk.path(&file_name(number)),
         Job::Reserve => disk.path(RESERVE_FILE),
     };
+
     // The log reports a full disk itself, once.
     if !is_full(error) {
         log::warn!("cannot preallocate {path}: {error}; will retry when it is needed");

@@ -7,7 +7,7 @@
 //! blocks as written. `examples/sync_cost.rs` measures it.
 //!
 //! The space is reserved first all the same, for two reasons. On a full disk the reservation fails
-//! at once, before anything was written that would have to be removed. And the log never has to
+//! immediately, before anything was written that would have to be removed. And the log never has to
 //! wait for zeros: if it needs a segment that is not filled yet, it takes the segment as it is.
 //! Reserved blocks read as zeros. For large batches, the space is only reserved from the start.
 //!
@@ -92,7 +92,8 @@ pub(crate) fn make_with<D: Disk>(
     sectors: u32,
     begin: impl FnOnce(&D::File) -> io::Result<()>,
 ) -> io::Result<SegmentFile<D::File>> {
-    let (new_name, name) = (new_file_name(number), file_name(number));
+    let new_name = new_file_name(number);
+    let name = file_name(number);
     let file = make_file(disk, &new_name, &name, sectors, None, begin)?;
     Ok(SegmentFile { number, sectors, file })
 }
@@ -126,11 +127,13 @@ pub(crate) fn find_reserve<D: Disk>(disk: &D, sectors: u32) -> io::Result<Option
     if !disk.list()?.iter().any(|name| name == RESERVE_FILE) {
         return Ok(None);
     }
+
     let file = disk.open(RESERVE_FILE, Access::Write)?;
     let is_usable = sectors > 0 && file.size_bytes()? == offset_bytes(sectors);
     if is_usable && !is_written(&file)? && file.unshare().unwrap_or(false) {
         return Ok(Some(file));
     }
+
     disk.remove(RESERVE_FILE)?;
     Ok(None)
 }
@@ -149,14 +152,15 @@ pub(crate) fn remove_reserve<D: Disk>(disk: &D) -> io::Result<()> {
 pub(crate) fn is_written<F: DiskFile>(file: &F) -> io::Result<bool> {
     let size_bytes = file.size_bytes()?;
     let mut buffer = vec![0; CHUNK_BYTES];
+
     let mut at = 0;
     while at < size_bytes {
-        let now = buffer.len().min(usize::try_from(size_bytes - at).unwrap_or(usize::MAX));
-        file.read_at(&mut buffer[..now], at)?;
-        if buffer[..now].iter().any(|byte| *byte != 0) {
+        let length = buffer.len().min(usize::try_from(size_bytes - at).unwrap_or(usize::MAX));
+        file.read_at(&mut buffer[..length], at)?;
+        if buffer[..length].iter().any(|byte| *byte != 0) {
             return Ok(true);
         }
-        at += now as u64;
+        at += length as u64;
     }
     Ok(false)
 }
@@ -180,6 +184,7 @@ fn make_file<D: Disk>(
         }
         return Err(error);
     }
+
     // The rename comes after the sync. A file under its final name is always complete, whenever the
     // power fails.
     disk.rename(new_name, name)?;
@@ -193,16 +198,17 @@ fn fill<F: DiskFile>(file: &F, size_bytes: u64, urgency: Option<&Urgency>) -> io
     // File systems that cannot reserve space leave the size as it was. There, only writing the
     // zeros proves that the space exists, so the loop must not stop early.
     let is_reserved = file.size_bytes()? >= size_bytes;
+
     let zeros = vec![0; WRITE_BYTES];
     let mut written = 0_u64;
     while written < size_bytes && !(is_reserved && urgency.is_some_and(Urgency::is_set)) {
-        let now = zeros.len().min(usize::try_from(size_bytes - written).unwrap_or(usize::MAX));
+        let length = zeros.len().min(usize::try_from(size_bytes - written).unwrap_or(usize::MAX));
         // Only a running log gains from small syncs. The caller syncs the last chunk.
         if written > 0 && written.is_multiple_of(CHUNK_BYTES as u64) && urgency.is_some() {
             file.sync()?;
         }
-        file.write_at(&zeros[..now], written)?;
-        written += now as u64;
+        file.write_at(&zeros[..length], written)?;
+        written += length as u64;
     }
     Ok(())
 }
@@ -266,6 +272,7 @@ mod tests {
         for (size_bytes, expected) in [(16 << 20, CHUNK_BYTES), (8192, 8192)] {
             let file = Counts::default();
             fill(&file, size_bytes, Some(&Urgency::default())).expect("it takes all");
+
             assert_eq!(file.written.get() as u64, size_bytes);
             assert_eq!(file.most_unsynced.get(), expected);
         }
@@ -275,6 +282,7 @@ mod tests {
     fn zeros_are_written_in_small_pieces() {
         let file = Counts::default();
         fill(&file, 16 << 20, None).expect("it takes all");
+
         assert_eq!(file.largest_write.get(), 16 << 10);
     }
 
@@ -290,7 +298,9 @@ mod tests {
                 urgency: (3 * CHUNK_BYTES, urgency.clone()),
                 ..Counts::default()
             };
+
             fill(&file, 16 << 20, Some(&urgency)).expect("it takes all");
+
             assert_eq!(file.written.get(), expected, "reserves: {reserves}");
             assert_eq!(file.size_bytes().expect("it is known"), 16 << 20);
         }

@@ -17,32 +17,33 @@ use crate::thread::LogRequest;
 ///    is the same either way.
 #[derive(Debug, Default)]
 pub struct LogQueue {
-    in_turn: VecDeque<LogRequest>,
-    first: VecDeque<ReadLog>,
+    in_order: VecDeque<LogRequest>,
+    /// The reads that overtake everything in `in_order`.
+    overtaking: VecDeque<ReadLog>,
 }
 
 impl LogQueue {
     /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
-        self.first.is_empty() && self.in_turn.is_empty()
+        self.overtaking.is_empty() && self.in_order.is_empty()
     }
 
     /// Adds a request.
     pub fn push(&mut self, request: LogRequest) {
         match request {
-            LogRequest::Read(read) if self.may_go_first(&read) => self.first.push_back(read),
-            _ => self.in_turn.push_back(request),
+            LogRequest::Read(read) if self.may_overtake(&read) => self.overtaking.push_back(read),
+            _ => self.in_order.push_back(request),
         }
     }
 
     /// Removes and returns the next request.
     pub fn pop(&mut self) -> Option<LogRequest> {
-        let read = self.first.pop_front().map(LogRequest::Read);
-        read.or_else(|| self.in_turn.pop_front())
+        let read = self.overtaking.pop_front().map(LogRequest::Read);
+        read.or_else(|| self.in_order.pop_front())
     }
 
-    fn may_go_first(&self, read: &ReadLog) -> bool {
-        self.in_turn.iter().all(|request| match request {
+    fn may_overtake(&self, read: &ReadLog) -> bool {
+        self.in_order.iter().all(|request| match request {
             LogRequest::Write(write) => !concerns(write, read),
             LogRequest::Read(_) | LogRequest::Compact(_) | LogRequest::FreeRoom => true,
         })
@@ -69,19 +70,29 @@ mod tests {
     }
 
     fn write(reset: Option<Position>, entries: Entries) -> LogRequest {
-        let (id, hard_state, commit) = (PersistId::new(1), HardState::default(), Index::ZERO);
-        LogRequest::Write(Write { id, hard_state, commit, reset, entries })
+        LogRequest::Write(Write {
+            id: PersistId::new(1),
+            hard_state: HardState::default(),
+            commit: Index::ZERO,
+            reset,
+            entries,
+        })
     }
 
     fn read_to(last: u64) -> LogRequest {
-        let (purpose, first, last) = (ReadPurpose::Apply, Index::new(1), Index::new(last));
-        LogRequest::Read(ReadLog { purpose, first, last, max_bytes: 100 })
+        LogRequest::Read(ReadLog {
+            purpose: ReadPurpose::Apply,
+            first: Index::new(1),
+            last: Index::new(last),
+            max_bytes: 100,
+        })
     }
 
     /// Returns the numbers of the requests in the order in which they leave the queue.
     fn order(requests: &[LogRequest]) -> Vec<usize> {
         let mut queue = LogQueue::default();
         requests.iter().cloned().for_each(|request| queue.push(request));
+
         let mut order = Vec::new();
         while let Some(request) = queue.pop() {
             order.extend(requests.iter().position(|it| *it == request));
@@ -94,6 +105,7 @@ mod tests {
     fn a_read_goes_before_writes_behind_it_in_the_log() {
         assert_eq!(order(&[write_at(8), write_at(9), read_to(7)]), [2, 0, 1]);
         assert_eq!(order(&[write_at(8), read_to(7), write_at(9), read_to(6)]), [1, 3, 0, 2]);
+
         let compaction = LogRequest::Compact(Index::new(3));
         assert_eq!(order(&[compaction, LogRequest::FreeRoom, read_to(7)]), [2, 0, 1]);
         assert_eq!(order(&[write(None, Entries::empty()), read_to(7)]), [1, 0]);
@@ -102,6 +114,7 @@ mod tests {
     #[test]
     fn a_read_waits_for_what_may_change_what_it_reads() {
         assert_eq!(order(&[write_at(8), write_at(7), read_to(7)]), [0, 1, 2]);
+
         let reset = write(Some(Position::ORIGIN), Entries::empty());
         assert_eq!(order(&[reset, read_to(7)]), [0, 1]);
     }

@@ -36,7 +36,7 @@ use wire::codec;
 
 use crate::error::WriteError;
 use crate::fields::{put_u32, put_u64, u32_at, u64_at};
-use crate::sector::{self, Place, SECTOR_BYTES};
+use crate::sector::{self, SECTOR_BYTES, SectorAddress};
 
 /// The size of a record's header.
 pub(crate) const HEADER_BYTES: usize = 96;
@@ -98,6 +98,7 @@ impl Header {
             hard_state: hard_state_at(content, 64, flags),
             commit: Index::new(u64_at(content, 88)),
         };
+
         let rules = [
             (u32_at(content, 0) == MAGIC, "no record begins here"),
             (flags & !(HARD_STATE_FLAGS | IS_RESET) == 0, "it has unknown flags"),
@@ -146,11 +147,12 @@ pub(crate) fn put_hard_state(out: &mut [u8], at: usize, hard_state: HardState) {
 
 pub(crate) fn hard_state_at(bytes: &[u8], at: usize, flags: u32) -> HardState {
     let vote = (flags & HAS_VOTE != 0).then(|| NodeId::new(u64_at(bytes, at + 8)));
-    let (term, boots) = (Term::new(u64_at(bytes, at)), u64_at(bytes, at + 16));
+    let term = Term::new(u64_at(bytes, at));
+    let boots = u64_at(bytes, at + 16);
     HardState { term, vote, boots, recovering: flags & IS_RECOVERING != 0 }
 }
 
-/// Writes a position as people read it: index first.
+/// Writes a position: the index, then the term.
 pub(crate) fn put_position(out: &mut [u8], at: usize, position: Position) {
     put_u64(out, at, position.index.get());
     put_u64(out, at + 8, position.term.get());
@@ -212,7 +214,7 @@ impl EntryMeta {
             Payload::Noop => KindMeta::Noop,
             Payload::Command(command) => {
                 let bytes = command.len();
-                KindMeta::Command { bytes: fitting_u32(bytes)? }
+                KindMeta::Command { bytes: checked_length(bytes)? }
             }
             Payload::Config(config) => KindMeta::Config(Box::new(ConfigMeta::of(config))),
         };
@@ -227,7 +229,8 @@ impl EntryMeta {
     }
 }
 
-fn fitting_u32(bytes: usize) -> Result<u32, WriteError> {
+/// Converts a length for a header field, or fails if it exceeds [`MAX_PAYLOAD_BYTES`].
+fn checked_length(bytes: usize) -> Result<u32, WriteError> {
     let too_large = WriteError::TooLarge { bytes, limit: MAX_PAYLOAD_BYTES };
     if bytes > MAX_PAYLOAD_BYTES { Err(too_large) } else { u32::try_from(bytes).or(Err(too_large)) }
 }
@@ -235,7 +238,7 @@ fn fitting_u32(bytes: usize) -> Result<u32, WriteError> {
 /// The size of the metadata of a command: its term, its kind and a length.
 const COMMAND_META_BYTES: usize = 8 + 4 + 4;
 
-/// A record whose place is not decided yet.
+/// A record whose address is not decided yet.
 #[derive(Debug)]
 pub(crate) struct RecordBuilder<'w> {
     pub(crate) header: Header,
@@ -255,13 +258,14 @@ impl<'w> RecordBuilder<'w> {
             codec::encode(&mut metas, &meta)
                 .map_err(|_| WriteError::Malformed { rule: "an entry's metadata is too large" })?;
         }
+
         let header = Header {
             sequence: 0,
             durable: 0,
             previous_checksum: 0,
-            payload_bytes: fitting_u32(metas.len() + commands_bytes)?,
+            payload_bytes: checked_length(metas.len() + commands_bytes)?,
             rest: 0,
-            entries: fitting_u32(write.entries.len())?,
+            entries: checked_length(write.entries.len())?,
             is_reset: write.reset.is_some(),
             prev,
             last_term: write.entries.last_position().unwrap_or(prev).term,
@@ -274,8 +278,8 @@ impl<'w> RecordBuilder<'w> {
     /// Appends the sectors to `out`. Returns the checksum of the first one.
     ///
     /// The first sector is finished last, because it contains the checksums of the others. So a
-    /// sector that another record left at the same place is not taken for one of this record.
-    pub(crate) fn encode(&mut self, log_id: u64, place: Place, out: &mut Vec<u8>) -> u32 {
+    /// sector that another record left at the same address is not taken for one of this record.
+    pub(crate) fn encode(&mut self, log_id: u64, address: SectorAddress, out: &mut Vec<u8>) -> u32 {
         let start = out.len();
         sector::push_content(out, &[0; HEADER_BYTES]);
         sector::push_content(out, &self.metas);
@@ -283,10 +287,11 @@ impl<'w> RecordBuilder<'w> {
             sector::push_content(out, command);
         }
         sector::pad(out);
+
         let (first, others) = out[start..].split_at_mut(SECTOR_BYTES);
-        self.header.rest = sector::finish_rest(log_id, place, others);
+        self.header.rest = sector::finish_rest(log_id, address, others);
         first[..HEADER_BYTES].copy_from_slice(&self.header.encode());
-        sector::finish_sector(log_id, place, 0, first)
+        sector::finish_sector(log_id, address, 0, first)
     }
 }
 
@@ -307,18 +312,22 @@ pub(crate) fn decode_metas<'p>(
 ) -> Result<(Vec<EntryMeta>, &'p [u8]), &'static str> {
     let mut metas = Vec::new();
     let mut rest = payload;
-    let (mut term, mut commands_bytes) = (header.prev.term.get(), 0);
+    let mut term = header.prev.term.get();
+    let mut commands_bytes = 0;
+
     for _ in 0..header.entries {
-        let (meta, behind) =
+        let (meta, remaining) =
             codec::decode::<EntryMeta>(rest).map_err(|_| "its entries cannot be decoded")?;
         if meta.term < term {
             return Err("the terms of its entries decrease");
         }
+
         term = meta.term;
         commands_bytes += meta.command_bytes();
         metas.push(meta);
-        rest = behind;
+        rest = remaining;
     }
+
     if term != header.last_term.get() {
         return Err("the term of its last entry does not match its header");
     }
@@ -337,10 +346,11 @@ pub(crate) fn entries_from<'r>(
 ) -> impl Iterator<Item = Entry> + 'r {
     let first = header.prev.index.next();
     let mut rest = commands;
+
     (0..).zip(metas).filter_map(move |(nth, meta)| {
         let at = Position::new(Term::new(meta.term), first.plus(nth));
-        let (command, behind) = rest.split_at_checked(meta.command_bytes())?;
-        rest = behind;
+        let (command, remaining) = rest.split_at_checked(meta.command_bytes())?;
+        rest = remaining;
         (at.index >= from).then(|| Entry { at, payload: payload_of(meta, command) })
     })
 }

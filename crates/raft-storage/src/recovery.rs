@@ -10,7 +10,7 @@ use crate::hard_state_copy::{self, HardStateCopy};
 use crate::index::LogIndex;
 use crate::record::{EntryMeta, Header, KindMeta};
 use crate::scan::{ScanResult, Visitor};
-use crate::sector::{Place, offset_bytes};
+use crate::sector::{SectorAddress, offset_bytes};
 use crate::segment::{SegmentHeader, file_name};
 
 /// The contents of a log when it was opened. All of it is durable, unless the log is corrupt.
@@ -83,23 +83,26 @@ impl Visitor for Collector {
 
     fn record(
         &mut self,
-        place: Place,
+        address: SectorAddress,
         header: &Header,
         metas: &[EntryMeta],
     ) -> Result<(), &'static str> {
         if header.is_reset {
             self.index.reset(header.prev);
             self.configs.clear();
-        // The log tail has checked the end of the log only. This record may replace entries in the
-        // middle, and has to match the term there.
         } else if !self.index.continues(header.prev) {
+            // `LogTail` checks only the end of the log. A record that replaces entries in the
+            // middle has to match the term there.
             return Err("the entry before its first one has a different term");
         }
         if metas.is_empty() {
             return Ok(());
         }
+
         let terms = metas.iter().map(|meta| Term::new(meta.term));
-        self.index.extend(header.prev, terms, place);
+        self.index.extend(header.prev, terms, address);
+
+        // The record replaces everything after `prev`, including configurations.
         let kept = self.configs.partition_point(|(index, _)| *index <= header.prev.index);
         self.configs.truncate(kept);
         for (nth, meta) in (1..).zip(metas) {
@@ -121,6 +124,7 @@ impl Collector {
     ) -> Recovered {
         let start = self.index.start();
         let in_log = |(index, _): &&(Index, _)| *index > start.index;
+
         Recovered {
             hard_state: hard_state_copy::merge(
                 scanned.tail.hard_state,
@@ -183,7 +187,7 @@ mod tests {
             commit: Index::ZERO,
         };
         let metas: Vec<EntryMeta> = terms.iter().map(|term| meta(*term)).collect();
-        collector.record(Place::new(1, 1), &header, &metas)
+        collector.record(SectorAddress::new(1, 1), &header, &metas)
     }
 
     #[test]
@@ -191,14 +195,17 @@ mod tests {
         let mut collector = Collector::default();
         collector.segment(&SegmentHeader { number: 1, sectors: 8, tail: LogTail::default() });
         record(&mut collector, position(0, 0), &[1, 1, 2, 3]).expect("the first entries");
+
         // Entry 3 is of term 2, as the log has it, and entry 2 of term 1.
         record(&mut collector, position(2, 3), &[3]).expect("it replaces entry 4");
-        let refused =
+
+        let rejected =
             record(&mut collector, position(1, 3), &[3]).expect_err("entry 3 is of term 2");
-        assert_eq!(refused, "the entry before its first one has a different term");
+        assert_eq!(rejected, "the entry before its first one has a different term");
         record(&mut collector, position(2, 2), &[2]).expect_err("entry 2 is of term 1");
         record(&mut collector, position(3, 5), &[3]).expect_err("there is no entry 5");
         assert_eq!(collector.index.last(), position(3, 4), "nothing was taken in");
+
         record(&mut collector, position(1, 2), &[4]).expect("it replaces entry 3");
         assert_eq!(collector.index.last(), position(4, 3));
     }

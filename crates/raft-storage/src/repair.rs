@@ -14,7 +14,6 @@
 //! 3. Copy the damaged segment to another name, and replace it atomically by one that holds only
 //!    its intact beginning.
 
-use std::fmt;
 use std::io;
 
 use raft_core::{HardState, Position};
@@ -30,10 +29,10 @@ use crate::options::Options;
 use crate::preallocation;
 use crate::recovery::Collector;
 use crate::scan::{ScanResult, examine, segment_numbers};
-use crate::sector::{Place, SECTOR_BYTES, offset_bytes};
+use crate::sector::{SECTOR_BYTES, SectorAddress, offset_bytes};
 use crate::segment::{SegmentHeader, file_name};
 
-/// How many bytes are copied at once.
+/// The size of the buffer for copying a segment.
 const COPY_BYTES: usize = 1 << 20;
 
 /// The result of a repair.
@@ -48,12 +47,18 @@ pub struct Repaired {
 }
 
 /// Why a log was not repaired. The caller may retry.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The log cannot be opened, read or written.
+    #[error("{0}")]
     Open(OpenError),
     /// The `witness` file is missing or corrupt as well: the latest term and vote of the node are
     /// lost, and no other node can restore them.
+    #[error(
+        "{damage}; {file} is missing or damaged too, so this node has lost its vote and must not \
+         start again: keep the directory for inspection, and replace this node with a new one that \
+         has a new id"
+    )]
     HardStateLost {
         /// The corruption in the log.
         damage: Damage,
@@ -67,22 +72,6 @@ impl<E: Into<OpenError>> From<E> for RepairError {
         Self::Open(error.into())
     }
 }
-
-impl fmt::Display for RepairError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Open(error) => error.fmt(f),
-            Self::HardStateLost { damage, file } => write!(
-                f,
-                "{damage}; {file} is missing or damaged too, so this node has lost its vote and \
-                 must not start again: keep the directory for inspection, and replace this node \
-                 with a new one that has a new id"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for RepairError {}
 
 /// Repairs the log in `disk` if it is corrupt: keeps the intact prefix, sets the rest aside, and
 /// marks the node as recovering. Returns `None` if the log is intact.
@@ -98,20 +87,24 @@ pub fn repair<D: Disk>(disk: &D, options: &Options) -> Result<Option<Repaired>, 
     let _lock = lock(disk)?;
     let Some(meta) = Meta::read(disk)? else { return Ok(None) };
     let meta = check_identity(disk, meta, options)?;
+
     let mut collector = Collector::default();
     let (scanned, copy) = examine(disk, &meta, &mut collector)?;
     let Some(damage) = scanned.damage.clone() else { return Ok(None) };
     let Some(copy) = copy else {
         return Err(RepairError::HardStateLost { damage, file: disk.path(hard_state_copy::FILE) });
     };
+
     let kept = copy_after_repair(&scanned, copy);
     let mut writer = HardStateCopyWriter::open(disk, meta.identity.log, copy)?;
-    // The mark comes first. A node whose log was cut off must not vote like one that still has
-    // everything, even if a crash ends the repair half-way.
+    // The `recovering` flag comes first. A node whose log was cut off must not vote like one that
+    // still has everything, even if a crash interrupts the repair.
     writer.write(kept).map_err(IoError::from)?;
+
     let failed = |error| IoError::new("repair the log in", &disk.directory(), error);
     let set_aside = set_aside(disk, &meta, scanned.end.segment).map_err(failed)?;
     keep_beginning(disk, &meta, &scanned, options).map_err(failed)?;
+
     Ok(Some(Repaired { damage, kept: collector.index.last(), set_aside }))
 }
 
@@ -120,7 +113,8 @@ pub fn repair<D: Disk>(disk: &D, options: &Options) -> Result<Option<Repaired>, 
 fn copy_after_repair(scanned: &ScanResult, copy: HardStateCopy) -> HardStateCopy {
     let hard_state =
         HardState { recovering: true, ..merge(scanned.tail.hard_state, copy.hard_state) };
-    let (durable, segment) = (scanned.tail.sequence, scanned.end.segment);
+    let durable = scanned.tail.sequence;
+    let segment = scanned.end.segment;
     HardStateCopy { durable, segment, hard_state, ..copy }
 }
 
@@ -129,6 +123,7 @@ fn set_aside<D: Disk>(disk: &D, meta: &Meta, last: u32) -> io::Result<Vec<String
     let names = disk.list()?;
     let mut set_aside = Vec::new();
     let numbers = segment_numbers(&names, meta.first_segment);
+
     for number in numbers.into_iter().rev().filter(|number| *number >= last) {
         let aside = free_name(&names, number);
         // The damaged segment keeps its name until it is replaced. If it were renamed here, a
@@ -152,20 +147,23 @@ fn free_name(names: &[String], number: u32) -> String {
 }
 
 fn copy_file<D: Disk>(disk: &D, from: &str, to: &str) -> io::Result<()> {
-    let (source, target) = (disk.open(from, Access::Read)?, disk.create(to)?);
+    let source = disk.open(from, Access::Read)?;
+    let target = disk.create(to)?;
+
     copy_range(&source, &target, source.size_bytes()?)?;
     target.sync()
 }
 
 fn copy_range<F: DiskFile>(source: &F, target: &F, end_bytes: u64) -> io::Result<()> {
-    let most = usize::try_from(end_bytes).unwrap_or(usize::MAX);
-    let mut buffer = vec![0; COPY_BYTES.min(most)];
+    let total_bytes = usize::try_from(end_bytes).unwrap_or(usize::MAX);
+    let mut buffer = vec![0; COPY_BYTES.min(total_bytes)];
+
     let mut at = 0;
     while at < end_bytes {
-        let now = buffer.len().min(usize::try_from(end_bytes - at).unwrap_or(usize::MAX));
-        source.read_at(&mut buffer[..now], at)?;
-        target.write_at(&buffer[..now], at)?;
-        at += now as u64;
+        let length = buffer.len().min(usize::try_from(end_bytes - at).unwrap_or(usize::MAX));
+        source.read_at(&mut buffer[..length], at)?;
+        target.write_at(&buffer[..length], at)?;
+        at += length as u64;
     }
     Ok(())
 }
@@ -177,13 +175,15 @@ fn keep_beginning<D: Disk>(
     scanned: &ScanResult,
     options: &Options,
 ) -> io::Result<()> {
-    let Place { segment: number, sector: end } = scanned.end;
+    let SectorAddress { segment: number, sector: end } = scanned.end;
     let sectors = if end > 0 { scanned.end_sectors } else { options.segment_sectors() };
+
     preallocation::make_with(disk, number, sectors, |file| {
         if end > 0 {
             let damaged = disk.open(&file_name(number), Access::Read)?;
             return copy_range(&damaged, file, offset_bytes(end));
         }
+
         // Nothing is left at all. The header of this segment was the only summary of the segments
         // that compaction removed. So the new header describes an empty log.
         if number > 1 && number == meta.first_segment {

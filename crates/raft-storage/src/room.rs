@@ -1,4 +1,5 @@
-//! [`Room`]: how much more a log can take before its disk is full.
+//! A full disk: how much space a log has left ([`Room`]), and file operations that tell a lack of
+//! space from a failure.
 
 use std::io;
 

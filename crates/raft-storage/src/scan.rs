@@ -28,7 +28,7 @@ use crate::hard_state_copy::{self, HardStateCopy};
 use crate::log_tail::LogTail;
 use crate::meta::Meta;
 use crate::record::{EntryMeta, Header, decode_metas};
-use crate::sector::{Good, Place, Sector};
+use crate::sector::{Good, Sector, SectorAddress};
 use crate::segment::{ReadOutcome, SegmentHeader, SegmentReader, file_name, number_of};
 
 /// Receives the contents of the log, in order.
@@ -36,11 +36,11 @@ pub(crate) trait Visitor {
     /// A segment begins.
     fn segment(&mut self, header: &SegmentHeader);
 
-    /// A whole record begins at `place`. Returns the rule that it breaks, if it cannot follow the
+    /// A whole record begins at `address`. Returns the rule that it breaks, if it cannot follow the
     /// records before it.
     fn record(
         &mut self,
-        place: Place,
+        address: SectorAddress,
         header: &Header,
         metas: &[EntryMeta],
     ) -> Result<(), &'static str>;
@@ -51,8 +51,8 @@ pub(crate) trait Visitor {
 pub(crate) struct ScanResult {
     /// The state after the last whole record.
     pub(crate) tail: LogTail,
-    /// The place of the next record; sector 0 if its segment has not been begun.
-    pub(crate) end: Place,
+    /// The address of the next record; sector 0 if its segment has not been begun.
+    pub(crate) end: SectorAddress,
     /// The size of the segment of `end`, if it was begun.
     pub(crate) end_sectors: u32,
     /// The first sector of the last batch, if it lies in the segment of `end`.
@@ -62,8 +62,8 @@ pub(crate) struct ScanResult {
     /// Segments after `end` that were never used.
     pub(crate) unused: Vec<u32>,
     /// Unwritten sectors with a flipped bit, which only [`Mode::Lenient`] tolerates.
-    pub(crate) strays: Vec<Place>,
-    /// The first thing that no crash explains.
+    pub(crate) strays: Vec<SectorAddress>,
+    /// The first fault that no crash explains.
     pub(crate) damage: Option<Damage>,
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn examine<D: Disk>(
 /// A whole record at which a scan begins, whatever precedes it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Resumption {
-    pub(crate) place: Place,
+    pub(crate) address: SectorAddress,
     /// What the record says about the log before it.
     pub(crate) tail: LogTail,
 }
@@ -92,10 +92,10 @@ pub(crate) struct Resumption {
 /// What a scan counts as damage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Mode {
-    /// Everything.
+    /// Every fault.
     Strict,
-    /// Nothing before this record, and no single flipped bit in the unwritten sectors after the
-    /// records of a segment.
+    /// Every fault, except for those before the given record, and for a single flipped bit in an
+    /// unwritten sector after the records of a segment.
     Lenient(Option<Resumption>),
 }
 
@@ -108,30 +108,39 @@ pub(crate) fn examine_in<D: Disk>(
 ) -> Result<(ScanResult, Option<HardStateCopy>), IoError> {
     let mut scanned = scan(disk, meta, mode, visitor)?;
     let copy = hard_state_copy::read(disk, meta.identity.log)?;
-    if let (None, Some(copy)) = (&scanned.damage, copy) {
-        let is_there =
-            |number: u32| scanned.end.segment >= number || scanned.unused.contains(&number);
-        let last = scanned.tail.sequence;
-        let found = if !is_there(copy.segment) {
-            Some((Place::new(copy.segment, 0), Fault::MissingFile))
-        } else if copy.durable > last {
-            Some((scanned.end, Fault::CutShort { last, durable: copy.durable }))
-        } else {
-            None
-        };
-        scanned.damage = found.map(|(place, fault)| {
-            let file = disk.path(&file_name(place.segment));
-            Damage { file, offset_bytes: place.offset_bytes(), fault }
-        });
+
+    if scanned.damage.is_none()
+        && let Some(copy) = copy
+        && let Some((address, fault)) = compare_with_witness(&scanned, copy)
+    {
+        let file = disk.path(&file_name(address.segment));
+        scanned.damage = Some(Damage { file, offset_bytes: address.offset_bytes(), fault });
     }
     Ok((scanned, copy))
+}
+
+/// Returns the fault of a log that ends before the segment or record named by `copy` (rule 5).
+fn compare_with_witness(
+    scanned: &ScanResult,
+    copy: HardStateCopy,
+) -> Option<(SectorAddress, Fault)> {
+    let has_segment = scanned.end.segment >= copy.segment || scanned.unused.contains(&copy.segment);
+    if !has_segment {
+        return Some((SectorAddress::new(copy.segment, 0), Fault::MissingFile));
+    }
+
+    let last = scanned.tail.sequence;
+    if copy.durable > last {
+        return Some((scanned.end, Fault::CutShort { last, durable: copy.durable }));
+    }
+    None
 }
 
 /// Reads the log in `disk` from its first segment on, and passes it to `visitor`. Changes nothing.
 ///
 /// # Errors
 ///
-/// If the operating system refuses to read. Damage is a result, not an error.
+/// If an I/O error occurs. Damage is a result, not an error.
 fn scan<D: Disk>(
     disk: &D,
     meta: &Meta,
@@ -143,11 +152,12 @@ fn scan<D: Disk>(
         Mode::Lenient(from) => (true, from),
     };
     let failed = |error| IoError::new("read the log in", &disk.directory(), error);
-    let first = from.map_or(meta.first_segment, |it| it.place.segment);
+    let first = from.map_or(meta.first_segment, |it| it.address.segment);
     let numbers = segment_numbers(&disk.list().map_err(failed)?, first);
+
     let scanned = ScanResult {
         tail: LogTail::default(),
-        end: Place::new(first, 0),
+        end: SectorAddress::new(first, 0),
         end_sectors: 0,
         last_batch: None,
         torn_until: None,
@@ -165,12 +175,13 @@ fn scan<D: Disk>(
         is_end_found: false,
         payload: Vec::new(),
     };
+
     for (number, expected) in numbers.iter().copied().zip(first..) {
         if number != expected {
-            scan.report(Place::new(expected, 0), Fault::MissingFile);
+            scan.report(SectorAddress::new(expected, 0), Fault::MissingFile);
         } else if let Err(stop) = scan.segment(number) {
             match stop {
-                Stop::Damage(place, fault) => scan.report(place, fault),
+                Stop::Damage(address, fault) => scan.report(address, fault),
                 Stop::Io(error) => {
                     return Err(IoError::new("read", &disk.path(&file_name(number)), error));
                 }
@@ -180,8 +191,9 @@ fn scan<D: Disk>(
             break;
         }
     }
+
     if numbers.is_empty() {
-        scan.report(Place::new(meta.first_segment, 0), Fault::MissingFile);
+        scan.report(SectorAddress::new(meta.first_segment, 0), Fault::MissingFile);
     }
     Ok(scan.scanned)
 }
@@ -194,6 +206,7 @@ pub(crate) fn segment_numbers(names: &[String], first: u32) -> Vec<u32> {
     numbers
 }
 
+/// A scan in progress.
 struct Scan<'w, D> {
     disk: &'w D,
     meta: &'w Meta,
@@ -208,7 +221,7 @@ struct Scan<'w, D> {
 
 /// Why a scan ends early.
 enum Stop {
-    Damage(Place, Fault),
+    Damage(SectorAddress, Fault),
     Io(std::io::Error),
 }
 
@@ -219,42 +232,50 @@ impl From<std::io::Error> for Stop {
 }
 
 impl<D: Disk> Scan<'_, D> {
-    fn report(&mut self, place: Place, fault: Fault) {
-        let file = self.disk.path(&file_name(place.segment));
-        self.scanned.damage = Some(Damage { file, offset_bytes: place.offset_bytes(), fault });
+    fn report(&mut self, address: SectorAddress, fault: Fault) {
+        let file = self.disk.path(&file_name(address.segment));
+        self.scanned.damage = Some(Damage { file, offset_bytes: address.offset_bytes(), fault });
     }
 
+    /// Scans one segment: first its records, then the sectors after them.
     fn segment(&mut self, number: u32) -> Result<(), Stop> {
-        let start = Place::new(number, 0);
+        let start = SectorAddress::new(number, 0);
         let mut reader = SegmentReader::open(self.disk, self.meta, number, Access::Read)?;
+
         // After the end, only the check for written sectors is left to do.
         let end = if self.is_end_found { 0 } else { self.records(&mut reader)? };
         let written_until = self.check_after_end(&mut reader, end)?;
         if let Some(size_bytes) = reader.wrong_size {
             return Err(Stop::Damage(start, Fault::WrongSize { size_bytes }));
         }
-        match (self.is_end_found, written_until) {
-            (true, None) => self.scanned.unused.push(number),
-            (true, Some(_)) => return Err(Stop::Damage(start, Fault::BehindTheEnd)),
-            (false, written_until) => {
-                self.scanned.torn_until = written_until;
-                let is_first = number == self.meta.first_segment;
-                // A segment without a header was preallocated and never begun. The first segment
-                // counts as the end of the log even then, because the next record needs a place.
-                if end == 0 && written_until.is_none() && !is_first {
-                    self.scanned.unused.push(number);
-                } else {
-                    self.ends_at(Place::new(number, end));
-                }
-                // A segment that is merely not full does not end the log. The next record may have
-                // been too large for the rest of it.
-                self.is_end_found = end == 0 || written_until.is_some();
+
+        if self.is_end_found {
+            if written_until.is_some() {
+                return Err(Stop::Damage(start, Fault::BehindTheEnd));
             }
+            self.scanned.unused.push(number);
+            return Ok(());
         }
+
+        self.scanned.torn_until = written_until;
+
+        // A segment without a header was preallocated and never begun. The first segment counts as
+        // the end of the log even then, because the next record needs an address.
+        let is_first = number == self.meta.first_segment;
+        if end == 0 && written_until.is_none() && !is_first {
+            self.scanned.unused.push(number);
+        } else {
+            self.ends_at(SectorAddress::new(number, end));
+        }
+
+        // A segment that is merely not full does not end the log. The next record may have been too
+        // large for the rest of it.
+        self.is_end_found = end == 0 || written_until.is_some();
+
         Ok(())
     }
 
-    fn ends_at(&mut self, end: Place) {
+    fn ends_at(&mut self, end: SectorAddress) {
         if self.scanned.end.segment != end.segment {
             self.scanned.last_batch = None;
         }
@@ -269,26 +290,28 @@ impl<D: Disk> Scan<'_, D> {
         if let Some(from) = self.from.take() {
             is_size_known = self.resume(reader, from)?;
         } else if self.begin(reader)? {
-            self.scanned.end = Place::new(number, 1);
+            self.scanned.end = SectorAddress::new(number, 1);
             self.scanned.last_batch = Some(0);
         } else {
             return Ok(0);
         }
+
         while self.scanned.end.sector < reader.sectors {
-            let place = self.scanned.end;
-            match reader.record(place.sector, &mut self.payload)? {
+            let address = self.scanned.end;
+            match reader.record(address.sector, &mut self.payload)? {
                 // Not damage yet: `check_after_end` looks for proof that this record was durable.
                 ReadOutcome::Nothing | ReadOutcome::Torn => break,
                 ReadOutcome::Bad(sector, fault) => {
-                    return Err(Stop::Damage(Place::new(number, sector), fault));
+                    return Err(Stop::Damage(SectorAddress::new(number, sector), fault));
                 }
                 ReadOutcome::Record { header, checksum, sectors } => {
-                    self.record(place, &header, checksum)
-                        .map_err(|rule| Stop::Damage(place, Fault::Record { rule }))?;
+                    self.record(address, &header, checksum)
+                        .map_err(|rule| Stop::Damage(address, Fault::Record { rule }))?;
                     self.scanned.end.sector += sectors;
                 }
             }
         }
+
         // A file that has lost its end looks like one that is full. Only the next segment can tell.
         if !is_size_known
             && self.scanned.end.sector == reader.sectors
@@ -305,11 +328,13 @@ impl<D: Disk> Scan<'_, D> {
         if !self.disk.list()?.contains(&file_name(number)) {
             return Ok(false);
         }
+
         let mut reader = SegmentReader::open(self.disk, self.meta, number, Access::Read)?;
         Ok(reader.sectors > 0 && matches!(reader.sector(0)?, Sector::Good(_)))
     }
 
-    /// Begins as if the segment did at this record. Returns false if its header is damaged.
+    /// Starts the scan at the record `from`, as if the segment began there. Returns false if the
+    /// segment's header is damaged.
     fn resume(
         &mut self,
         reader: &mut SegmentReader<D::File>,
@@ -323,23 +348,29 @@ impl<D: Disk> Scan<'_, D> {
         if let Some(header) = header {
             reader.expect_sectors(header.sectors);
         }
-        let (number, sectors, tail) = (reader.number, reader.sectors, from.tail);
-        (self.scanned.tail, self.scanned.end) = (tail, from.place);
-        self.visitor.segment(&SegmentHeader { number, sectors, tail });
+
+        self.scanned.tail = from.tail;
+        self.scanned.end = from.address;
+        self.visitor.segment(&SegmentHeader {
+            number: reader.number,
+            sectors: reader.sectors,
+            tail: from.tail,
+        });
         Ok(header.is_some())
     }
 
     /// Reads the header of a segment. Returns `false` if there is none.
     fn begin(&mut self, reader: &mut SegmentReader<D::File>) -> Result<bool, Stop> {
-        let place = Place::new(reader.number, 0);
-        let damage = |fault| Stop::Damage(place, fault);
-        let is_first = place.segment == self.meta.first_segment;
+        let address = SectorAddress::new(reader.number, 0);
+        let damage = |fault| Stop::Damage(address, fault);
+        let is_first = address.segment == self.meta.first_segment;
         if reader.sectors == 0 {
             return Ok(false);
         }
+
         let header = match reader.sector(0)? {
             // Compaction removes earlier segments only after the header of this one is durable.
-            Sector::Unwritten if is_first && place.segment > 1 => {
+            Sector::Unwritten if is_first && address.segment > 1 => {
                 return Err(damage(Fault::Segment { rule: "its header is missing" }));
             }
             Sector::Unwritten => return Ok(false),
@@ -349,28 +380,37 @@ impl<D: Disk> Scan<'_, D> {
             }
         };
         reader.expect_sectors(header.sectors);
+
         // The header of the first segment describes the segments that compaction removed, so there
         // is nothing to compare it with. Only segment 1 has no segments before it: its header must
         // describe an empty log.
         let continues = header.tail == self.scanned.tail;
-        if !continues && (!is_first || place.segment == 1) {
+        if !continues && (!is_first || address.segment == 1) {
             return Err(damage(discontinuity(&self.scanned.tail, &header.tail)));
         }
+
         self.scanned.tail = header.tail;
         self.scanned.end_sectors = header.sectors;
         self.visitor.segment(&header);
         Ok(true)
     }
 
-    fn record(&mut self, place: Place, header: &Header, checksum: u32) -> Result<(), &'static str> {
+    /// Validates a record whose payload was just read, and passes it to the visitor.
+    fn record(
+        &mut self,
+        address: SectorAddress,
+        header: &Header,
+        checksum: u32,
+    ) -> Result<(), &'static str> {
         let tail = self.scanned.tail;
         tail.check(header)?;
         let (metas, _) = decode_metas(header, &self.payload)?;
-        self.visitor.record(place, header, &metas)?;
+        self.visitor.record(address, header, &metas)?;
+
         // A record that names the record right before it as durable is the first of its batch.
         // Sector 1 is an exception: the header of the segment is written in the same batch.
-        if header.durable == tail.sequence && place.sector > 1 {
-            self.scanned.last_batch = Some(place.sector);
+        if header.durable == tail.sequence && address.sector > 1 {
+            self.scanned.last_batch = Some(address.sector);
         }
         self.scanned.tail = tail.after(header, checksum);
         Ok(())
@@ -385,23 +425,24 @@ impl<D: Disk> Scan<'_, D> {
     ) -> Result<Option<u32>, Stop> {
         let missing = self.scanned.tail.sequence.saturating_add(1);
         let mut written_until = None;
+
         for sector in end..reader.sectors {
-            let place = Place::new(reader.number, sector);
+            let address = SectorAddress::new(reader.number, sector);
             match reader.sector(sector)? {
                 Sector::Unwritten => continue,
                 Sector::Bad(bad) => {
                     if !(self.is_lenient && reader.is_nearly_unwritten(sector)?) {
-                        return Err(Stop::Damage(place, Fault::Sector(bad)));
+                        return Err(Stop::Damage(address, Fault::Sector(bad)));
                     }
-                    self.scanned.strays.push(place);
+                    self.scanned.strays.push(address);
                     continue;
                 }
                 Sector::Good(good) => {
-                    let proof = proof_in(self.meta, place, good);
+                    let proof = proof_in(self.meta, address, good);
                     // The batch of this record was written after the missing record was synced. So
                     // no crash explains the gap.
                     if let Some(Proof { record, .. }) = proof.filter(|it| it.durable >= missing) {
-                        let lost_at = Place::new(reader.number, end);
+                        let lost_at = SectorAddress::new(reader.number, end);
                         return Err(Stop::Damage(
                             lost_at,
                             Fault::Lost { record: missing, witness: record },
@@ -418,7 +459,8 @@ impl<D: Disk> Scan<'_, D> {
 /// Returns the fault of a segment that does not begin where the segment before it ended.
 fn discontinuity(before: &LogTail, begun: &LogTail) -> Fault {
     if begun.sequence > before.sequence {
-        let (record, witness) = (before.sequence + 1, begun.sequence.saturating_add(1));
+        let record = before.sequence + 1;
+        let witness = begun.sequence.saturating_add(1);
         return Fault::Lost { record, witness };
     }
     Fault::Segment { rule: "it does not continue the segment before it" }
@@ -431,11 +473,11 @@ struct Proof {
 }
 
 /// Returns the evidence in a good sector, if a record or a segment begins in it.
-fn proof_in(meta: &Meta, place: Place, good: Good<'_>) -> Option<Proof> {
+fn proof_in(meta: &Meta, address: SectorAddress, good: Good<'_>) -> Option<Proof> {
     if good.ordinal != 0 {
         return None;
     }
-    if place.sector == 0 {
+    if address.sector == 0 {
         let durable = SegmentHeader::decode(&meta.identity, good.content).ok()?.tail.sequence;
         return Some(Proof { durable, record: durable.saturating_add(1) });
     }

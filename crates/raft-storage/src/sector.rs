@@ -36,14 +36,14 @@ const CHECKSUM_AT: usize = 508;
 /// The bytes of one sector.
 pub(crate) type SectorBytes = [u8; SECTOR_BYTES];
 
-/// The place of a sector. The segment comes first, so places are ordered as they are written.
+/// The address of a sector. The segment comes first, so addresses sort in the order of writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct SectorAddress {
     pub(crate) segment: u32,
     pub(crate) sector: u32,
 }
 
-impl Place {
+impl SectorAddress {
     pub(crate) const fn new(segment: u32, sector: u32) -> Self {
         Self { segment, sector }
     }
@@ -59,10 +59,10 @@ pub(crate) fn offset_bytes(sector: u32) -> u64 {
     u64::from(sector) * SECTOR_BYTES as u64
 }
 
-/// The result of judging a sector.
+/// The state of a sector that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sector<'a> {
-    /// Written at this place, and unchanged since.
+    /// Written at this address, and unchanged since.
     Good(Good<'a>),
     /// All zeros, or left over from an earlier use of the file.
     Unwritten,
@@ -74,6 +74,7 @@ pub(crate) enum Sector<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Good<'a> {
     pub(crate) content: &'a [u8],
+    /// The number of the sector within its record, from 0.
     pub(crate) ordinal: u32,
     pub(crate) checksum: u32,
 }
@@ -105,31 +106,35 @@ impl fmt::Display for BadSector {
     }
 }
 
-/// Judges the bytes that were read at `place` of the log `log_id`. Segments before `first_segment`
-/// were cut off.
-pub(crate) fn judge(
+/// Classifies the bytes that were read at `address` of the log `log_id`. Segments before
+/// `first_segment` were compacted.
+pub(crate) fn classify(
     log_id: u64,
     first_segment: u32,
-    place: Place,
+    address: SectorAddress,
     bytes: &SectorBytes,
 ) -> Sector<'_> {
     if *bytes == [0; SECTOR_BYTES] {
         return Sector::Unwritten;
     }
+
     let checksum = u32_at(bytes, CHECKSUM_AT);
     if checksum != checksum_of(log_id, bytes) {
         return Sector::Bad(BadSector::Checksum);
     }
-    let (segment, sector) = (u32_at(bytes, SEGMENT_AT), u32_at(bytes, SECTOR_AT));
+
+    let segment = u32_at(bytes, SEGMENT_AT);
+    let sector = u32_at(bytes, SECTOR_AT);
     // A recycled file still has its old sectors, each at its old offset. They count as unwritten
     // only if their segment is no longer part of the log; otherwise the disk has misplaced a
     // sector.
-    if sector == place.sector && segment < first_segment.min(place.segment) {
+    if sector == address.sector && segment < first_segment.min(address.segment) {
         return Sector::Unwritten;
     }
-    if Place::new(segment, sector) != place {
+    if SectorAddress::new(segment, sector) != address {
         return Sector::Bad(BadSector::Misplaced { segment, sector });
     }
+
     let ordinal = u32_at(bytes, ORDINAL_AT);
     Sector::Good(Good { content: &bytes[..CONTENT_BYTES], ordinal, checksum })
 }
@@ -138,13 +143,13 @@ pub(crate) fn judge(
 pub(crate) fn is_nearly_unwritten(
     log_id: u64,
     first_segment: u32,
-    place: Place,
+    address: SectorAddress,
     bytes: &SectorBytes,
 ) -> bool {
     (0..8 * SECTOR_BYTES).any(|bit| {
         let mut corrected = *bytes;
         corrected[bit / 8] ^= 1 << (bit % 8);
-        judge(log_id, first_segment, place, &corrected) == Sector::Unwritten
+        classify(log_id, first_segment, address, &corrected) == Sector::Unwritten
     })
 }
 
@@ -152,11 +157,17 @@ fn checksum_of(log_id: u64, bytes: &[u8]) -> u32 {
     wire::checksum_append(wire::checksum(&log_id.to_le_bytes()), &bytes[..CHECKSUM_AT])
 }
 
-/// Writes the end of a sector, whose contents are complete, for `place`. Returns the checksum.
-pub(crate) fn finish_sector(log_id: u64, place: Place, ordinal: u32, bytes: &mut [u8]) -> u32 {
-    put_u32(bytes, SEGMENT_AT, place.segment);
-    put_u32(bytes, SECTOR_AT, place.sector);
+/// Writes the trailer of a sector whose contents are complete. Returns the checksum.
+pub(crate) fn finish_sector(
+    log_id: u64,
+    address: SectorAddress,
+    ordinal: u32,
+    bytes: &mut [u8],
+) -> u32 {
+    put_u32(bytes, SEGMENT_AT, address.segment);
+    put_u32(bytes, SECTOR_AT, address.sector);
     put_u32(bytes, ORDINAL_AT, ordinal);
+
     let checksum = checksum_of(log_id, bytes);
     put_u32(bytes, CHECKSUM_AT, checksum);
     checksum
@@ -167,17 +178,17 @@ pub(crate) fn sectors_for(content_bytes: usize) -> usize {
     content_bytes.div_ceil(CONTENT_BYTES)
 }
 
-/// Appends contents to `out`, and leaves room for the end of each sector. `out` begins at the start
-/// of a sector, and so does each record in it.
+/// Appends contents to `out`, and leaves space for the trailer of each sector. `out` begins at the
+/// start of a sector, and so does each record in it.
 pub(crate) fn push_content(out: &mut Vec<u8>, mut content: &[u8]) {
     while !content.is_empty() {
         let used = out.len() % SECTOR_BYTES;
-        let (now, later) = content.split_at(content.len().min(CONTENT_BYTES - used));
-        out.extend_from_slice(now);
-        if used + now.len() == CONTENT_BYTES {
+        let (fitting, rest) = content.split_at(content.len().min(CONTENT_BYTES - used));
+        out.extend_from_slice(fitting);
+        if used + fitting.len() == CONTENT_BYTES {
             out.resize(out.len() + SECTOR_BYTES - CONTENT_BYTES, 0);
         }
-        content = later;
+        content = rest;
     }
 }
 
@@ -186,13 +197,13 @@ pub(crate) fn pad(out: &mut Vec<u8>) {
     out.resize(out.len().next_multiple_of(SECTOR_BYTES), 0);
 }
 
-/// Writes the ends of all sectors of a record except the first, which lies at `first`. Returns the
-/// CRC-32C of their checksums.
-pub(crate) fn finish_rest(log_id: u64, first: Place, others: &mut [u8]) -> u32 {
+/// Writes the trailers of all sectors of a record except the first, which lies at `first`. Returns
+/// the CRC-32C of their checksums.
+pub(crate) fn finish_rest(log_id: u64, first: SectorAddress, others: &mut [u8]) -> u32 {
     let mut checksums = 0;
     for (ordinal, bytes) in (1..).zip(others.chunks_exact_mut(SECTOR_BYTES)) {
-        let place = Place::new(first.segment, first.sector + ordinal);
-        checksums = add_checksum(checksums, finish_sector(log_id, place, ordinal, bytes));
+        let address = SectorAddress::new(first.segment, first.sector + ordinal);
+        checksums = add_checksum(checksums, finish_sector(log_id, address, ordinal, bytes));
     }
     checksums
 }
@@ -207,7 +218,7 @@ mod tests {
     use super::*;
 
     const LOG: u64 = 0x0123_4567_89ab_cdef;
-    const HERE: Place = Place::new(3, 7);
+    const HERE: SectorAddress = SectorAddress::new(3, 7);
     const NONE_CUT: u32 = 1;
 
     fn finished(content: &[u8]) -> SectorBytes {
@@ -222,25 +233,29 @@ mod tests {
     fn a_finished_sector_is_good_at_its_own_place_only() {
         let bytes = finished(b"contents");
         assert!(
-            matches!(judge(LOG, NONE_CUT, HERE, &bytes), Sector::Good(good) if good.ordinal == 0)
+            matches!(classify(LOG, NONE_CUT, HERE, &bytes), Sector::Good(good) if good.ordinal == 0)
         );
-        let elsewhere = judge(LOG, NONE_CUT, Place::new(3, 8), &bytes);
+
+        let elsewhere = classify(LOG, NONE_CUT, SectorAddress::new(3, 8), &bytes);
         assert_eq!(elsewhere, Sector::Bad(BadSector::Misplaced { segment: 3, sector: 7 }));
-        assert_eq!(judge(LOG + 1, NONE_CUT, HERE, &bytes), Sector::Bad(BadSector::Checksum));
+        assert_eq!(classify(LOG + 1, NONE_CUT, HERE, &bytes), Sector::Bad(BadSector::Checksum));
     }
 
     #[test]
     fn sectors_of_a_recycled_segment_count_as_unwritten() {
         let bytes = finished(b"contents");
-        let (segment, sector) = (HERE.segment, HERE.sector);
+        let SectorAddress { segment, sector } = HERE;
         let misplaced = Sector::Bad(BadSector::Misplaced { segment, sector });
+
         for later in [segment + 1, u32::MAX] {
-            let place = Place::new(later, sector);
-            assert_eq!(judge(LOG, segment + 1, place, &bytes), Sector::Unwritten);
-            assert_eq!(judge(LOG, segment, place, &bytes), misplaced, "it is part of the log");
+            let address = SectorAddress::new(later, sector);
+            assert_eq!(classify(LOG, segment + 1, address, &bytes), Sector::Unwritten);
+            assert_eq!(classify(LOG, segment, address, &bytes), misplaced, "it is part of the log");
         }
-        for place in [Place::new(segment - 1, sector), Place::new(segment + 1, 8)] {
-            assert_eq!(judge(LOG, segment + 1, place, &bytes), misplaced, "at {place:?}");
+
+        for address in [SectorAddress::new(segment - 1, sector), SectorAddress::new(segment + 1, 8)]
+        {
+            assert_eq!(classify(LOG, segment + 1, address, &bytes), misplaced, "at {address:?}");
         }
     }
 
@@ -250,8 +265,8 @@ mod tests {
         for bit in 0..SECTOR_BYTES * 8 {
             let mut bytes = good;
             bytes[bit / 8] ^= 1 << (bit % 8);
-            for place in [HERE, Place::new(HERE.segment + 1, HERE.sector)] {
-                let judged = judge(LOG, place.segment, place, &bytes);
+            for address in [HERE, SectorAddress::new(HERE.segment + 1, HERE.sector)] {
+                let judged = classify(LOG, address.segment, address, &bytes);
                 assert!(matches!(judged, Sector::Bad(_)), "bit {bit}");
             }
         }
@@ -260,9 +275,10 @@ mod tests {
     #[test]
     fn zeros_are_unwritten_and_one_stray_bit_is_not() {
         let mut bytes = [0; SECTOR_BYTES];
-        assert_eq!(judge(LOG, NONE_CUT, HERE, &bytes), Sector::Unwritten);
+        assert_eq!(classify(LOG, NONE_CUT, HERE, &bytes), Sector::Unwritten);
+
         bytes[300] = 1;
-        assert_eq!(judge(LOG, NONE_CUT, HERE, &bytes), Sector::Bad(BadSector::Checksum));
+        assert_eq!(classify(LOG, NONE_CUT, HERE, &bytes), Sector::Bad(BadSector::Checksum));
     }
 
     #[test]
@@ -272,6 +288,7 @@ mod tests {
         push_content(&mut out, &content[..700]);
         push_content(&mut out, &content[700..]);
         pad(&mut out);
+
         assert_eq!(out.len(), sectors_for(content.len()) * SECTOR_BYTES);
         let back: Vec<u8> =
             out.chunks(SECTOR_BYTES).flat_map(|sector| &sector[..CONTENT_BYTES]).copied().collect();

@@ -43,8 +43,8 @@ use crate::record::{
     HARD_STATE_FLAGS, Header, flags, hard_state_at, position_at, put_hard_state, put_position,
 };
 use crate::sector::{
-    CONTENT_BYTES, Good, Place, SECTOR_BYTES, Sector, SectorBytes, add_checksum, finish_sector,
-    is_nearly_unwritten, judge, offset_bytes, push_content,
+    CONTENT_BYTES, Good, SECTOR_BYTES, Sector, SectorAddress, SectorBytes, add_checksum, classify,
+    finish_sector, is_nearly_unwritten, offset_bytes, push_content,
 };
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSEG\0");
@@ -52,14 +52,14 @@ const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSEG\0");
 /// The version of the format.
 pub(crate) const VERSION: u32 = 1;
 
-/// A header and a record.
+/// The size of the smallest segment: one sector for the header, and one for a record.
 pub(crate) const MIN_SECTORS: u32 = 2;
 
 /// The size of the largest segment that the options allow. The largest record fits into it, with
 /// the header.
 const MAX_SECTORS: u64 = Options::MAX_SEGMENT_BYTES / SECTOR_BYTES as u64;
 
-/// How many sectors are read at once: 128 KiB.
+/// How many sectors one read fetches: 128 KiB.
 const WINDOW_SECTORS: u32 = 256;
 
 /// Returns the name of a segment's file.
@@ -110,9 +110,10 @@ impl SegmentHeader {
         put_position(&mut content, 64, self.tail.last);
         put_hard_state(&mut content, 80, self.tail.hard_state);
         put_u64(&mut content, 104, self.tail.commit.get());
+
         let start = out.len();
         push_content(out, &content);
-        finish_sector(identity.log, Place::new(self.number, 0), 0, &mut out[start..]);
+        finish_sector(identity.log, SectorAddress::new(self.number, 0), 0, &mut out[start..]);
     }
 
     /// Decodes the contents of a good sector 0.
@@ -121,8 +122,10 @@ impl SegmentHeader {
         let is_ours = u64_at(content, 16) == identity.log
             && u64_at(content, 24) == identity.cluster
             && NodeId::new(u64_at(content, 32)) == identity.node;
-        let (number, sectors) = (u32_at(content, 40), u32_at(content, 44));
+        let number = u32_at(content, 40);
+        let sectors = u32_at(content, 44);
         let is_possible = sectors >= MIN_SECTORS && u64::from(sectors) <= MAX_SECTORS;
+
         let rules = [
             (u64_at(content, 0) == MAGIC, "no segment begins here"),
             (u32_at(content, 8) == VERSION, "its format version is not 1"),
@@ -135,6 +138,7 @@ impl SegmentHeader {
         if let Some((_, broken)) = rules.iter().find(|(holds, _)| !holds) {
             return Err(Fault::Segment { rule: broken });
         }
+
         let tail = LogTail {
             sequence: u64_at(content, 48),
             checksum: u32_at(content, 56),
@@ -158,6 +162,7 @@ pub(crate) struct SegmentReader<F> {
     /// The size of the file in bytes, if no segment can have that size.
     pub(crate) wrong_size: Option<u64>,
     file: F,
+    /// The buffered sectors, from sector `window_start` on.
     window: Vec<u8>,
     window_start: u32,
 }
@@ -174,6 +179,7 @@ impl<F: DiskFile> SegmentReader<F> {
         let size_bytes = file.size_bytes()?;
         let sectors = u32::try_from(size_bytes / SECTOR_BYTES as u64).unwrap_or(u32::MAX);
         let is_whole = sectors >= MIN_SECTORS && offset_bytes(sectors) == size_bytes;
+
         Ok(Self {
             log_id: meta.identity.log,
             first_segment: meta.first_segment,
@@ -196,18 +202,19 @@ impl<F: DiskFile> SegmentReader<F> {
         self.sectors = self.sectors.min(sectors);
     }
 
-    /// Reads and judges sector `n`, which is below `sectors`.
+    /// Reads and classifies sector `n`, which is below `sectors`.
     pub(crate) fn sector(&mut self, n: u32) -> io::Result<Sector<'_>> {
-        let (log_id, first, place) = (self.log_id, self.first_segment, Place::new(self.number, n));
-        Ok(judge(log_id, first, place, self.bytes(n)?))
+        let address = SectorAddress::new(self.number, n);
+        Ok(classify(self.log_id, self.first_segment, address, self.bytes(n)?))
     }
 
     /// Returns true if the bad sector `n` is an unwritten one with a flipped bit.
     pub(crate) fn is_nearly_unwritten(&mut self, n: u32) -> io::Result<bool> {
-        let (log_id, first, place) = (self.log_id, self.first_segment, Place::new(self.number, n));
-        Ok(is_nearly_unwritten(log_id, first, place, self.bytes(n)?))
+        let address = SectorAddress::new(self.number, n);
+        Ok(is_nearly_unwritten(self.log_id, self.first_segment, address, self.bytes(n)?))
     }
 
+    /// Returns the bytes of sector `n`, and first moves the window there if necessary.
     fn bytes(&mut self, n: u32) -> io::Result<&SectorBytes> {
         let held = self.window_start..self.window_start + sector_count(self.window.len());
         if !held.contains(&n) {
@@ -219,6 +226,7 @@ impl<F: DiskFile> SegmentReader<F> {
                 return Err(error);
             }
         }
+
         let at = (n - self.window_start) as usize * SECTOR_BYTES;
         self.window[at..].first_chunk().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
@@ -243,6 +251,7 @@ impl<F: DiskFile> SegmentReader<F> {
                 Err(rule) => return Ok(ReadOutcome::Bad(at, Fault::Record { rule })),
             },
         };
+
         let count = u32::try_from(header.sectors()).unwrap_or(u32::MAX);
         if count > self.sectors - at {
             return Ok(ReadOutcome::Bad(
@@ -250,7 +259,9 @@ impl<F: DiskFile> SegmentReader<F> {
                 Fault::Record { rule: "it is longer than its segment" },
             ));
         }
-        let (mut is_torn, mut checksums) = (false, 0);
+
+        let mut is_torn = false;
+        let mut checksums = 0;
         for ordinal in 1..count {
             match self.sector(at + ordinal)? {
                 // The loop goes on: a bad sector further on is damage all the same.
@@ -266,14 +277,16 @@ impl<F: DiskFile> SegmentReader<F> {
                 }
             }
         }
+
         if is_torn {
             return Ok(ReadOutcome::Torn);
         }
-        // All sectors are good, but an older record at the same place may have left some of them.
+        // All sectors are good, but an older record at the same address may have left some of them.
         if checksums != header.rest {
             let rule = "its sectors do not belong together";
             return Ok(ReadOutcome::Bad(at, Fault::Record { rule }));
         }
+
         payload.truncate(header.payload_bytes as usize);
         Ok(ReadOutcome::Record { header, checksum, sectors: count })
     }
@@ -323,6 +336,7 @@ mod tests {
             SegmentHeader::decode(&identity, &sector).map(|header| header.sectors)
         };
         let most = u32::try_from(MAX_SECTORS).expect("it is a number of sectors");
+
         for sectors in [MIN_SECTORS, 32, most] {
             assert_eq!(decoded(sectors), Ok(sectors));
         }
@@ -338,6 +352,7 @@ mod tests {
         for name in ["12.log", "00000000.log", "+0000012.log", "00000012.log.tmp", "meta"] {
             assert_eq!(number_of(name), None, "{name}");
         }
+
         assert!(is_unfinished("00000012.tmp"));
         assert!(!is_unfinished("meta.tmp") && !is_unfinished("00000012.log"));
     }

@@ -26,10 +26,10 @@ use crate::room::Room;
 use crate::work::LogWork;
 
 /// The interval between two checks of a full disk.
-const LOOK_FOR_ROOM_AFTER: Duration = Duration::from_millis(200);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval between two calls of [`Log::check_files`].
-const CHECK_FILES_AFTER: Duration = Duration::from_secs(3);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A request to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,11 +59,13 @@ pub enum LogEvent {
 }
 
 /// Why a log has stopped.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum LogFailure {
     /// A write failed.
+    #[error("{0}")]
     Write(WriteError),
     /// Entries could not be read back.
+    #[error("{0}")]
     Read(ReadError),
 }
 
@@ -77,17 +79,6 @@ impl LogFailure {
         error.is_missing().then_some(&error.object)
     }
 }
-
-impl std::fmt::Display for LogFailure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Write(error) => error.fmt(f),
-            Self::Read(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for LogFailure {}
 
 /// The log operations that a [`LogThread`] needs.
 pub trait LogStore: Send + 'static {
@@ -203,13 +194,15 @@ impl<S: LogStore> LogThread<S> {
         done: impl FnMut(LogEvent) + Send + 'static,
     ) -> io::Result<Self> {
         let (requests, queue) = queue_requests.map_or_else(unbounded, bounded);
-        let (work, now) = (LogWork::new(log), Instant::now());
+        let work = LogWork::new(log);
+        let now = Instant::now();
         let queue = Queue {
             sent: queue,
             is_bounded: queue_requests.is_some(),
             waiting: LogQueue::default(),
         };
-        let worker = Worker { work, queue, done, looked_at: now, checked_at: now };
+        let worker = Worker { work, queue, done, space_checked_at: now, files_checked_at: now };
+
         let thread = thread::Builder::new().name("log".into()).spawn(move || worker.run())?;
         Ok(Self { requests, thread })
     }
@@ -240,10 +233,11 @@ struct Queue {
 impl Queue {
     /// Returns the next request, if there is one.
     fn try_next(&mut self) -> Option<LogRequest> {
-        // Moving requests to `waiting` would make room for more, and so defeat the limit.
+        // Moving requests to `waiting` would let the senders add more, and so defeat the limit.
         if self.is_bounded {
             return self.sent.try_recv().ok();
         }
+
         while let Ok(request) = self.sent.try_recv() {
             self.waiting.push(request);
         }
@@ -256,14 +250,15 @@ impl Queue {
     }
 }
 
+/// The state of the log thread: it adds a queue and timers to [`LogWork`].
 struct Worker<S, F> {
     work: LogWork<S>,
     queue: Queue,
     done: F,
     /// The time of the last check of a full disk.
-    looked_at: Instant,
+    space_checked_at: Instant,
     /// The time of the last check of the files.
-    checked_at: Instant,
+    files_checked_at: Instant,
 }
 
 impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
@@ -274,7 +269,9 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
                 Err(RecvTimeoutError::Timeout) => Ok(()),
                 Err(RecvTimeoutError::Disconnected) => break,
             };
-            let served = served.and_then(|()| self.try_again()).and_then(|()| self.check_files());
+            let served =
+                served.and_then(|()| self.retry_full_disk()).and_then(|()| self.check_files());
+
             if let Err(failure) = served {
                 (self.done)(LogEvent::Failed(failure));
                 break;
@@ -288,15 +285,17 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
     /// disk.
     fn next_request(&mut self) -> Result<LogRequest, RecvTimeoutError> {
         if self.work.reported_room() == Room::Ample {
-            return self.queue.next_within(CHECK_FILES_AFTER);
+            return self.queue.next_within(FILE_CHECK_INTERVAL);
         }
+
         // In a queue with a limit, no more than a batch ever waits here. So the thread takes
         // nothing more, and the senders block.
         if self.work.is_batch_full() && self.queue.is_bounded {
-            thread::sleep(LOOK_FOR_ROOM_AFTER);
+            thread::sleep(SPACE_CHECK_INTERVAL);
             return Err(RecvTimeoutError::Timeout);
         }
-        let until = Instant::now() + LOOK_FOR_ROOM_AFTER;
+
+        let until = Instant::now() + SPACE_CHECK_INTERVAL;
         while let Some(rest) = until.checked_duration_since(Instant::now()) {
             match self.queue.next_within(rest)? {
                 // A compaction may be queued behind these writes, and may free the space that they
@@ -310,21 +309,23 @@ impl<S: LogStore, F: FnMut(LogEvent)> Worker<S, F> {
 
     /// Checks the files, if the interval has passed.
     fn check_files(&mut self) -> Result<(), LogFailure> {
-        if self.checked_at.elapsed() < CHECK_FILES_AFTER {
+        if self.files_checked_at.elapsed() < FILE_CHECK_INTERVAL {
             return Ok(());
         }
-        self.checked_at = Instant::now();
+
+        self.files_checked_at = Instant::now();
         self.work.check_files()
     }
 
     /// Checks whether a full disk has space again, if the interval has passed.
-    fn try_again(&mut self) -> Result<(), LogFailure> {
+    fn retry_full_disk(&mut self) -> Result<(), LogFailure> {
         if self.work.reported_room() == Room::Ample
-            || self.looked_at.elapsed() < LOOK_FOR_ROOM_AFTER
+            || self.space_checked_at.elapsed() < SPACE_CHECK_INTERVAL
         {
             return Ok(());
         }
-        self.looked_at = Instant::now();
+
+        self.space_checked_at = Instant::now();
         self.work.look_for_room(&mut self.done)
     }
 }

@@ -134,6 +134,7 @@ impl Tree {
             file.set_size(bytes.len() as u64)?;
             file.sync()
         };
+
         write().map_err(failed("write", &self.join(name)))
     }
 
@@ -141,6 +142,7 @@ impl Tree {
     pub fn copy_to(&self, name: &str, to: &Self) -> Result<(), TreeError> {
         let source = self.join(name);
         let target = to.join(name);
+
         let copy = || {
             let original = File::open(&source)?;
             let mode = original.metadata()?.mode() & 0o777;
@@ -148,6 +150,7 @@ impl Tree {
             self.file_system.copy(&original, &copy)?;
             self.file_system.sync_file(&copy)
         };
+
         copy().map_err(failed(&format!("copy {} to", source.display()), &target))
     }
 

@@ -1,4 +1,4 @@
-//! [`verify`]: reads all of a log, and reports whether it is sound. Changes nothing, and needs no
+//! [`verify`]: reads all of a log, and reports whether it is intact. Changes nothing, and needs no
 //! lock.
 
 use raft_core::NodeId;
@@ -10,7 +10,7 @@ use crate::meta::{FILE, Meta};
 use crate::record::{EntryMeta, Header};
 use crate::recovery::{Collector, Recovered};
 use crate::scan::{Visitor, examine};
-use crate::sector::Place;
+use crate::sector::SectorAddress;
 use crate::segment::SegmentHeader;
 
 /// The owner of a log.
@@ -61,13 +61,16 @@ impl From<Meta> for LogIdentity {
 /// [`Recovered::damage`].
 pub fn verify<D: Disk>(disk: &D) -> Result<Verified, InspectError> {
     let meta = Meta::read(disk)?.ok_or_else(|| InspectError::NoLog { file: disk.path(FILE) })?;
+
     let mut counter = Counter::default();
     let (scanned, copy) = examine(disk, &meta, &mut counter)?;
+
     let Counter { collector, segments, records } = counter;
     let recovered = collector.recovered(disk, &scanned, copy);
     Ok(Verified { identity: meta.into(), segments, records, recovered })
 }
 
+/// Counts the segments and records of a scan, and passes them on to a [`Collector`].
 #[derive(Default)]
 struct Counter {
     collector: Collector,
@@ -83,11 +86,11 @@ impl Visitor for Counter {
 
     fn record(
         &mut self,
-        place: Place,
+        address: SectorAddress,
         header: &Header,
         metas: &[EntryMeta],
     ) -> Result<(), &'static str> {
-        self.collector.record(place, header, metas)?;
+        self.collector.record(address, header, metas)?;
         self.records += 1;
         Ok(())
     }

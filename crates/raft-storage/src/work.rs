@@ -1,4 +1,4 @@
-//! [`LogWork`]: carries out the requests to a log, without a thread and without a clock.
+//! [`LogWork`]: executes the requests to a log, without a thread and without a clock.
 //!
 //! [`LogThread`](crate::thread::LogThread) runs it on a thread; a simulator calls it step by step.
 
@@ -25,7 +25,7 @@ pub struct LogWork<S> {
     log: S,
     /// Empty between two calls, unless it waits for space.
     batch: Batch,
-    /// The last reported room.
+    /// The disk space that the last [`LogEvent::Room`] reported.
     reported_room: Room,
 }
 
@@ -47,7 +47,7 @@ impl Batch {
     }
 
     /// Removes the first `count` writes, which are durable now. Returns the id of the last of them.
-    fn done(&mut self, count: usize) -> Option<PersistId> {
+    fn remove_durable(&mut self, count: usize) -> Option<PersistId> {
         let last = self.writes.drain(..count).next_back().map(|write| write.id);
         self.size_bytes = self.writes.iter().map(|write| write.entries.size_bytes()).sum();
         last
@@ -113,6 +113,7 @@ impl<S: LogStore> LogWork<S> {
             }
             due = if self.batch.is_full() { None } else { next() };
         }
+
         self.write(done)
     }
 
@@ -138,10 +139,10 @@ impl<S: LogStore> LogWork<S> {
 
     /// Reports the available disk space if it has changed. Call it after each of the other methods.
     pub fn report_room(&mut self, done: &mut impl FnMut(LogEvent)) {
-        // The log itself may still report more room: space for small writes, but not for this
-        // batch.
-        let waits = !self.batch.writes.is_empty();
-        let room = if waits { Room::Scarce } else { self.log.room() };
+        // A waiting batch means that space is scarce, even if the log could take a smaller write.
+        let is_waiting = !self.batch.writes.is_empty();
+        let room = if is_waiting { Room::Scarce } else { self.log.room() };
+
         if room != self.reported_room {
             self.reported_room = room;
             done(LogEvent::Room(room));
@@ -164,12 +165,14 @@ impl<S: LogStore> LogWork<S> {
         if self.batch.writes.is_empty() {
             return Ok(());
         }
+
         let written = match self.log.append(&self.batch.writes) {
             Ok(()) => self.batch.writes.len(),
             Err(WriteError::NoSpace { written, .. }) => written,
             Err(error) => return Err(LogFailure::Write(error)),
         };
-        if let Some(last) = self.batch.done(written) {
+
+        if let Some(last) = self.batch.remove_durable(written) {
             done(LogEvent::Persisted(last));
         }
         Ok(())
@@ -180,10 +183,11 @@ impl<S: LogStore> LogWork<S> {
         let entries = match self.log.read(first, last, max_bytes) {
             Ok(entries) => entries,
             // Compaction may have removed the entry since the request was sent. That is no failure:
-            // the core gets an empty answer, and decides again.
+            // the core gets an empty response, and decides again.
             Err(ReadError::NotInLog { .. }) => Entries::empty(),
             Err(error) => return Err(LogFailure::Read(error)),
         };
+
         done(LogEvent::Read(LogRead { purpose, first, entries }));
         Ok(())
     }

@@ -23,7 +23,8 @@ fn is_refused(appended: Result<(), WriteError>) -> bool {
 
 #[test]
 fn a_refused_write_waits_and_changes_nothing() {
-    let (disk, options) = (new_disk(), options(16));
+    let disk = new_disk();
+    let options = options(16);
     let (mut log, _) = open(&disk, &options);
     let writes = [entry(1, 1, 1), entry(1, 2, 1), entry(1, 3, 4), entry(2, 3, 1)];
     log.append(&writes[..2]).expect("there is room");
@@ -45,7 +46,8 @@ fn a_refused_write_waits_and_changes_nothing() {
 
 #[test]
 fn a_refused_write_does_not_remove_the_entries_that_it_should_replace() {
-    let (disk, options) = (new_disk(), options(16));
+    let disk = new_disk();
+    let options = options(16);
     let (mut log, _) = open(&disk, &options);
     let writes: Vec<Write> = (1..=5).map(|index| entry(1, index, 1)).collect();
     log.append(&writes).expect("there is room");
@@ -60,7 +62,8 @@ fn a_refused_write_does_not_remove_the_entries_that_it_should_replace() {
 
 #[test]
 fn the_reserve_gives_space_for_writes_and_is_restored_later() {
-    let (disk, usual) = (new_disk(), options(8));
+    let disk = new_disk();
+    let usual = options(8);
     let options = Options { reserve_bytes: 8 * SECTOR as u64, ..usual };
     let (mut log, _) = open(&disk, &options);
     let has_reserve = || disk.content().contains_key("reserve");

@@ -62,10 +62,12 @@ fn the_power_may_fail_at_every_change() {
         let writes = flat(&story());
         let whole = new_disk();
         run(&whole, &options, &story());
+
         for moment in 0..=whole.changes() {
             let disk = new_disk();
             disk.fail_power_at(moment);
             let (acknowledged, begun) = run(&disk, &options, &story());
+
             let count = disk.unsynced().len().min(10);
             for names in 0..=disk.unsynced_names() {
                 for subset in 0..1_usize << count {
@@ -93,13 +95,16 @@ fn the_power_may_fail_while_segments_are_only_reserved() {
             disk.enable_preallocation();
             disk
         };
+
         let whole = fresh();
         run(&whole, &options, &batches);
         reserved += whole.preallocated_sectors(".log");
+
         for moment in 0..=whole.changes() + 2 {
             let disk = fresh();
             disk.fail_power_at(moment);
             let (acknowledged, begun) = run(&disk, &options, &batches);
+
             let count = disk.unsynced().len().min(6);
             for names in 0..=disk.unsynced_names() {
                 for subset in 0..1_usize << count {
@@ -126,13 +131,16 @@ fn every_subset_of_the_sectors_of_the_last_batch_may_be_there() {
         ],
     ];
     let writes = flat(&batches);
+
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&batches[0]).expect("the first batch");
+
     disk.fail_next("sync", ".log");
     log.append(&batches[1]).expect_err("the sync fails");
     let count = disk.unsynced().len();
     assert_eq!(count, 13, "twelve sectors of the log, and the copy of the new term");
+
     let mut seen = [0; 6];
     for subset in 0..1_usize << count {
         let after = disk.crash(|nth| subset >> nth & 1 == 1, 0);
@@ -147,18 +155,22 @@ fn remains_of_a_torn_batch_never_become_part_of_a_later_one() {
     // The batch [A, B] is torn: B is there, A is not. Then A is written again, exactly as it was.
     // If B's sectors were still there, B would continue A, although B was never written again.
     let options = options(16);
-    let (a, b) = (write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![command(1, 2, b"ghost")]));
+    let a = write(1, 0, vec![noop(1, 1)]);
+    let b = write(1, 0, vec![command(1, 2, b"ghost")]);
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![])]).expect("something before");
+
     disk.fail_next("sync", ".log");
     log.append(&[a.clone(), b]).expect_err("the sync fails");
     drop(log);
+
     let disk = disk.crash(|nth| nth == 1, 0);
     let (mut log, recovered) = open(&disk, &options);
     assert!(recovered.torn.is_some());
     log.append(&[a]).expect("A again");
     drop(log);
+
     let (log, recovered) = open(&disk.crash(|_| false, 0), &options);
     assert_eq!((recovered.torn, recovered.damage), (None, None));
     assert_eq!(log.last().index, Index::new(1));
@@ -174,9 +186,11 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
     for batch in &batches[..4] {
         log.append(batch).expect("written");
     }
+
     disk.fail_next("sync", ".log");
     log.append(&batches[4]).expect_err("the sync fails");
     drop(log);
+
     let acknowledged = batches[..4].iter().map(Vec::len).sum();
     let torn = disk.unsynced().len();
     for subset in 0..1_usize << torn {
@@ -184,6 +198,7 @@ fn recovery_itself_may_be_cut_short_at_every_change() {
         let before = after.changes();
         let undisturbed = after.copy();
         check(&undisturbed, &options, &writes, acknowledged);
+
         for moment in before..undisturbed.changes() {
             let again = after.copy();
             again.fail_power_at(moment);
@@ -206,9 +221,11 @@ fn recovered_writes_are_durable_even_if_they_were_never_synced_before() {
     disk.fail_next("sync", ".log");
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect_err("killed before the sync");
     drop(log);
+
     let (log, recovered) = open(&disk, &options);
     assert_eq!(recovered.last.index, Index::new(1));
     drop(log);
+
     assert_eq!(check(&disk.crash(|_| false, 0), &options, &[write(1, 0, vec![noop(1, 1)])], 1), 1);
 }
 
@@ -219,10 +236,12 @@ fn every_cut_at_a_sector_is_a_prefix_of_what_was_acknowledged() {
     let writes = flat(&story());
     run(&disk, &options, &story());
     let bytes = disk.bytes(FIRST);
+
     let mut last = 0;
     for cut in (0..=bytes.len()).step_by(SECTOR) {
         let after = disk.crash(|_| true, 9);
         after.corrupt(FIRST, |bytes| bytes[cut..].fill(0));
+
         let (mut log, recovered) = open(&after, &options);
         // If the hard-state copy was written since, the cut is detected.
         let is_noticed = recovered.damage.is_some();
@@ -241,10 +260,12 @@ fn every_cut_of_the_file_keeps_a_prefix_and_is_reported() {
     let writes = flat(&story());
     run(&disk, &options, &story()[..3]);
     let bytes = disk.bytes(FIRST);
+
     for cut in 0..bytes.len() {
         let after = disk.crash(|_| true, 9);
         after.corrupt(FIRST, |bytes| bytes.truncate(cut));
         let before = after.content();
+
         let (mut log, recovered) = open(&after, &options);
         let damage = recovered.damage.clone().expect("segments never get shorter");
         assert!(damage.to_string().contains("00000001.log"), "{damage}");
@@ -266,6 +287,7 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
         }
         log
     };
+
     let whole = new_disk();
     let mut log = fill(&whole);
     let before = whole.changes();
@@ -274,15 +296,18 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
     assert!(start > Index::ZERO && start <= Index::new(8));
     let end = whole.changes();
     drop(log);
+
     // Recycled segments are removed at the next start.
     drop(open(&whole, &options));
     let files = whole.content().len();
+
     for moment in before..end {
         let disk = new_disk();
         let mut log = fill(&disk);
         disk.fail_power_at(moment);
         log.compact(Index::new(8)).expect_err("the power is off");
         drop(log);
+
         for names in 0..=disk.unsynced_names() {
             let after = disk.crash(|_| true, names);
             let (mut log, recovered) = open(&after, &options);
@@ -301,16 +326,20 @@ fn a_crash_in_the_middle_of_compaction_loses_nothing_and_leaves_nothing() {
 /// lost: the node could have voted for another candidate in the same term.
 #[test]
 fn the_hard_state_copy_is_durable_after_opening() {
-    let (disk, options) = (new_disk(), options(8));
+    let disk = new_disk();
+    let options = options(8);
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![noop(1, 1)])]).expect("written");
+
     disk.fail_next("sync", "witness");
     log.append(&[write(2, 0, vec![noop(2, 2)])]).expect_err("the process ends here");
     drop(log);
+
     let (log, recovered) = open(&disk, &options);
     let found = recovered.hard_state;
     assert_eq!(found.term.get(), 2, "it was written");
     drop(log);
+
     let (_, again) = open(&disk.crash(|_| false, 0), &options);
     assert_eq!(again.hard_state, found, "the power takes nothing away that was relied upon");
 }

@@ -109,7 +109,8 @@ fn one_refused_call_at_every_moment_is_final_and_loses_nothing() {
                 // The process ends and starts again. The system still has the unsynced changes.
                 check(&disk.copy(), &options, done, &when);
                 // Or the power fails as well.
-                let (count, names) = (disk.unsynced().len().min(6), disk.unsynced_names());
+                let count = disk.unsynced().len().min(6);
+                let names = disk.unsynced_names();
                 for subset in 0..1_usize << count {
                     let kept = |nth: usize| nth >= 6 || subset >> nth & 1 == 1;
                     check(&disk.crash(kept, names.min(subset)), &options, done, &when);
@@ -200,7 +201,8 @@ fn every_call_of_a_repair_may_be_refused() {
 
 /// Returns a log of several hundred sectors in several segments, with records of all sizes.
 fn large() -> (SimDisk, Options, Vec<Write>) {
-    let (disk, options) = (new_disk(), options(48));
+    let disk = new_disk();
+    let options = options(48);
     let (mut log, _) = open(&disk, &options);
     let mut random = Random(11);
     let mut writes = Vec::new();
@@ -232,7 +234,8 @@ fn every_sector_of_a_large_log_may_be_damaged_in_every_way() {
         good.content().into_keys().filter(|name| name.starts_with("0000")).collect();
     assert!(names.len() > 3, "{names:?}");
     let mut random = Random(13);
-    let (mut damaged, mut undecidable) = (0, 0);
+    let mut damaged = 0;
+    let mut undecidable = 0;
     for name in &names {
         for sector in 0..good.bytes(name).len() / SECTOR {
             let bit = random.below(SECTOR * 8);

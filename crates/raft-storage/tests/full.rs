@@ -41,9 +41,11 @@ fn fill(log: &mut Log<SimDisk>, first: u64) -> u64 {
 
 #[test]
 fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     let (mut log, _) = open(&disk, &options);
     assert!(exists(&disk, "reserve"));
+
     disk.set_quota(Some(0));
     let mut rooms = Vec::new();
     let mut next = 1;
@@ -54,6 +56,7 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
         }
         next += 1;
     };
+
     assert!(matches!(refused, WriteError::NoSpace { written: 0, .. }), "{refused}");
     assert!(refused.to_string().contains("00000003.log"), "{refused}");
     // Seven sectors of the first segment, and seven of the one that the reserve became.
@@ -61,6 +64,7 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
     assert_eq!(rooms[..7], [Room::Ample; 7]);
     assert_eq!(rooms[7..], [vec![Room::Low; 2], vec![Room::Scarce; 5]].concat());
     assert!(!exists(&disk, "reserve") && exists(&disk, "00000002.log"));
+
     let writes: Vec<Write> = (1..=14).map(small).collect();
     drop(log);
     let (mut log, recovered) = open(&disk.crash(|_| false, 0), &options);
@@ -69,19 +73,23 @@ fn on_a_full_disk_the_reserve_becomes_the_next_segment() {
 
 #[test]
 fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later() {
-    let (disk, options) = (new_disk(), options(8));
+    let disk = new_disk();
+    let options = options(8);
     let (mut log, _) = open(&disk, &options);
+
     disk.set_quota(Some(0));
     let writes: Vec<Write> = (1..=12).map(small).collect();
     let refused = log.append(&writes).expect_err("there is no room for all of them");
     let WriteError::NoSpace { written, .. } = refused else { panic!("{refused}") };
     assert_eq!(written, 7);
+
     let after = disk.crash(|_| false, 0);
     let (mut left, recovered) = open(&after, &options);
     assert!(
         matches(&mut left, &recovered, &model_of(&writes[..written])),
         "exactly as many as reported"
     );
+
     // The log continues where it stopped, any number of times.
     for _ in 0..3 {
         log.append(&writes[written..]).expect_err("still no room");
@@ -89,9 +97,11 @@ fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later()
         assert_eq!(log.room(), Room::Scarce);
     }
     assert_eq!(all_entries(&mut log).len(), written, "reads go on");
+
     disk.set_quota(None);
     log.append(&writes[written..]).expect("there is room again");
     assert_eq!(log.room(), Room::Ample);
+
     drop(log);
     let (mut log, recovered) = open(&disk.crash(|_| false, 0), &options);
     assert!(matches(&mut log, &recovered, &model_of(&writes)));
@@ -99,27 +109,33 @@ fn a_refused_batch_reports_its_durable_part_and_the_rest_can_be_appended_later()
 
 #[test]
 fn a_refused_file_leaves_nothing_behind() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     let (mut log, _) = open(&disk, &options);
+
     // Room for a part of a segment, but not for one.
     disk.set_quota(Some(5 * SECTOR));
     fill(&mut log, 1);
     log.look_for_room();
+
     let names: Vec<_> = disk.content().into_keys().collect();
     assert!(names.iter().all(|name| !name.contains("tmp")), "{names:?}");
 }
 
 #[test]
 fn when_space_returns_the_reserve_is_created_again_first() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     let (mut log, _) = open(&disk, &options);
     disk.set_quota(Some(0));
     let last = fill(&mut log, 1);
+
     disk.set_quota(Some(8 * SECTOR));
     log.look_for_room();
     assert!(exists(&disk, "reserve"), "votes come before anything else");
     // The reserve is there, but the segment that was wanted is not.
     assert_ne!(log.room(), Room::Ample);
+
     disk.set_quota(Some(8 * SECTOR));
     log.look_for_room();
     assert_eq!(log.room(), Room::Ample);
@@ -128,14 +144,17 @@ fn when_space_returns_the_reserve_is_created_again_first() {
 
 #[test]
 fn compaction_on_a_full_disk_uses_the_reserve_and_restores_it() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     let (mut log, _) = open(&disk, &options);
     for index in 1..=20 {
         log.append(&[small(index)]).expect("written");
     }
+
     // Not even a file of one sector fits: but for the reserve, nothing could be removed.
     disk.set_quota(Some(0));
     log.compact(Index::new(14)).expect("compacted");
+
     assert_eq!(log.start().index, Index::new(14));
     assert!(!exists(&disk, "00000001.log") && !exists(&disk, "00000002.log"));
     assert!(exists(&disk, "reserve"), "made again of what was freed");
@@ -144,16 +163,19 @@ fn compaction_on_a_full_disk_uses_the_reserve_and_restores_it() {
 
 #[test]
 fn compaction_without_any_space_removes_nothing_and_does_not_fail() {
-    let (disk, options) = (new_disk(), options(8));
+    let disk = new_disk();
+    let options = options(8);
     let (mut log, _) = open(&disk, &options);
     for index in 1..=20 {
         log.append(&[small(index)]).expect("written");
     }
+
     disk.set_quota(Some(0));
     let before = disk.content();
     log.compact(Index::new(14)).expect("nothing went wrong");
     assert_eq!((log.start().index, disk.content()), (Index::ZERO, before));
     log.append(&[small(21)]).expect("the segment has room");
+
     disk.set_quota(None);
     log.compact(Index::new(14)).expect("now it goes");
     assert_eq!(log.start().index, Index::new(14));
@@ -164,6 +186,7 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
     // From the first write that finds no room until the reserve is in use, given up, and back.
     let options = reserving();
     let writes: Vec<Write> = (1..=16).map(small).collect();
+
     // Returns how many writes were acknowledged before the power went.
     let run = |disk: &SimDisk| {
         let Ok((mut log, _)) = Log::open(disk.clone(), &options) else { return 0 };
@@ -179,13 +202,16 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
         }
         writes.len()
     };
+
     let whole = new_disk();
     assert_eq!(run(&whole), writes.len(), "all of it fits");
+
     for moment in 0..whole.changes() {
         let disk = new_disk();
         disk.fail_power_at(moment);
         let acknowledged = run(&disk);
         disk.set_quota(None);
+
         let sectors = disk.unsynced().len().min(4);
         for names in 0..=disk.unsynced_names() {
             for subset in 0..1_usize << sectors {
@@ -203,12 +229,14 @@ fn the_power_may_go_at_every_change_on_a_full_disk() {
 /// A node that starts on a full disk needs them to decide how much of its log to give up.
 #[test]
 fn the_sizes_of_the_records_are_known_after_a_restart() {
-    let (disk, options) = (new_disk(), options(8));
+    let disk = new_disk();
+    let options = options(8);
     let (mut log, _) = open(&disk, &options);
     log.append(&(1..=5).map(small).collect::<Vec<_>>()).expect("written");
     // Three sectors, which no longer fit into the first segment.
     log.append(&[write(1, 5, vec![filler(1, 6, 600), filler(1, 7, 600)])]).expect("written");
     drop(log);
+
     let (log, _) = open(&disk, &options);
     let sectors = log.record_sizes().map(|(last, bytes)| (last.get(), bytes / SECTOR as u64));
     assert_eq!(sectors.collect::<Vec<_>>(), [(1, 1), (2, 1), (3, 1), (4, 1), (5, 3), (7, 3)]);
@@ -216,29 +244,35 @@ fn the_sizes_of_the_records_are_known_after_a_restart() {
 
 #[test]
 fn a_changed_reserve_is_created_again() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     drop(open(&disk, &options));
+
     for change in [(|bytes| bytes[700] = 1) as fn(&mut Vec<u8>), |bytes| bytes.truncate(SECTOR)] {
         disk.corrupt("reserve", change);
         drop(open(&disk, &options));
         assert_eq!(disk.bytes("reserve"), vec![0; 8 * SECTOR]);
     }
+
     drop(open(&disk, &common::options(8)));
     assert!(!exists(&disk, "reserve"), "the options want none");
 }
 
 #[test]
 fn an_existing_log_opens_on_a_full_disk_and_a_new_one_does_not() {
-    let (disk, options) = (new_disk(), reserving());
+    let disk = new_disk();
+    let options = reserving();
     let (mut log, _) = open(&disk, &options);
     log.append(&[small(1)]).expect("written");
     drop(log);
+
     Disk::remove(&disk, "reserve").expect("removed");
     disk.set_quota(Some(0));
     let (mut log, recovered) = open(&disk, &options);
     assert_eq!(recovered.last.index, Index::new(1));
     assert_eq!(log.room(), Room::Low, "the rest of the segment is left");
     log.append(&[small(2)]).expect("written");
+
     let disk = new_disk();
     disk.set_capacity(Some(3 * SECTOR), false);
     let refused = Log::open(disk, &options).expect_err("no room for a log");
@@ -251,6 +285,7 @@ fn on_real_files_space_is_reserved_before_it_is_written() {
     let directory = tempfile::tempdir().expect("a directory");
     let disk = FileDisk::create(directory.path()).expect("made");
     let file = disk.create("huge").expect("made");
+
     // No disk has room for this.
     let refused = raft_storage::DiskFile::allocate(&file, 1 << 61).expect_err("too much");
     assert_ne!(refused.kind(), std::io::ErrorKind::Unsupported);
@@ -276,8 +311,10 @@ fn start_and_fill(
     let (events, seen) = unbounded();
     let done = move |event| _ = events.send(event);
     let thread = LogThread::spawn(log, queue_requests, done).expect("started");
+
     (1..=13).for_each(|index| ask(&thread, numbered(index)));
     persisted(&seen, 13);
+
     disk.set_quota(Some(2 * SECTOR));
     (14..=15).for_each(|index| ask(&thread, numbered(index)));
     room(&seen, Room::Scarce);
@@ -326,7 +363,9 @@ fn a_write_without_space_waits_and_reads_go_on() {
     }
     persisted(&seen, 7);
     room(&seen, Room::Scarce);
-    let (first, last) = (Index::new(1), Index::new(7));
+
+    let first = Index::new(1);
+    let last = Index::new(7);
     let purpose = ReadPurpose::Apply;
     ask(&thread, LogRequest::Read(ReadLog { purpose, first, last, max_bytes: usize::MAX }));
     let read = wait_for(&seen, |event| match event {
@@ -335,11 +374,13 @@ fn a_write_without_space_waits_and_reads_go_on() {
         _ => None,
     });
     assert_eq!(read, 7);
+
     disk.set_quota(None);
     persisted(&seen, 9);
     room(&seen, Room::Ample);
     ask(&thread, numbered(10));
     persisted(&seen, 10);
+
     let mut log = thread.finish().expect("it ended well");
     assert_eq!(all_entries(&mut log).len(), 10);
 }
@@ -347,9 +388,11 @@ fn a_write_without_space_waits_and_reads_go_on() {
 #[test]
 fn a_waiting_write_gets_the_space_that_compaction_frees() {
     let (_, thread, seen) = start_and_fill(Some(64));
+
     ask(&thread, LogRequest::Compact(Index::new(7)));
     persisted(&seen, 15);
     room(&seen, Room::Ample);
+
     let mut log = thread.finish().expect("it ended well");
     assert_eq!(all_entries(&mut log).last().map(|entry| entry.at.index), Some(Index::new(15)));
 }
@@ -364,8 +407,10 @@ fn compaction_frees_space_however_many_writes_wait() {
     for index in 16..=last {
         ask(&thread, numbered(index));
     }
+
     ask(&thread, LogRequest::Compact(Index::new(7)));
     persisted(&seen, 15);
+
     disk.set_quota(None);
     persisted(&seen, last);
     let mut log = thread.finish().expect("it ended well");
@@ -384,6 +429,7 @@ fn a_thread_that_ends_does_not_acknowledge_a_waiting_write() {
         ask(&thread, numbered(index));
     }
     room(&seen, Room::Scarce);
+
     let log = thread.finish().expect("it ended well");
     let told = seen.try_iter().filter_map(|event| match event {
         LogEvent::Persisted(id) => Some(id.get()),

@@ -25,6 +25,7 @@ fn a_log_on_real_files_is_complete_after_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("not/there/yet");
     let writes: Vec<Write> = (1..=60).map(|n| write(1, n - 1, vec![filler(1, n, 300)])).collect();
+
     for background in [true, false] {
         let options = Options { background, ..file_options() };
         let path = path.join(if background { "a" } else { "b" });
@@ -35,6 +36,7 @@ fn a_log_on_real_files_is_complete_after_a_restart() {
         }
         let entries = all_entries(&mut log);
         drop(log);
+
         let disk = FileDisk::existing(&path).expect("it is there");
         let (mut log, recovered) = Log::open(disk, &options).expect("it opens again");
         assert_eq!(recovered, model_of(&writes).recovered());
@@ -64,6 +66,7 @@ fn only_the_owner_can_read_the_files() {
     let path = directory.path().join("data");
     let disk = FileDisk::create(&path).expect("made");
     let (_log, _) = Log::open(disk, &file_options()).expect("a new log");
+
     let mode = |path: &std::path::Path| {
         std::fs::metadata(path).expect("it is there").permissions().mode() & 0o777
     };
@@ -78,9 +81,11 @@ fn a_second_process_cannot_open_the_log_until_the_first_closes_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let disk = FileDisk::create(directory.path()).expect("made");
     let (log, _) = Log::open(disk.clone(), &file_options()).expect("a new log");
+
     let refused = Log::open(disk.clone(), &file_options()).expect_err("it is open");
     assert!(matches!(refused, OpenError::Locked { .. }), "{refused}");
     assert!(refused.to_string().contains("is in use by another process: stop that process"));
+
     drop(log);
     Log::open(disk, &file_options()).expect("it was let go");
 }
@@ -90,11 +95,13 @@ fn a_file_instead_of_the_directory_is_refused_with_the_reason() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("file");
     std::fs::write(&path, b"mine").expect("written");
+
     for path in [path.clone(), path.join("below")] {
         let refused = FileDisk::create(&path).expect_err("not a directory").to_string();
         assert!(refused.starts_with("cannot create the directory"), "{refused}");
         assert!(refused.ends_with("specify a directory, not a file"), "{refused}");
     }
+
     let refused = FileDisk::existing(directory.path().join("none")).expect_err("not there");
     assert!(refused.to_string().ends_with("check the path"), "{refused}");
 }
@@ -108,6 +115,7 @@ fn invalid_options_are_refused_with_the_limits() {
         assert!(sentence.contains(&format!("{segment_bytes} bytes")), "{sentence}");
         assert!(sentence.contains("from 1024 to 1073741824"), "{sentence}");
     }
+
     let description = "x".repeat(MAX_DESCRIPTION_BYTES + 1);
     Log::open(new_disk(), &Options { description, ..file_options() }).expect_err("too long");
 }
@@ -117,6 +125,7 @@ fn everything_the_core_needs_to_start_is_recovered() {
     let options = options(6);
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
+
     let vote =
         HardState { term: Term::new(5), vote: Some(NodeId::new(3)), boots: 7, recovering: false };
     log.append(&[
@@ -126,6 +135,7 @@ fn everything_the_core_needs_to_start_is_recovered() {
     ])
     .expect("written");
     drop(log);
+
     let (_, recovered) = open(&disk, &options);
     assert_eq!(recovered.hard_state, vote);
     assert_eq!((recovered.start, recovered.last), (at(0, 0), at(4, 5)));
@@ -139,13 +149,16 @@ fn everything_the_core_needs_to_start_is_recovered() {
 
 #[test]
 fn a_log_replaced_by_a_snapshot_starts_after_it() {
-    let (disk, options) = (new_disk(), options(6));
+    let disk = new_disk();
+    let options = options(6);
     let (mut log, _) = open(&disk, &options);
+
     let old = write(2, 1, vec![noop(2, 1), config(2, 2, &[1, 2]), filler(2, 3, 900)]);
     let reset = |entries| Write { reset: Some(at(3, 100)), ..write(4, 100, entries) };
     log.append(&[old, reset(vec![]), write(4, 101, vec![noop(4, 101)])]).expect("written");
     assert_eq!((log.start(), log.last()), (at(3, 100), at(4, 101)));
     assert!(log.read(Index::new(3), Index::new(3), usize::MAX).is_err(), "it is gone");
+
     drop(log);
     let (mut log, recovered) = open(&disk, &options);
     assert_eq!((recovered.start, recovered.last), (at(3, 100), at(4, 101)));
@@ -161,11 +174,13 @@ fn a_batch_is_synced_once_and_before_the_next_one_is_written() {
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     disk.take_history();
+
     log.append(&[write(1, 0, vec![noop(1, 1)]), write(1, 0, vec![noop(1, 2)])]).expect("written");
     log.append(&[write(1, 2, vec![])]).expect("written");
     let once = ["write 00000001.log", "sync 00000001.log"];
     let first = ["write 00000001.log", "write witness", "sync 00000001.log", "sync witness"];
     assert_eq!(disk.take_history(), [&first[..], &once].concat(), "the hard state is new once");
+
     log.append(&[]).expect("nothing to do");
     assert!(disk.take_history().is_empty(), "no writes, no sync");
 }
@@ -177,7 +192,9 @@ fn the_name_of_a_new_file_is_durable_before_data_is_written() {
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![filler(1, 1, 1000)])]).expect("written");
     disk.take_history();
+
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");
+
     let expected = [
         "create 00000002.tmp",
         "write 00000002.tmp",
@@ -197,6 +214,7 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
     let options = options(4);
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
+
     let writes = [
         write(1, 0, vec![noop(1, 1)]),
         write(1, 0, vec![filler(1, 2, 300), filler(1, 3, 20_000)]),
@@ -204,6 +222,7 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
     ];
     log.append(&writes).expect("written");
     drop(log);
+
     let (mut log, recovered) = open(&disk, &options);
     assert_eq!(recovered, model_of(&writes).recovered());
     assert_eq!(all_entries(&mut log)[2], filler(1, 3, 20_000));
@@ -219,6 +238,7 @@ fn the_first_write_may_be_larger_than_the_first_segment() {
         let writes = [write(1, 0, vec![filler(1, 1, size)]), write(1, 0, vec![noop(1, 2)])];
         log.append(&writes).expect("written");
         drop(log);
+
         let (mut log, recovered) = open(&disk, &options(4));
         assert_eq!(recovered, model_of(&writes).recovered(), "{size} bytes");
         assert_eq!(all_entries(&mut log).len(), 2);
@@ -233,16 +253,19 @@ fn reads_are_bounded_and_give_at_least_one_entry() {
         let entries = batch.iter().map(|index| filler(1, *index, 100)).collect();
         log.append(&[write(1, 0, entries)]).expect("written");
     }
+
     let mut read = |first, last, bytes| {
         let entries = log.read(Index::new(first), Index::new(last), bytes);
         entries.map(|entries| indexes(&entries))
     };
     let size_bytes = filler(1, 1, 100).size_bytes();
+
     assert_eq!(read(3, 9, usize::MAX).expect("in the log"), (3..=9).collect::<Vec<_>>());
     assert_eq!(read(3, 9, 3 * size_bytes).expect("in the log"), [3, 4, 5]);
     assert_eq!(read(3, 9, 3 * size_bytes - 1).expect("in the log"), [3, 4]);
     assert_eq!(read(3, 9, 0).expect("in the log"), [3]);
     assert_eq!(read(19, u64::MAX, usize::MAX).expect("in the log"), [19, 20]);
+
     for (first, last) in [(0, 5), (21, 21), (5, 4)] {
         let refused = read(first, last, 1).expect_err("not there");
         assert!(matches!(refused, ReadError::NotInLog { .. }), "{refused}");
@@ -260,6 +283,7 @@ fn replaced_entries_are_never_read() {
     for write in &writes {
         log.append(std::slice::from_ref(write)).expect("written");
     }
+
     let expected = [1, 2, 3].map(|index| filler(1, index, 100));
     let entries = all_entries(&mut log);
     assert_eq!(entries[..3], expected);
@@ -274,6 +298,7 @@ fn compaction_removes_only_whole_unneeded_segments() {
     for n in 1..=20 {
         log.append(&[write(1, n - 1, vec![filler(1, n, 300)])]).expect("written");
     }
+
     let mut segments = disk.content().len();
     for upto in [0, 1, 5, 5, 12, 19] {
         log.compact(Index::new(upto)).expect("compacted");
@@ -282,12 +307,14 @@ fn compaction_removes_only_whole_unneeded_segments() {
         let left = disk.content().len();
         assert!(left <= segments);
         segments = left;
+
         let entries = all_entries(&mut log);
         assert_eq!(indexes(&entries), (start + 1..=20).collect::<Vec<_>>());
         let (mut again, recovered) = open(&disk.copy(), &options);
         assert_eq!((recovered.start, recovered.commit.get()), (log.start(), 19));
         assert_eq!(all_entries(&mut again), entries);
     }
+
     log.append(&[write(2, 20, vec![noop(2, 21)])]).expect("it goes on");
     let first = log.start().index;
     assert!(matches!(log.read(first, first, 1), Err(ReadError::NotInLog { .. })));
@@ -304,9 +331,11 @@ fn compaction_works_after_entries_were_replaced_across_segments() {
     for n in 4..=12 {
         log.append(&[write(2, n - 1, vec![filler(2, n, 300)])]).expect("written");
     }
+
     for upto in 0..=11 {
         log.compact(Index::new(upto)).expect("compacted");
         assert!(log.start().index <= Index::new(upto));
+
         let (mut again, recovered) = open(&disk.copy(), &options);
         assert_eq!(recovered.damage, None);
         assert_eq!((recovered.start, recovered.last), (log.start(), log.last()));
@@ -321,9 +350,11 @@ fn a_failed_write_or_sync_is_final() {
     for (operation, file) in files.into_iter().flat_map(|it| [("write", it), ("sync", it)]) {
         let disk = new_disk();
         let (mut log, _) = open(&disk, &options(8));
+
         disk.fail_next(operation, file);
         let first = log.append(&[one()]).expect_err("the disk refuses").to_string();
         assert!(first.contains(&format!("data/{file}")), "{first}");
+
         disk.take_history();
         let second = log.append(&[one()]).expect_err("no further write").to_string();
         assert_eq!(first, second, "every later call answers with the first failure");
@@ -358,14 +389,17 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
             },
         ),
     ];
+
     for (rule, misfit) in misfits {
         let disk = new_disk();
         let (mut log, _) = open(&disk, &options(16));
         let good = [write(2, 2, (1..=4).map(|index| noop(2, index)).collect())];
         log.append(&good).expect("written");
+
         let refused = log.append(&[misfit]).expect_err(rule);
         assert_eq!(refused.to_string(), format!("invalid log write: {rule}"));
         log.append(&[]).expect_err("the log has ended");
+
         drop(log);
         let (_, recovered) = open(&disk, &options(16));
         assert_eq!(recovered, model_of(&good).recovered(), "nothing of it was written");
@@ -376,6 +410,7 @@ fn writes_that_do_not_follow_the_log_are_refused_and_stop_it() {
 fn a_command_above_the_limit_is_refused_with_the_limit() {
     let (mut log, _) = open(&new_disk(), &options(4));
     let huge = command(1, 1, &vec![0; MAX_PAYLOAD_BYTES + 1]);
+
     let refused = log.append(&[write(1, 0, vec![huge])]).expect_err("too large");
     assert!(matches!(refused, WriteError::TooLarge { limit: MAX_PAYLOAD_BYTES, .. }), "{refused}");
 }
@@ -386,6 +421,7 @@ fn a_log_in_memory_behaves_as_one_on_a_disk() {
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     let mut memory = MemoryLog::new();
+
     let writes = [
         write(1, 0, (1..=6).map(|index| filler(1, index, 100)).collect()),
         write(2, 0, vec![filler(2, 4, 10), config(2, 5, &[1, 2])]),
@@ -393,16 +429,20 @@ fn a_log_in_memory_behaves_as_one_on_a_disk() {
     ];
     log.append(&writes).expect("written");
     memory.append(&writes).expect("written");
+
     for first in 0..8 {
         for (last, bytes) in [(first, 0), (4, 300), (9, usize::MAX)] {
-            let (first, last) = (Index::new(first), Index::new(last));
+            let first = Index::new(first);
+            let last = Index::new(last);
             let on_disk = log.read(first, last, bytes).map_err(|error| error.to_string());
             let in_memory = memory.read(first, last, bytes).map_err(|error| error.to_string());
             assert_eq!(on_disk, in_memory, "{first} to {last}, {bytes} bytes");
         }
     }
+
     drop(log);
     assert_eq!(open(&disk, &options).1, memory.recovered());
+
     memory.compact(Index::new(4)).expect("compacted");
     assert_eq!((memory.start(), memory.last()), (at(2, 4), at(3, 6)));
     assert_eq!(memory.recovered().term_starts, [at(2, 5), at(3, 6)]);
@@ -415,12 +455,15 @@ fn a_preallocated_segment_is_used_after_a_restart() {
     let disk = new_disk();
     let (mut log, _) = open(&disk, &options);
     log.append(&[write(1, 0, vec![filler(1, 1, 1000)])]).expect("written");
+
     // The power fails right after the next segment was created, before it contains data.
     disk.fail_power_at(disk.changes() + 5);
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect_err("the power is off");
     drop(log);
+
     let disk = disk.crash(|_| false, 0);
     assert_eq!(disk.bytes("00000002.log"), vec![0; 4 * 512]);
+
     let (mut log, _) = open(&disk, &options);
     disk.take_history();
     log.append(&[write(1, 0, vec![noop(1, 2)])]).expect("written");

@@ -56,7 +56,8 @@ fn random_write(random: &mut Random, log: &MemoryLog) -> Write {
 }
 
 fn empty_write(hard_state: HardState) -> Write {
-    let (id, commit) = (PersistId::new(1), Index::ZERO);
+    let id = PersistId::new(1);
+    let commit = Index::ZERO;
     Write { id, hard_state, commit, reset: None, entries: Entries::default() }
 }
 
@@ -80,7 +81,8 @@ struct World {
 
 impl World {
     fn new(seed: u64, sectors: usize) -> Self {
-        let (disk, options) = (new_disk(), options(sectors));
+        let disk = new_disk();
+        let options = options(sectors);
         let (log, _) = open(&disk, &options);
         Self { random: Random(seed), disk, options, log: Some(log), models: vec![MemoryLog::new()] }
     }

@@ -43,7 +43,8 @@ fn started(options: &Options) -> (SimDisk, Log<SimDisk>) {
 fn check(disk: &SimDisk, options: &Options, acknowledged: u64) -> Log<SimDisk> {
     let (mut log, recovered) = open(disk, options);
     assert_eq!(recovered.damage, None, "a crash is not damage");
-    let (start, last) = (log.start().index.get(), log.last().index.get());
+    let start = log.start().index.get();
+    let last = log.last().index.get();
     assert!((acknowledged..=acknowledged + 1).contains(&last), "{acknowledged}, found {last}");
     assert!(start <= last.saturating_sub(KEPT), "no more is cut off than was said: {start}");
     let expected: Vec<Entry> = (start + 1..=last).map(entry).collect();
@@ -128,7 +129,8 @@ fn an_old_sector_is_damage_unless_it_is_in_the_last_batch() {
     let sectors = entry(last).size_bytes().div_ceil(496) + 1;
     let stale: Vec<Vec<u8>> =
         old.values().flat_map(|file| file.chunks(SECTOR).map(<[u8]>::to_vec)).collect();
-    let (mut hit, mut undecided) = (0, 0);
+    let mut hit = 0;
+    let mut undecided = 0;
     for (name, number) in segments(&disk) {
         let count = disk.bytes(&name).len() / SECTOR;
         for sector in 0..count {

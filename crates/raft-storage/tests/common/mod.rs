@@ -92,7 +92,8 @@ pub(crate) fn open(disk: &SimDisk, options: &Options) -> (Log<SimDisk>, Recovere
 }
 
 pub(crate) fn all_entries<D: Disk>(log: &mut Log<D>) -> Vec<Entry> {
-    let (first, last) = (log.start().index.next(), log.last().index);
+    let first = log.start().index.next();
+    let last = log.last().index;
     if first > last {
         return Vec::new();
     }

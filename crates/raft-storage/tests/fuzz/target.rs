@@ -38,7 +38,8 @@ fn edits(bytes: &[u8]) -> impl Iterator<Item = (usize, usize, u8)> {
 
 /// Returns a small log with records of all kinds.
 pub(crate) fn written() -> (SimDisk, Options) {
-    let (disk, options) = (new_disk(), options(32));
+    let disk = new_disk();
+    let options = options(32);
     let (mut log, _) = open(&disk, &options);
     let batches = [
         vec![write(1, 0, vec![noop(1, 1), command(1, 2, b"two"), command(1, 3, b"three")])],
