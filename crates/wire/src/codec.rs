@@ -5,14 +5,12 @@
 //! variant of an enum four bytes. Sequences, strings and maps follow an eight-byte count. Structs
 //! and tuples are their fields, one after the other.
 
-use std::fmt;
-
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian, legacy};
 use bincode::serde::{decode_from_slice, encode_into_std_write};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The maximum size of metadata that is decoded at once: 1 MiB. Raw bytes after it do not count.
+/// The maximum size of one value's metadata: 1 MiB. Raw bytes after the metadata do not count.
 pub const MAX_METADATA_BYTES: usize = 1 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, Limit<MAX_METADATA_BYTES>> =
@@ -27,6 +25,7 @@ const CONFIG: Configuration<LittleEndian, Fixint, Limit<MAX_METADATA_BYTES>> =
 pub fn encode(out: &mut Vec<u8>, value: &impl Serialize) -> Result<(), CodecError> {
     let start = out.len();
     encode_into_std_write(value, out, CONFIG).map_err(|error| CodecError(error.to_string()))?;
+
     if out.len() - start > MAX_METADATA_BYTES {
         return Err(CodecError(format!("metadata above its limit of {MAX_METADATA_BYTES} bytes")));
     }
@@ -57,20 +56,13 @@ pub fn decode_all<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     }
 }
 
+/// Bytes that cannot be decoded, or a value that cannot be encoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed metadata: {0}")]
+pub struct CodecError(String);
+
 impl CodecError {
     pub(crate) fn too_long() -> Self {
         Self("a body above 4 GiB".into())
     }
 }
-
-/// Bytes that cannot be decoded, or a value that cannot be encoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CodecError(String);
-
-impl fmt::Display for CodecError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed metadata: {}", self.0)
-    }
-}
-
-impl std::error::Error for CodecError {}

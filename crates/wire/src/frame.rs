@@ -12,7 +12,6 @@
 //! otherwise the reader would wait for bytes that never come. A limit keeps a hostile length from
 //! allocating memory.
 
-use std::fmt;
 use std::io::{self, Read};
 
 use serde::Serialize;
@@ -47,15 +46,18 @@ pub fn write_frame_of<'a>(
     metadata: &impl Serialize,
     raw: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<(), CodecError> {
+    // The header depends on the body, so its space is reserved now and filled in last.
     let start = out.len();
     let body = start + HEADER_BYTES;
     out.resize(body, 0);
+
     let written = codec::encode(out, metadata).and_then(|()| {
         for piece in raw {
             out.extend_from_slice(piece);
         }
         u32::try_from(out.len() - body).map_err(|_| CodecError::too_long())
     });
+
     match written {
         Ok(length) => {
             let header = header(length, checksum(&out[body..]));
@@ -116,7 +118,7 @@ impl FrameReader {
     /// The errors of `stream`, including `WouldBlock` and timeouts. Bytes that were read before are
     /// kept.
     pub fn fill(&mut self, stream: &mut impl Read) -> io::Result<usize> {
-        self.make_room();
+        self.ensure_space();
         let count = stream.read(&mut self.buffer[self.end..])?;
         self.end += count;
         self.was_full = self.end == self.buffer.len();
@@ -136,8 +138,11 @@ impl FrameReader {
         let word = |at: usize| {
             u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
         };
-        let (announced, length_checksum, body_checksum) = (word(0), word(4), word(8));
-        // Checked before the length is used for anything.
+        let announced = word(0);
+        let length_checksum = word(4);
+        let body_checksum = word(8);
+
+        // A corrupt length must not make the reader wait for a body, so it is verified first.
         if checksum(&header[0..4]) != length_checksum {
             return Err(FrameError::NotAFrame);
         }
@@ -148,10 +153,12 @@ impl FrameReader {
         if self.arrived().len() < HEADER_BYTES + length {
             return Ok(None);
         }
+
         let body = self.start + HEADER_BYTES..self.start + HEADER_BYTES + length;
         // The borrowed body stays valid: `fill` moves bytes only when it is called the next time.
         self.start = body.end;
         let body = &self.buffer[body];
+
         if checksum(body) != body_checksum {
             return Err(FrameError::BadChecksum);
         }
@@ -180,14 +187,18 @@ impl FrameReader {
 
     /// Ensures that there is free space after `end`. Doubling the size keeps copying linear, and
     /// the memory in proportion to the bytes that have arrived.
-    fn make_room(&mut self) {
+    fn ensure_space(&mut self) {
+        // Reclaim the space of the frames that have been returned.
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
         }
+
         let is_idle = self.end == 0;
         let size = self.buffer.len();
         if is_idle && size > 2 * BUSY_BYTES {
+            // An idle connection does not keep the memory of a large frame.
             self.buffer = vec![0; BUSY_BYTES];
         } else if size == 0 || self.end == size || (self.was_full && size < BUSY_BYTES) {
             self.buffer.resize((2 * size).max(SMALL_BYTES), 0);
@@ -196,11 +207,13 @@ impl FrameReader {
 }
 
 /// Why bytes on a stream are not a valid frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length does not match its checksum: another protocol, or corruption.
+    #[error("not a frame of this protocol")]
     NotAFrame,
     /// The frame exceeds the limit.
+    #[error("a frame of {announced} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The announced length in bytes.
         announced: u32,
@@ -208,19 +221,6 @@ pub enum FrameError {
         limit: usize,
     },
     /// The body does not match its checksum.
+    #[error("frame checksum mismatch")]
     BadChecksum,
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotAFrame => write!(f, "not a frame of this protocol"),
-            Self::TooLarge { announced, limit } => {
-                write!(f, "a frame of {announced} bytes exceeds the limit of {limit}")
-            }
-            Self::BadChecksum => write!(f, "frame checksum mismatch"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}

@@ -12,7 +12,7 @@ use wire::frame::{FrameError, FrameReader, HEADER_BYTES, write_frame};
 const LIMIT_BYTES: usize = 64 << 10;
 
 /// The most a reader may hold: one frame of the largest size, and as much again read ahead.
-const MOST_HELD_BYTES: usize = 4 * (LIMIT_BYTES + HEADER_BYTES);
+const MAX_HELD_BYTES: usize = 4 * (LIMIT_BYTES + HEADER_BYTES);
 
 /// A stream that gives its bytes in pieces of the sizes asked for, over and over.
 struct Pieces<'a> {
@@ -27,11 +27,11 @@ impl<'a> Pieces<'a> {
 }
 
 impl Read for Pieces<'_> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let size = self.sizes.next().copied().unwrap_or(1);
-        let count = size.min(room.len()).min(self.bytes.len());
+        let count = size.min(buffer.len()).min(self.bytes.len());
         let (now, later) = self.bytes.split_at(count);
-        room[..count].copy_from_slice(now);
+        buffer[..count].copy_from_slice(now);
         self.bytes = later;
         Ok(count)
     }
@@ -43,16 +43,17 @@ struct Taken {
     bodies: Vec<Vec<u8>>,
     error: Option<FrameError>,
     partial: bool,
-    most_held_bytes: usize,
+    max_held_bytes: usize,
 }
 
 fn take_all(bytes: &[u8], sizes: &[usize]) -> Taken {
     let mut stream = Pieces::new(bytes, sizes);
     let mut reader = FrameReader::new(LIMIT_BYTES);
-    let mut taken = Taken { bodies: Vec::new(), error: None, partial: false, most_held_bytes: 0 };
+    let mut taken = Taken { bodies: Vec::new(), error: None, partial: false, max_held_bytes: 0 };
+
     loop {
         let count = reader.fill(&mut stream).expect("a stream in memory");
-        taken.most_held_bytes = taken.most_held_bytes.max(reader.held_bytes());
+        taken.max_held_bytes = taken.max_held_bytes.max(reader.held_bytes());
         loop {
             match reader.next_frame() {
                 Ok(Some(body)) => taken.bodies.push(body.to_vec()),
@@ -96,9 +97,10 @@ proptest! {
         let mut stream: Vec<u8> = bodies.iter().flat_map(|body| frame(body)).collect();
         stream.extend(announcing(announced));
         stream.extend(bytes);
+
         let taken = take_all(&stream, &sizes);
         prop_assert_eq!(taken.bodies, bodies);
-        prop_assert!(taken.most_held_bytes <= MOST_HELD_BYTES);
+        prop_assert!(taken.max_held_bytes <= MAX_HELD_BYTES);
     }
 
     #[test]
@@ -121,6 +123,7 @@ proptest! {
     ) {
         let mut stream: Vec<u8> = bodies.iter().flat_map(|body| frame(body)).collect();
         stream.extend(garbage);
+
         let taken = take_all(&stream, &sizes);
         prop_assert_eq!(taken.bodies, bodies);
         prop_assert!(taken.error.is_some());
@@ -134,6 +137,7 @@ proptest! {
         let frames: Vec<Vec<u8>> = bodies.iter().map(|body| frame(body)).collect();
         let stream = frames.concat();
         let cut = cut.index(stream.len());
+
         let mut whole = 0;
         let complete = frames
             .iter()
@@ -142,6 +146,7 @@ proptest! {
                 whole <= cut
             })
             .count();
+
         let taken = take_all(&stream[..cut], &[700]);
         prop_assert_eq!(taken.error, None);
         prop_assert_eq!(&taken.bodies, &bodies[..complete]);
@@ -156,6 +161,7 @@ fn a_bit_flipped_anywhere_in_a_frame_is_noticed() {
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
+
         let taken = take_all(&bad, &[1 << 20]);
         let expected = match bit / 8 {
             0..8 => FrameError::NotAFrame,
@@ -171,7 +177,7 @@ fn a_frame_that_announces_4_gib_is_refused_at_its_header() {
     let taken = take_all(&announcing(u32::MAX), &[1 << 20]);
     let expected = FrameError::TooLarge { announced: u32::MAX, limit: LIMIT_BYTES };
     assert_eq!(taken.error, Some(expected));
-    assert!(taken.most_held_bytes <= 8 << 10, "no memory for it");
+    assert!(taken.max_held_bytes <= 8 << 10, "no memory for it");
 }
 
 #[test]
@@ -189,7 +195,7 @@ fn a_large_announcement_takes_memory_only_as_the_bytes_arrive() {
     stream.extend([0; 1000]);
     let taken = take_all(&stream, &[100]);
     assert!(taken.partial && taken.error.is_none());
-    assert!(taken.most_held_bytes <= 8 << 10);
+    assert!(taken.max_held_bytes <= 8 << 10);
 }
 
 #[test]
@@ -199,7 +205,8 @@ fn memory_is_given_back_after_a_large_frame() {
     let small = frame(b"small");
     let mut reader = FrameReader::new(limit);
     let mut stream = Read::chain(&large[..], &small[..]);
-    // Room is made for more than what arrived of the large frame, so the small one may be read
+
+    // The buffer grows beyond what has arrived of the large frame, so the small one may be read
     // together with its end; what counts is the state once everything has been handed out.
     loop {
         let count = reader.fill(&mut stream).expect("a stream in memory");
@@ -208,6 +215,7 @@ fn memory_is_given_back_after_a_large_frame() {
             break;
         }
     }
+
     assert!(reader.held_bytes() <= 128 << 10, "{}", reader.held_bytes());
 }
 

@@ -15,15 +15,17 @@ fn pair() -> (TcpStream, TcpStream) {
 fn bytes_arrive_as_they_are() {
     let (one, mut two) = pair();
     let mut transport: &dyn Transport = &one;
+
     transport.write_all(b"question").expect("a connection");
-    let mut said = [0; 8];
-    two.read_exact(&mut said).expect("a connection");
-    assert_eq!(said, *b"question");
+    let mut received = [0; 8];
+    two.read_exact(&mut received).expect("a connection");
+    assert_eq!(received, *b"question");
+
     two.write_all(b"answer").expect("a connection");
     drop(two);
-    let mut said = Vec::new();
-    transport.read_to_end(&mut said).expect("a connection");
-    assert_eq!(said, b"answer");
+    let mut received = Vec::new();
+    transport.read_to_end(&mut received).expect("a connection");
+    assert_eq!(received, b"answer");
 }
 
 #[cfg(unix)]
@@ -32,6 +34,7 @@ fn a_write_that_would_wait_takes_only_a_part_and_does_not_change_the_socket() {
     let (one, mut two) = pair();
     let transport: &dyn Transport = &one;
     let bytes = vec![7; 1 << 20];
+
     // The other side does not read.
     let mut sent = 0;
     let error = loop {
@@ -41,10 +44,11 @@ fn a_write_that_would_wait_takes_only_a_part_and_does_not_change_the_socket() {
         }
     };
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
+
     let reader = std::thread::spawn(move || {
-        let mut said = Vec::new();
-        two.read_to_end(&mut said).expect("a connection");
-        said.len()
+        let mut received = Vec::new();
+        two.read_to_end(&mut received).expect("a connection");
+        received.len()
     });
     // An ordinary write waits for the reader.
     (&*transport).write_all(&bytes).expect("a connection");

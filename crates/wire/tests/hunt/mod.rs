@@ -1,4 +1,4 @@
-//! Looks for bytes that a decoder cannot bear: those of a corpus, and many that are like them.
+//! A small fuzzer for decoders: it tries the inputs of a corpus, and random mutations of them.
 //!
 //! Every target of this is a function from bytes to what is wrong, in `tests/fuzz` of its crate. An
 //! ordinary test hunts for a moment, always in the same way; `fuzz/` at the top of the repository
@@ -10,10 +10,10 @@ use std::path::Path;
 /// The longest string that is tried.
 const MAX_BYTES: usize = 4096;
 
-/// The most changes that are made to a string at once.
+/// The maximum number of mutations of one input.
 const MAX_CHANGES: usize = 5;
 
-/// Numbers at which lengths and counts are decided.
+/// Boundary values for lengths and counts.
 const EDGES: [u64; 12] =
     [0, 1, 2, 4, 127, 255, 256, 496, 512, u32::MAX as u64, u64::MAX / 2, u64::MAX];
 
@@ -47,12 +47,13 @@ pub(crate) fn hunt(
         };
         Some(Found { bytes, why })
     };
+
     let mut random = Random(0x68_75_6e_74);
     let changed = (0..rounds).map(|_| change(corpus, &mut random));
     corpus.iter().cloned().chain(changed).find_map(tried)
 }
 
-/// A string like one of the corpus.
+/// Returns a mutation of a random input of the corpus.
 fn change(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     let mut bytes = corpus[random.below(corpus.len())].clone();
     for _ in 0..=random.below(MAX_CHANGES) {
@@ -79,6 +80,7 @@ fn change(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
             _ => {}
         }
     }
+
     bytes.truncate(MAX_BYTES);
     bytes
 }
