@@ -54,7 +54,7 @@ pub enum ReportTopic {
     Metrics,
     /// Its latest slow requests, as JSON for the web console. Requires the role `root`.
     SlowRequests,
-    /// Its latest steps in Raft, likewise. It records them only with a slow timing preset.
+    /// Its latest Raft steps, like `SlowRequests`. Only a slow timing preset records them.
     RaftSteps {
         /// The time of the last step that the caller has, in microseconds since 1970.
         after_micros: u64,
@@ -62,7 +62,7 @@ pub enum ReportTopic {
     /// A sample of its recent requests, changes and watches, as JSON for `top`. A user gets only
     /// what it may see. Since protocol version 7.
     Activity {
-        /// How far it reaches back. A node keeps an hour.
+        /// How far the sample reaches back. A node keeps an hour.
         seconds: u32,
     },
     /// Its recent events, and an hour of figures for graphs, as JSON. Since protocol version 7.
@@ -228,13 +228,13 @@ impl Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StageEvent {
-    /// It is durable on this node. For a follower, the leader has received the acknowledgment.
+    /// The write is durable on a node. For a follower, the leader has received the acknowledgment.
     Durable {
         /// The node.
         node: u64,
     },
-    /// It is durable on a quorum.
+    /// The write is durable on a quorum.
     Committed,
-    /// The leader applies it.
+    /// The leader applies the write.
     Applied,
 }

@@ -23,9 +23,9 @@ pub enum AlarmCommand {
     Raise {
         /// Its kind.
         kind: Alarm,
-        /// The member that it names. It applies to all of them.
+        /// The member that the alarm names. The alarm applies to all members.
         member: u64,
-        /// The leader disarms it as soon as the store is below its quota.
+        /// Whether the leader disarms the alarm as soon as the store is below its quota.
         clears_itself: bool,
     },
     /// Disarms an alarm, if it is raised.
@@ -88,7 +88,7 @@ impl Alarms {
     ///
     /// # Errors
     ///
-    /// Returns codec errors, which cannot occur with so few.
+    /// Returns codec errors, which cannot occur with at most 256 alarms.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         table::encode(self)
     }

@@ -1,6 +1,6 @@
 //! The audit log: who changed what, from where and when. Since protocol version 6.
 //!
-//! Every node keeps its own, from the moment that the cluster gets its first user or role.
+//! Every node keeps its own audit log, from the moment that the cluster gets a user or a role.
 
 use std::borrow::Cow;
 
@@ -108,7 +108,7 @@ pub struct AuditRecord<'a> {
     /// of the SHA-256 hash of the whole `key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_digest: Option<Cow<'a, str>>,
-    /// For a gap that has made room: the number of records of `user` that it replaces.
+    /// For a gap that has freed disk space: the number of records of `user` that the gap replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dropped: Option<u64>,
     /// The number of keys or events that the record stands for. For a gap, the number of missing

@@ -143,17 +143,15 @@ impl AuthCommand {
 
 /// Accepts `$2a$10$` and 53 characters. Above cost 14, one login would take several seconds.
 fn check_hash(hash: &str) -> Result<(), AuthError> {
-    let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
-    match *hash.split('$').collect::<Vec<_>>() {
-        ["", "2a" | "2b" | "2y", cost, rest]
-            if (4..=14).any(|it| format!("{it:02}") == cost)
-                && rest.len() == 53
-                && rest.bytes().all(is_digit) =>
-        {
-            Ok(())
-        }
-        _ => Err(AuthError::InvalidHash),
-    }
+    let parts: Vec<_> = hash.split('$').collect();
+    let ["", "2a" | "2b" | "2y", cost, salt_and_hash] = *parts else {
+        return Err(AuthError::InvalidHash);
+    };
+
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
+    let is_well_formed = salt_and_hash.len() == 53 && salt_and_hash.bytes().all(is_base64);
+    let has_allowed_cost = (4..=14).any(|allowed| format!("{allowed:02}") == cost);
+    if is_well_formed && has_allowed_cost { Ok(()) } else { Err(AuthError::InvalidHash) }
 }
 
 /// A request about users that changes nothing. The order of the variants is the wire format.
@@ -215,7 +213,7 @@ pub struct CertifiedUser {
 }
 
 impl CertifiedUser {
-    /// Creates it from its fields.
+    /// Creates a user without a certificate ID.
     pub fn new(name: impl Into<String>, id: Option<u32>) -> Self {
         Self { name: name.into(), id, certificate: None }
     }
@@ -257,20 +255,14 @@ pub enum AuthReply {
 macro_rules! errors {
     ($($variant:ident => $message:literal,)*) => {
         /// Why a login or a change of users was rejected. The order is the wire format.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
         #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
         pub enum AuthError {
-            $(#[doc = $message] $variant,)*
+            $(#[doc = $message] #[error($message)] $variant,)*
         }
 
         impl AuthError {
             pub(crate) const ALL: &[Self] = &[$(Self::$variant),*];
-        }
-
-        impl fmt::Display for AuthError {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(match self { $(Self::$variant => $message,)* })
-            }
         }
     };
 }
@@ -301,8 +293,6 @@ errors! {
     Unconfirmed => "some members have not confirmed the last step: see 'kv-cli cert status'",
     TooManyRevoked => "the authority has revoked 4096 certificates: rotate it",
 }
-
-impl std::error::Error for AuthError {}
 
 #[cfg(test)]
 mod tests {

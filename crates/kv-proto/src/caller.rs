@@ -36,7 +36,7 @@ impl Caller {
         if let Self::Client(address, _) = self { address.into() } else { Source::default() }
     }
 
-    /// Returns the same client after it has identified itself. Nodes stay what they are.
+    /// Returns the same client after it has identified itself. Other callers are unchanged.
     #[must_use]
     pub fn identified_as(self, principal: Principal) -> Self {
         if let Self::Client(address, _) = self { Self::Client(address, principal) } else { self }
@@ -61,7 +61,7 @@ pub enum Principal {
         /// How often its password had changed when it logged in.
         generation: u32,
     },
-    /// A user who has its rights only while its proof is valid. No client is sent this.
+    /// A user who has its rights only while its proof is valid. This is never sent to a client.
     Proven {
         /// As for [`User`](Self::User).
         id: u32,
@@ -78,9 +78,9 @@ pub enum Principal {
 pub enum Proof {
     /// A login, which lasts as long as the key that has signed its token.
     Token {
-        /// Tells that key from earlier and later ones.
+        /// Distinguishes the signing key from earlier and later ones.
         key_id: u32,
-        /// When the token is too old, in milliseconds since 1970; `u64::MAX` for never. Only the
+        /// When the token expires, in milliseconds since 1970; `u64::MAX` for never. Only the
         /// node that receives a request has a clock to check it with.
         ends_at: u64,
     },
@@ -92,11 +92,13 @@ impl Proof {
     /// The size of an encoded proof.
     pub(crate) const BYTES: usize = 17;
 
+    /// Encodes the proof. A token uses the layout of a certificate, without a series.
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let (kind, issuer, series, serial) = match self {
             Self::Token { key_id, ends_at } => (1, key_id, 0, ends_at),
-            Self::Certificate(it) => (2, it.authority, it.series, it.serial),
+            Self::Certificate(id) => (2, id.authority, id.series, id.serial),
         };
+
         let mut bytes = [kind; Self::BYTES];
         bytes[1..5].copy_from_slice(&issuer.to_le_bytes());
         bytes[5..9].copy_from_slice(&series.to_le_bytes());
@@ -107,8 +109,10 @@ impl Proof {
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let [kind, i0, i1, i2, i3, s0, s1, s2, s3, serial @ ..] =
             *bytes.first_chunk::<{ Self::BYTES }>()?;
-        let (issuer, serial) = (u32::from_le_bytes([i0, i1, i2, i3]), u64::from_le_bytes(serial));
+        let issuer = u32::from_le_bytes([i0, i1, i2, i3]);
         let series = u32::from_le_bytes([s0, s1, s2, s3]);
+        let serial = u64::from_le_bytes(serial);
+
         match kind {
             1 => Some(Self::Token { key_id: issuer, ends_at: serial }),
             2 => Some(Self::Certificate(CertificateId { authority: issuer, series, serial })),
@@ -131,16 +135,19 @@ impl Principal {
         if let Self::Proven { proof, .. } = self { Some(proof) } else { None }
     }
 
-    /// Returns the same user with another proof, or without one. Others stay what they are.
+    /// Returns the same user with another proof, or without one. Other principals are unchanged.
     #[must_use]
     pub fn with_proof(self, proof: Option<Proof>) -> Self {
         let (Self::User { id, generation } | Self::Proven { id, generation, .. }) = self else {
             return self;
         };
-        proof.map_or(Self::User { id, generation }, |proof| Self::Proven { id, generation, proof })
+        match proof {
+            Some(proof) => Self::Proven { id, generation, proof },
+            None => Self::User { id, generation },
+        }
     }
 
-    /// Encodes it for an [`Origin`] or a token, without its proof.
+    /// Encodes the principal for an [`Origin`] or a token, without its proof.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let (kind, id, generation) = match self {
             Self::Anonymous => (0, 0, 0),
@@ -150,6 +157,7 @@ impl Principal {
                 (3, id, generation)
             }
         };
+
         let mut bytes = [kind; Self::BYTES];
         bytes[1..5].copy_from_slice(&id.to_le_bytes());
         bytes[5..].copy_from_slice(&generation.to_le_bytes());
@@ -192,6 +200,7 @@ impl From<SocketAddr> for Source {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
         };
+
         let mut bytes = [0; Self::BYTES];
         bytes[..16].copy_from_slice(&ip.octets());
         bytes[16..].copy_from_slice(&address.port().to_le_bytes());
@@ -207,7 +216,8 @@ pub struct Origin {
     pub principal: Principal,
     /// The client's address.
     pub source: Source,
-    /// When the leader accepted it, by its wall clock; 0 if unknown. It never affects the state.
+    /// When the leader accepted the request, by its wall clock; 0 if unknown. The time never
+    /// affects the state.
     pub unix_millis: u64,
 }
 
@@ -220,8 +230,8 @@ impl Origin {
         Self { principal, source, unix_millis }
     }
 
-    /// Appends it to `out` for a log entry or a forwarded request. The proof comes last, where
-    /// earlier releases ignore it in a request.
+    /// Appends the origin to `out` for a log entry or a forwarded request. The proof comes last,
+    /// where releases below feature level 6 ignore it in a request.
     #[inline]
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_bytes());
@@ -230,12 +240,13 @@ impl Origin {
         }
     }
 
-    /// Encodes it without the proof of its principal.
+    /// Encodes the origin without the proof of its principal.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         let (principal, rest) = bytes.split_at_mut(Principal::BYTES);
         let (source, time) = rest.split_at_mut(Source::BYTES);
+
         principal.copy_from_slice(&self.principal.to_bytes());
         source.copy_from_slice(&self.source.0);
         time.copy_from_slice(&self.unix_millis.to_le_bytes());
@@ -248,10 +259,15 @@ impl Origin {
         let (principal, rest) = bytes.split_at(bytes.len().min(Principal::BYTES));
         let source = rest.first_chunk().copied().map(Source).unwrap_or_default();
         let time = rest.get(Source::BYTES..).and_then(<[u8]>::first_chunk).copied();
-        let principal = match (Principal::from_bytes(principal), bytes.get(Self::BYTES..)) {
-            (principal, None | Some([])) => principal,
-            (principal, Some(proof)) => Proof::from_bytes(proof)
-                .map_or(Principal::Invalid, |proof| principal.with_proof(Some(proof))),
+
+        let principal = Principal::from_bytes(principal);
+        let principal = match bytes.get(Self::BYTES..) {
+            None | Some([]) => principal,
+            Some(encoded) => match Proof::from_bytes(encoded) {
+                Some(proof) => principal.with_proof(Some(proof)),
+                // A proof that cannot be decoded cannot be checked, so it grants no rights.
+                None => Principal::Invalid,
+            },
         };
         Self::new(principal, source, time.map_or(0, u64::from_le_bytes))
     }

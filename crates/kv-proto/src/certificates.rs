@@ -24,7 +24,7 @@ pub struct CertificateId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct IssuedCertificate {
-    /// Which one it is.
+    /// Identifies the certificate.
     pub id: CertificateId,
     /// The number of its user.
     pub user_id: u32,

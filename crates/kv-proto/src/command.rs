@@ -126,11 +126,13 @@ impl<'a> Command<'a> {
             }
             Self::Compact(compact) => (Meta::Compact(*compact), [].as_slice(), [].as_slice()),
         };
+
         let start = out.len();
         if let Err(error) = codec::encode(out, &(FORMAT, meta)) {
             out.truncate(start);
             return Err(error.into());
         }
+
         out.extend_from_slice(key);
         out.extend_from_slice(rest);
         Ok(())
@@ -146,6 +148,7 @@ impl<'a> Command<'a> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("a command in an unknown format"));
         };
+
         let (meta, raw) = codec::decode(bytes)?;
         match meta {
             Meta::Put { key_bytes, keep_value, lease, prev } => {

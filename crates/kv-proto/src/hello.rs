@@ -65,8 +65,7 @@ pub struct ClientHello {
 impl Default for ClientHello {
     /// Announces all versions that this crate supports.
     fn default() -> Self {
-        let (min_version, max_version) = (OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION);
-        Self { magic: MAGIC, min_version, max_version }
+        Self { magic: MAGIC, min_version: OLDEST_PROTOCOL_VERSION, max_version: PROTOCOL_VERSION }
     }
 }
 
@@ -100,9 +99,11 @@ impl ClientHello {
     /// [`Error::UnsupportedVersion`] if there is none.
     pub fn negotiate(&self) -> Result<u16, Error> {
         let newest = self.max_version.min(PROTOCOL_VERSION);
-        if newest >= self.min_version.max(OLDEST_PROTOCOL_VERSION) {
+        let oldest = self.min_version.max(OLDEST_PROTOCOL_VERSION);
+        if newest >= oldest {
             return Ok(newest);
         }
+
         Err(Error::UnsupportedVersion {
             server_min: OLDEST_PROTOCOL_VERSION,
             server_max: PROTOCOL_VERSION,

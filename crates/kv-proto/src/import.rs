@@ -14,8 +14,8 @@ use crate::limits::Limits;
 /// The first byte of every import.
 pub(crate) const FORMAT: u8 = 5;
 
-/// The highest revision of an import. No store can write on from it to the end of an `i64`, which
-/// is the type of revisions in etcd's API.
+/// The highest revision of an import. Revisions are `i64` in etcd's API, and a store that continues
+/// from this one cannot exhaust that type.
 const MAX_REVISION: u64 = 1 << 62;
 
 /// A batch of changes from another store, with their revisions, versions and leases.
@@ -111,6 +111,31 @@ struct PutHead {
     value_bytes: u32,
 }
 
+impl ChangeHead {
+    fn of(change: &ImportedChange<'_>) -> Self {
+        let put = change.put.map(|put| PutHead {
+            create_revision: put.create_revision,
+            version: put.version,
+            lease: put.lease,
+            value_bytes: length(put.value),
+        });
+        Self { revision: change.revision, sub: change.sub, key_bytes: length(change.key), put }
+    }
+
+    /// Completes the change with its key and value, which it removes from the front of `raw`.
+    fn into_change<'a>(self, raw: &mut &'a [u8]) -> Result<ImportedChange<'a>, Error> {
+        let key = take(raw, self.key_bytes)?;
+        let put = match self.put {
+            Some(PutHead { create_revision, version, lease, value_bytes }) => {
+                let value = take(raw, value_bytes)?;
+                Some(ImportedPut { create_revision, version, lease, value })
+            }
+            None => None,
+        };
+        Ok(ImportedChange { revision: self.revision, sub: self.sub, key, put })
+    }
+}
+
 impl<'a> Import<'a> {
     /// Creates an import that is not the last one. The store is at `revision` afterwards.
     pub fn new(changes: impl Into<Vec<ImportedChange<'a>>>, revision: Revision) -> Self {
@@ -129,24 +154,15 @@ impl<'a> Import<'a> {
     ///
     /// [`Error::Malformed`] above 1 MiB of metadata (over 10,000 changes). `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let head = |change: &ImportedChange<'_>| ChangeHead {
-            revision: change.revision,
-            sub: change.sub,
-            key_bytes: length(change.key),
-            put: change.put.map(|put| PutHead {
-                create_revision: put.create_revision,
-                version: put.version,
-                lease: put.lease,
-                value_bytes: length(put.value),
-            }),
-        };
-        let changes = self.changes.iter().map(head).collect();
+        let changes = self.changes.iter().map(ChangeHead::of).collect();
         let head = Head { revision: self.revision, is_last: self.is_last, changes };
+
         let start = out.len();
         if let Err(error) = codec::encode(out, &(FORMAT, head)) {
             out.truncate(start);
             return Err(error.into());
         }
+
         for change in &self.changes {
             out.extend_from_slice(change.key);
             out.extend_from_slice(change.put.map_or(&[], |put| put.value));
@@ -163,27 +179,13 @@ impl<'a> Import<'a> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("an import in an unknown format"));
         };
+
         let (Head { revision, is_last, changes }, mut raw) = codec::decode(bytes)?;
-        let mut take = |bytes: u32| {
-            let taken = raw.split_at_checked(bytes as usize);
-            let (taken, rest) = taken.ok_or_else(|| Error::malformed("a truncated import"))?;
-            raw = rest;
-            Ok::<_, Error>(taken)
-        };
-        let change = |head: ChangeHead| {
-            let key = take(head.key_bytes)?;
-            let put = head.put.map(|put| {
-                Ok::<_, Error>(ImportedPut {
-                    create_revision: put.create_revision,
-                    version: put.version,
-                    lease: put.lease,
-                    value: take(put.value_bytes)?,
-                })
-            });
-            let (revision, sub) = (head.revision, head.sub);
-            Ok(ImportedChange { revision, sub, key, put: put.transpose()? })
-        };
-        let changes = changes.into_iter().map(change).collect::<Result<_, Error>>()?;
+        let changes = changes
+            .into_iter()
+            .map(|head| head.into_change(&mut raw))
+            .collect::<Result<_, Error>>()?;
+
         if !raw.is_empty() {
             return Err(Error::malformed("bytes behind an import"));
         }
@@ -204,10 +206,12 @@ impl<'a> Import<'a> {
                 self.revision
             )));
         }
-        let place = |change: &ImportedChange<'_>| (change.revision, change.sub);
-        if !self.changes.is_sorted_by(|one, other| place(one) < place(other)) {
+
+        let position = |change: &ImportedChange<'_>| (change.revision, change.sub);
+        if !self.changes.is_sorted_by(|one, other| position(one) < position(other)) {
             return Err(invalid("the changes are not in the order of their revisions"));
         }
+
         for change in &self.changes {
             limits.check_key(change.key)?;
             if change.revision <= Revision::FRESH || change.revision > self.revision {
@@ -216,8 +220,10 @@ impl<'a> Import<'a> {
                     change.revision, self.revision
                 )));
             }
+
             let Some(put) = change.put else { continue };
             limits.for_long_writes().check_value(put.value)?;
+
             let created = put.create_revision;
             // A key that was created at another revision was put at least twice.
             let is_first = created == change.revision;
@@ -235,6 +241,15 @@ impl<'a> Import<'a> {
         }
         Ok(())
     }
+}
+
+/// Removes this many bytes from the front of `raw`, and returns them.
+fn take<'a>(raw: &mut &'a [u8], bytes: u32) -> Result<&'a [u8], Error> {
+    let Some((taken, rest)) = raw.split_at_checked(bytes as usize) else {
+        return Err(Error::malformed("a truncated import"));
+    };
+    *raw = rest;
+    Ok(taken)
 }
 
 fn invalid(reason: impl Into<String>) -> Error {

@@ -46,11 +46,11 @@ pub struct Keyring {
     pub epoch: u64,
     /// The members that have confirmed this epoch.
     pub confirmed: BTreeSet<u64>,
-    /// Oldest first. There are two during a rotation.
+    /// The CAs, oldest first. There are two during a rotation.
     pub authorities: Vec<Authority>,
     /// During a move from plaintext: the certificate of each node's own authority, in PEM.
     pub provisional: BTreeMap<u64, String>,
-    /// Oldest first.
+    /// The join tokens, oldest first, each with its holder once it has been used.
     tokens: Vec<(TokenHash, Option<[u8; 16]>)>,
 }
 
@@ -78,7 +78,7 @@ pub enum Stage {
     Trusted,
 }
 
-/// A pair of authorities. The order of the fields is the format.
+/// A pair of CAs: one for nodes and one for clients. The order of the fields is the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Authority {
@@ -86,7 +86,7 @@ pub struct Authority {
     pub id: String,
     /// The certificate and the key that sign for the Raft port, in PEM.
     pub nodes: (String, Secret),
-    /// Those that sign for the client port and for users.
+    /// The certificate and the key that sign for the client port and for users, in PEM.
     pub clients: (String, Secret),
     /// The serial numbers of users' certificates that were revoked.
     pub revoked: BTreeSet<u64>,
@@ -141,7 +141,7 @@ pub enum KeyringCommand {
 }
 
 impl KeyringCommand {
-    /// Returns true if only a node may issue it.
+    /// Returns true if only a node may issue the command.
     pub fn is_for_nodes(&self) -> bool {
         !matches!(
             self,
@@ -189,9 +189,14 @@ impl Keyring {
     /// If an operator's command does not fit the stage, or a join token cannot be used.
     pub fn after(&self, command: &KeyringCommand) -> Result<Self, AuthError> {
         use KeyringCommand as C;
-        let (mut next, is_founded) = (self.clone(), !self.authorities.is_empty());
+
+        let has_authority = !self.authorities.is_empty();
+        if !has_authority && !command.is_for_nodes() {
+            return Err(AuthError::NoAuthority);
+        }
+
+        let mut next = self.clone();
         match (command, self.stage) {
-            _ if !is_founded && !command.is_for_nodes() => return Err(AuthError::NoAuthority),
             (C::AddJoinToken(token), _) => next.add_token(*token),
             (C::Revoke { serial }, _) => {
                 for authority in &mut next.authorities {
@@ -204,7 +209,7 @@ impl Keyring {
             }
             (C::Rotate, Stage::Settled) => next.enter(Stage::Requested),
             (C::FinishRotation, Stage::Trusted) => {
-                // They name the old authority, which no node will present any more.
+                // The join tokens name the old authority, which no node will present any more.
                 next.tokens.clear();
                 next.enter(Stage::Issuing);
             }
@@ -212,14 +217,9 @@ impl Keyring {
             | (C::FinishRotation, Stage::Requested | Stage::Trusting) => {
                 return Err(AuthError::Unconfirmed);
             }
-            (C::UseJoinToken { hash, holder }, _) => {
-                let found = next.tokens.iter_mut().find(|(token, _)| token.hash == *hash);
-                if found.is_none_or(|(_, first)| first.get_or_insert(*holder) != holder) {
-                    return Err(AuthError::InvalidJoinToken);
-                }
-            }
+            (C::UseJoinToken { hash, holder }, _) => next.use_token(hash, holder)?,
             (C::Publish { node, certificate }, stage)
-                if !is_founded && self.provisional.get(node) != Some(certificate) =>
+                if !has_authority && self.provisional.get(node) != Some(certificate) =>
             {
                 next.provisional.insert(*node, certificate.clone());
                 next.enter(if stage == Stage::Unused { Stage::Collecting } else { stage });
@@ -228,7 +228,7 @@ impl Keyring {
                 next.confirmed.insert(*node);
             }
             (C::Advance { epoch }, _) if *epoch == self.epoch => next.advance(),
-            (C::Found { authority, .. }, stage) if !is_founded => {
+            (C::Found { authority, .. }, stage) if !has_authority => {
                 next.authorities.push((**authority).clone());
                 next.enter(if stage == Stage::Unused { Stage::Settled } else { Stage::Issuing });
             }
@@ -236,6 +236,7 @@ impl Keyring {
                 next.authorities.push((**authority).clone());
                 next.enter(Stage::Trusting);
             }
+            // The command is a duplicate, is outdated, or concerns only users' certificates.
             _ => {}
         }
         Ok(next)
@@ -245,18 +246,32 @@ impl Keyring {
         if self.join_token(&token.hash).is_some() {
             return;
         }
-        // The new token tells the time.
+
+        // The keyring has no clock, but the expiry of the new token implies the current time.
         let now = token.expires_at.saturating_sub(JOIN_TOKEN_SECONDS);
-        self.tokens.retain(|(it, _)| it.expires_at > now);
+        self.tokens.retain(|(older, _)| older.expires_at > now);
+
         self.tokens.push((token, None));
-        self.tokens.drain(..self.tokens.len().saturating_sub(MAX_JOIN_TOKENS));
+        let excess = self.tokens.len().saturating_sub(MAX_JOIN_TOKENS);
+        self.tokens.drain(..excess);
     }
 
+    /// Assigns a join token to its first holder. Only that holder may present the token again.
+    fn use_token(&mut self, hash: &[u8; 32], holder: &[u8; 16]) -> Result<(), AuthError> {
+        let entry = self.tokens.iter_mut().find(|(token, _)| token.hash == *hash);
+        let (_, assigned) = entry.ok_or(AuthError::InvalidJoinToken)?;
+
+        let first_holder = assigned.get_or_insert(*holder);
+        if first_holder == holder { Ok(()) } else { Err(AuthError::InvalidJoinToken) }
+    }
+
+    /// Leaves a stage that all members have confirmed.
     fn advance(&mut self) {
         match self.stage {
             Stage::Collecting => self.enter(Stage::Collected),
             Stage::Trusting => self.enter(Stage::Trusted),
             Stage::Issuing => {
+                // Every member has certificates from the newest CA, so the others are dropped.
                 self.authorities.drain(..self.authorities.len().saturating_sub(1));
                 self.provisional.clear();
                 self.enter(Stage::Settled);
@@ -266,21 +281,22 @@ impl Keyring {
     }
 
     fn enter(&mut self, stage: Stage) {
-        (self.stage, self.epoch) = (stage, self.epoch + 1);
+        self.stage = stage;
+        self.epoch += 1;
         self.confirmed.clear();
     }
 
-    /// Encodes it for the state of a store. An unused keyring has no bytes.
+    /// Encodes the keyring for the state of a store. An unused keyring has no bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if *self != Self::default() {
-            // Only lengths that no keyring reaches cannot be encoded.
+            // Encoding fails only above the codec's size limit, which no keyring reaches.
             let _ = codec::encode(&mut bytes, self);
         }
         bytes
     }
 
-    /// Decodes it. Returns `None` if the bytes are malformed.
+    /// Decodes a keyring. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() { Some(Self::default()) } else { codec::decode_all(bytes).ok() }
     }
@@ -296,7 +312,7 @@ pub enum KeyringCall {
     NewJoinToken,
     /// Issues a certificate for this user.
     Issue(String),
-    /// The same, for a client that goes on to [record](KeyringCommand::Record) the certificate.
+    /// Like `Issue`, for a client that then [records](KeyringCommand::Record) the certificate.
     IssueToRecord(String),
     /// Lists the recorded certificates.
     List,
@@ -366,6 +382,7 @@ mod tests {
     fn a_rotation_signs_only_with_what_all_trust_and_ignores_repeated_commands() {
         let mut keyring = Keyring::default();
         assert_eq!(keyring.after(&C::Rotate), Err(AuthError::NoAuthority));
+
         let steps = [
             (found("old"), ["old", "old"]),
             (C::Rotate, ["old", "old"]),
@@ -374,6 +391,7 @@ mod tests {
             (C::FinishRotation, ["new", "new"]),
             (C::Advance { epoch: 5 }, ["new", "new"]),
         ];
+
         for (command, expected) in steps {
             keyring = keyring.after(&command).unwrap();
             assert_eq!(signers(&keyring), expected, "after {command:?}");
@@ -383,6 +401,7 @@ mod tests {
             let is_early = matches!(keyring.stage, Stage::Requested | Stage::Trusting);
             assert_eq!(keyring.after(&C::FinishRotation).is_err(), is_early);
         }
+
         assert_eq!((keyring.stage, keyring.authorities.len()), (Stage::Settled, 1));
         assert_eq!(Keyring::decode(&keyring.encode()), Some(keyring));
     }
@@ -393,6 +412,7 @@ mod tests {
         let take = |holder| C::UseJoinToken { hash: [1; 32], holder: [holder; 16] };
         let mut keyring = Keyring::default().after(&found("a")).unwrap();
         assert_eq!(keyring.after(&take(7)), Err(AuthError::InvalidJoinToken));
+
         for command in [add(1, 5000), take(7), take(7), add(1, 5000), add(2, 8599)] {
             keyring = keyring.after(&command).unwrap();
         }

@@ -19,8 +19,6 @@
 //! The first five bytes have the same meaning in every release. A leader proposes a command only if
 //! every member supports its level. A node that reads an unsupported level exits with an error.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use wire::codec;
 
@@ -45,19 +43,19 @@ use crate::write_id::WriteId;
 /// The first byte of an envelope.
 const ENVELOPE: u8 = 2;
 
-/// The attribute of a write with an identity.
-const IDENTIFIED: u8 = 1;
+/// The attribute of a write that has a write ID.
+const HAS_WRITE_ID: u8 = 1;
 
-/// What stands before the identity of a write: the envelope of level 3, [`Kind::Write`], and
-/// [`IDENTIFIED`]. Nearly every entry of a log begins so. They are recognised without the codec,
-/// which would take longer for them and the identity than for the write.
-const BEFORE_IDENTITY: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, IDENTIFIED];
+/// The bytes before a write ID: the envelope of level 3, [`Kind::Write`], and [`HAS_WRITE_ID`].
+/// Nearly every log entry begins with them. They are matched without the codec, which would spend
+/// more time on this prefix and the ID than on the write.
+const WRITE_ID_PREFIX: [u8; 10] = [ENVELOPE, 3, 0, 0, 0, 3, 0, 0, 0, HAS_WRITE_ID];
 
-/// What stands before an origin: the envelope of level 5, and [`Kind::Principal`].
-const BEFORE_PRINCIPAL: [u8; 9] = [ENVELOPE, 5, 0, 0, 0, 9, 0, 0, 0];
+/// The bytes before an origin: the envelope of level 5, and [`Kind::Principal`].
+const ORIGIN_PREFIX: [u8; 9] = [ENVELOPE, 5, 0, 0, 0, 9, 0, 0, 0];
 
-/// The same for an origin with a proof, in the envelope of level 6.
-const BEFORE_PROVEN: [u8; 9] = [ENVELOPE, 6, 0, 0, 0, 9, 0, 0, 0];
+/// The bytes before an origin with a proof: the envelope of level 6, and [`Kind::Principal`].
+const PROVEN_ORIGIN_PREFIX: [u8; 9] = [ENVELOPE, 6, 0, 0, 0, 9, 0, 0, 0];
 
 /// A command in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,8 +132,8 @@ enum Kind {
     Members(MemberCommand),
     /// The bytes of the write follow.
     Write {
-        /// Which attributes of the write stand before its bytes: 1, its [`WriteId`]. Level 2 has
-        /// none.
+        /// What precedes the bytes of the write: [`HAS_WRITE_ID`], or 0 for nothing, as always at
+        /// level 2.
         attributes: u8,
     },
     Tick {
@@ -161,33 +159,40 @@ enum Kind {
 }
 
 /// The reason why a log command cannot be applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogCommandError {
     /// The command needs a newer release. This node must not skip it and continue.
+    #[error(
+        "the log contains a command of feature level {0}, but this release knows \
+         levels up to {FEATURE_LEVEL}: run the same release as the other nodes"
+    )]
     NeedsLevel(u32),
     /// The command is invalid. Every node that supports its feature level rejects it.
+    #[error("{0}")]
     Refused(Error),
 }
 
 impl<'a> LogCommand<'a> {
     /// Returns the feature level that a node needs to apply the command with these bytes.
     pub fn feature_level(bytes: &[u8]) -> u32 {
-        let level = |bytes: &[u8]| match bytes.split_first() {
-            Some((&ENVELOPE, rest)) => rest.first_chunk().map_or(0, |it| u32::from_le_bytes(*it)),
-            _ => 0,
-        };
-        match level(bytes) {
-            outer @ AUTH_LEVEL.. => outer.max(level(Principal::split(bytes).1)),
-            level => level,
+        let outer_level = envelope_level(bytes);
+        if outer_level < AUTH_LEVEL {
+            return outer_level;
         }
+
+        // The envelope of an origin may wrap a command of a higher level.
+        let (_, inner) = Principal::split(bytes);
+        outer_level.max(envelope_level(inner))
     }
 
     /// Unwraps a put, delete or compaction from its envelopes. Other commands keep their own.
     pub fn plain(bytes: &[u8]) -> &[u8] {
         let (_, bytes) = Principal::split(bytes);
-        let write = WriteId::split(bytes).map(|(_, write)| write);
-        write.filter(|write| Command::has_format_of(write)).unwrap_or(bytes)
+        match WriteId::split(bytes) {
+            Some((_, write)) if Command::has_format_of(write) => write,
+            _ => bytes,
+        }
     }
 
     /// Returns whether the command is a put, delete or compaction, with or without a write ID.
@@ -204,18 +209,19 @@ impl<'a> LogCommand<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, LogCommandError> {
         let (_, bytes) = Principal::split(bytes);
         let Some((&ENVELOPE, rest)) = bytes.split_first() else {
-            // A write of a later level without its envelope is refused by every node, because those
-            // of level 0 do not know it.
+            // Nodes of level 0 do not know the writes of later levels. So every node must reject
+            // such a write if it has no envelope.
             let command = Command::decode(bytes)?;
             return Ok(Self::Write(Write::Command(command)));
         };
+
         match WriteId::split(bytes) {
-            Some((identity, write)) => Ok(Self::Identified(identity, Write::decode(write)?)),
+            Some((write_id, write)) => Ok(Self::Identified(write_id, Write::decode(write)?)),
             None => Self::open_envelope(rest),
         }
     }
 
-    /// Kept apart, so that puts do not carry its code.
+    /// Not inlined, to keep its code off the hot path of puts.
     #[inline(never)]
     fn open_envelope(rest: &'a [u8]) -> Result<Self, LogCommandError> {
         let (level, body) = rest.split_first_chunk().ok_or_else(malformed)?;
@@ -223,6 +229,7 @@ impl<'a> LogCommand<'a> {
         if level > FEATURE_LEVEL {
             return Err(LogCommandError::NeedsLevel(level));
         }
+
         let (kind, write) = codec::decode(body).map_err(Error::from)?;
         let command = match (kind, write) {
             (Kind::RaiseFeatureLevel(level), []) => ClusterCommand::RaiseFeatureLevel(level),
@@ -232,7 +239,7 @@ impl<'a> LogCommand<'a> {
             (Kind::Members(command), []) => ClusterCommand::Members(command),
             (Kind::Tick { millis }, []) => ClusterCommand::Tick { millis },
             (Kind::Settings(change), []) => ClusterCommand::Settings(change),
-            // Earlier releases reject the kind in an envelope of their own level.
+            // A kind is valid only from its own level: releases of lower levels reject it too.
             (Kind::NameTimeline { id, is_founding }, []) if level >= TIMELINE_LEVEL => {
                 ClusterCommand::NameTimeline { id, is_founding }
             }
@@ -249,7 +256,7 @@ impl<'a> LogCommand<'a> {
             (Kind::Write { attributes: 0 }, write) => {
                 return Ok(Self::Write(Write::decode(write)?));
             }
-            (Kind::Outcome(identity), []) => return Ok(Self::Outcome(identity)),
+            (Kind::Outcome(write_id), []) => return Ok(Self::Outcome(write_id)),
             _ => return Err(malformed()),
         };
         Ok(Self::Cluster(command))
@@ -266,7 +273,7 @@ impl Write<'_> {
         let level = self.feature_level();
         // Nodes of level 0 read writes of level 0 without an envelope.
         if level > 0 {
-            out.reserve(BEFORE_IDENTITY.len() + bytes.len());
+            out.reserve(WRITE_ID_PREFIX.len() + bytes.len());
             put_envelope(level, &Kind::Write { attributes: 0 }, out)?;
         }
         out.extend_from_slice(bytes);
@@ -276,12 +283,12 @@ impl Write<'_> {
 
 impl Origin {
     /// Makes this the origin of the log command that is appended to `out` next. Unless it is the
-    /// default, the command then needs [`AUTH_LEVEL`], or with a [`Proof`] the next one.
+    /// default, the command then needs [`AUTH_LEVEL`], or level 6 if it has a [`Proof`].
     #[inline]
     pub fn enclose(self, out: &mut Vec<u8>) {
         if self != Self::default() {
             let has_proof = self.principal.proof().is_some();
-            out.extend_from_slice(if has_proof { &BEFORE_PROVEN } else { &BEFORE_PRINCIPAL });
+            out.extend_from_slice(if has_proof { &PROVEN_ORIGIN_PREFIX } else { &ORIGIN_PREFIX });
             self.encode(out);
         }
     }
@@ -290,8 +297,10 @@ impl Origin {
     #[inline]
     pub fn split(command: &[u8]) -> (Self, &[u8]) {
         let parts = match command.split_first_chunk() {
-            Some((&BEFORE_PRINCIPAL, rest)) => rest.split_at_checked(Self::BYTES),
-            Some((&BEFORE_PROVEN, rest)) => rest.split_at_checked(Self::BYTES + Proof::BYTES),
+            Some((&ORIGIN_PREFIX, rest)) => rest.split_at_checked(Self::BYTES),
+            Some((&PROVEN_ORIGIN_PREFIX, rest)) => {
+                rest.split_at_checked(Self::BYTES + Proof::BYTES)
+            }
             _ => None,
         };
         match parts {
@@ -316,7 +325,7 @@ impl Principal {
 }
 
 impl WriteId {
-    /// The size of an encoded identity.
+    /// The size of an encoded write ID.
     const BYTES: usize = 32;
 
     /// Appends to `out` the log command that applies the encoded write `bytes` with this ID.
@@ -325,18 +334,18 @@ impl WriteId {
     ///
     /// Returns codec errors, which no write ID causes.
     pub fn enclose(&self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
-        out.reserve(BEFORE_IDENTITY.len() + Self::BYTES + bytes.len());
-        put_envelope(WRITE_ID_LEVEL, &Kind::Write { attributes: IDENTIFIED }, out)?;
+        out.reserve(WRITE_ID_PREFIX.len() + Self::BYTES + bytes.len());
+        put_envelope(WRITE_ID_LEVEL, &Kind::Write { attributes: HAS_WRITE_ID }, out)?;
         codec::encode(out, self)?;
         out.extend_from_slice(bytes);
         Ok(())
     }
 
-    /// Returns the identity and the bytes of the write, if [`enclose`](Self::enclose) has made this
+    /// Returns the write ID and the bytes of the write, if [`enclose`](Self::enclose) has made this
     /// command.
     #[inline]
     fn split(command: &[u8]) -> Option<(Self, &[u8])> {
-        let rest = command.strip_prefix(&BEFORE_IDENTITY)?;
+        let rest = command.strip_prefix(&WRITE_ID_PREFIX)?;
         let (fields, write) = rest.split_first_chunk::<{ Self::BYTES }>()?;
         let [client, number, lowest_unanswered, until] =
             fields.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
@@ -396,6 +405,14 @@ impl ClusterCommand {
     }
 }
 
+/// Returns the feature level of the outermost envelope, or 0 if there is none.
+fn envelope_level(bytes: &[u8]) -> u32 {
+    match *bytes {
+        [ENVELOPE, l0, l1, l2, l3, ..] => u32::from_le_bytes([l0, l1, l2, l3]),
+        _ => 0,
+    }
+}
+
 fn put_envelope(level: u32, kind: &Kind, out: &mut Vec<u8>) -> Result<(), Error> {
     out.push(ENVELOPE);
     out.extend_from_slice(&level.to_le_bytes());
@@ -412,21 +429,6 @@ impl From<Error> for LogCommandError {
     }
 }
 
-impl fmt::Display for LogCommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NeedsLevel(level) => write!(
-                f,
-                "the log contains a command of feature level {level}, but this release knows \
-                 levels up to {FEATURE_LEVEL}: run the same release as the other nodes"
-            ),
-            Self::Refused(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for LogCommandError {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -435,24 +437,27 @@ mod tests {
 
     #[test]
     fn a_write_comes_back_with_its_identity_and_puts_are_found_in_it() {
-        let identity =
+        let write_id =
             WriteId { client: u64::MAX, number: 7, lowest_unanswered: 6, until_millis: 5 };
         let put = Write::Command(Command::Put(Put::new(b"key", b"value")));
         let transaction = Write::Transaction(Transaction::new([Compare::missing(b"key")], []));
         for write in [put, transaction] {
-            let (mut bytes, mut command) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut command = Vec::new();
             write.encode(&mut bytes).expect("it is short");
-            identity.enclose(&bytes, &mut command).expect("it is short");
+            write_id.enclose(&bytes, &mut command).expect("it is short");
+
             assert!((0..=command.len() - bytes.len()).all(|cut| is_malformed(&command[..cut])));
             let is_plain = matches!(write, Write::Command(_));
             assert_eq!(LogCommand::plain(&command) == bytes, is_plain);
             assert_eq!(LogCommand::is_plain(&command), is_plain);
-            let identified = LogCommand::Identified(identity, write);
+            let identified = LogCommand::Identified(write_id, write);
             assert_eq!(LogCommand::decode(&command), Ok(identified));
         }
+
         let mut question = Vec::new();
-        identity.encode_question(&mut question).expect("it is short");
-        assert_eq!(LogCommand::decode(&question), Ok(LogCommand::Outcome(identity)));
+        write_id.encode_question(&mut question).expect("it is short");
+        assert_eq!(LogCommand::decode(&question), Ok(LogCommand::Outcome(write_id)));
         assert!(!LogCommand::is_plain(&question));
     }
 
@@ -463,6 +468,7 @@ mod tests {
             let mut bytes = Vec::new();
             origin.enclose(&mut bytes);
             bytes.push(7);
+
             assert_eq!(Origin::split(&bytes), (origin, &[7][..]));
             assert_eq!(origin.source.address(), Some(address));
         }
@@ -473,14 +479,17 @@ mod tests {
     fn a_principal_wraps_any_command_once() {
         let mut before = Vec::new();
         put_envelope(AUTH_LEVEL, &Kind::Principal, &mut before).expect("it is short");
-        assert_eq!(before, BEFORE_PRINCIPAL);
+        assert_eq!(before, ORIGIN_PREFIX);
+
         let command = ClusterCommand::Members(MemberCommand::Remove { id: 4 });
         let wrapped = |principal: Principal, inner: &[u8]| {
             let mut bytes = Vec::new();
             principal.enclose(&mut bytes);
             [&bytes, inner].concat()
         };
-        let (user, inner) = (Principal::User { id: 7, generation: u32::MAX }, encoded(&command));
+        let user = Principal::User { id: 7, generation: u32::MAX };
+        let inner = encoded(&command);
+
         for principal in [user, Principal::Node, Principal::Invalid] {
             let bytes = wrapped(principal, &inner);
             assert_eq!(Principal::split(&bytes), (principal, &*inner));
@@ -497,14 +506,18 @@ mod tests {
         let id = crate::certificates::CertificateId { authority: 1, series: 2, serial: u64::MAX };
         for proof in [Proof::Token { key_id: 9, ends_at: 8 }, Proof::Certificate(id)] {
             let origin = Origin::new(user.with_proof(Some(proof)), Source::default(), 5);
-            let (mut command, mut forwarded) = (Vec::new(), Vec::new());
+            let mut command = Vec::new();
+            let mut forwarded = Vec::new();
             origin.enclose(&mut command);
             command.push(7);
+
             assert_eq!(Origin::split(&command), (origin, &[7][..]));
             assert_eq!(LogCommand::feature_level(&command), PROOF_LEVEL);
+
             origin.encode(&mut forwarded);
             assert_eq!(Origin::from_bytes(&forwarded), origin);
             assert_eq!(Origin::from_bytes(&forwarded[..Origin::BYTES]).principal, user);
+
             forwarded[Origin::BYTES] = 3;
             assert_eq!(Origin::from_bytes(&forwarded).principal, Principal::Invalid);
         }
@@ -544,6 +557,7 @@ mod tests {
             let bytes = [[2].as_slice(), &later.to_le_bytes(), rest].concat();
             assert_eq!(LogCommand::decode(&bytes), Err(LogCommandError::NeedsLevel(later)));
         }
+
         let raise = encoded(&ClusterCommand::RaiseFeatureLevel(1));
         for cut in 0..raise.len() {
             assert!(is_malformed(&raise[..cut]), "cut at {cut}");
@@ -562,9 +576,11 @@ mod tests {
             ),
         ];
         for (write, envelope) in writes {
-            let (mut bytes, mut command) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut command = Vec::new();
             write.encode(&mut bytes).expect("it is short");
             write.enclose(&bytes, &mut command).expect("it is short");
+
             assert_eq!(command, [envelope, &bytes].concat());
             assert_eq!(LogCommand::feature_level(&command), write.feature_level());
             assert_eq!(LogCommand::decode(&command), Ok(LogCommand::Write(write.clone())));

@@ -39,7 +39,7 @@ pub struct Archived {
     pub index: u64,
     /// How long ago its newest state was that of the cluster, in milliseconds.
     pub age_millis: u64,
-    /// False until it has a full backup to begin with, and while a task of its archiver fails.
+    /// False until the archive has a full backup, and while a task of its archiver fails.
     pub is_restorable: bool,
 }
 
@@ -191,6 +191,7 @@ impl<'a> LogEntry<'a> {
             EntryContent::Command(bytes) => (1, bytes),
             EntryContent::Members(bytes) => (2, bytes),
         };
+
         out.extend_from_slice(&self.term.to_le_bytes());
         out.push(kind);
         out.extend_from_slice(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -200,8 +201,12 @@ impl<'a> LogEntry<'a> {
     /// Decodes consecutive entries. An error is the last item.
     pub fn decode_all(mut bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, RpcError>> {
         std::iter::from_fn(move || {
-            let taken = Self::take(Some(std::mem::take(&mut bytes)).filter(|it| !it.is_empty())?);
-            let Some((entry, rest)) = taken else {
+            if bytes.is_empty() {
+                return None;
+            }
+
+            let Some((entry, rest)) = Self::decode_first(bytes) else {
+                bytes = &[];
                 return Some(Err(RpcError::malformed("a truncated or unknown log entry")));
             };
             bytes = rest;
@@ -209,11 +214,13 @@ impl<'a> LogEntry<'a> {
         })
     }
 
-    fn take(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    /// Returns the first entry and the bytes after it, or `None` if the entry is malformed.
+    fn decode_first(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (term, rest) = bytes.split_first_chunk()?;
         let (kind, rest) = rest.split_first()?;
         let (length, rest) = rest.split_first_chunk()?;
         let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+
         let content = match (kind, bytes) {
             (0, []) => EntryContent::Noop,
             (1, bytes) => EntryContent::Command(bytes),
@@ -237,6 +244,7 @@ mod tests {
         for entry in entries {
             entry.encode(&mut bytes);
         }
+
         assert_eq!(bytes[27..], *b"\x07\0\0\0\0\0\0\0\x01\x02\0\0\0ab");
         assert_eq!(LogEntry::decode_all(&bytes).collect::<Result<Vec<_>, _>>(), Ok(entries.into()));
         for cut in 28..bytes.len() {

@@ -101,22 +101,26 @@ impl MemberRecords {
     ///
     /// Fails, and changes nothing, if the command conflicts with the records.
     pub fn apply(&mut self, command: MemberCommand) -> Result<(), Error> {
-        let refuse = |reason: String| Err(RpcError::invalid(reason).into());
+        let reject = |reason: String| Err(RpcError::invalid(reason).into());
+
         match command {
             MemberCommand::Add { id, raft_address, client_address, role } => {
                 if let Some(record) = self.0.get_mut(&id) {
+                    // An announced member adds itself again when it starts.
                     if record.is_announced() && record.raft_address == raft_address {
                         record.client_address = client_address;
                         return Ok(());
                     }
-                    return refuse(format!("node {id} is or was a member: use a new id"));
+                    return reject(format!("node {id} is or was a member: use a new id"));
                 }
-                let is_there = |record: &MemberRecord| {
+
+                let has_address = |record: &MemberRecord| {
                     record.wanted != Wanted::Removed && record.raft_address == raft_address
                 };
-                if let Some((other, _)) = self.0.iter().find(|(_, record)| is_there(record)) {
-                    return refuse(format!("node {other} is at {raft_address} already"));
+                if let Some((other, _)) = self.0.iter().find(|(_, record)| has_address(record)) {
+                    return reject(format!("node {other} is at {raft_address} already"));
                 }
+
                 let wanted = Wanted::Member(role);
                 self.0.insert(id, MemberRecord { raft_address, client_address, wanted });
             }
@@ -125,16 +129,17 @@ impl MemberRecords {
                     record.wanted = Wanted::Member(NewMember::Voter);
                 }
                 Some(record) if record.wanted == Wanted::Removed => {
-                    return refuse(format!("node {id} was removed"));
+                    return reject(format!("node {id} was removed"));
                 }
-                // It has a vote, or gets one.
+                // The member is a voter already, or will become one.
                 _ => {}
             },
             MemberCommand::Remove { id } => self.record(id).wanted = Wanted::Removed,
             MemberCommand::Move { id, raft_address, client_address } => {
                 if self.0.get(&id).is_some_and(|record| record.wanted == Wanted::Removed) {
-                    return refuse(format!("node {id} was removed"));
+                    return reject(format!("node {id} was removed"));
                 }
+
                 let record = self.record(id);
                 record.raft_address = raft_address;
                 if !client_address.is_empty() {
@@ -159,6 +164,7 @@ impl MemberRecords {
         table::decode(bytes)
     }
 
+    /// Returns the record of a member. An initial member gets its record on the first change.
     fn record(&mut self, id: u64) -> &mut MemberRecord {
         let unchanged = || MemberRecord {
             raft_address: String::new(),
@@ -179,7 +185,8 @@ mod tests {
     use super::*;
 
     fn add(id: u64, at: &str, role: NewMember) -> MemberCommand {
-        let (raft_address, client_address) = (format!("{at}:1"), format!("{at}:2"));
+        let raft_address = format!("{at}:1");
+        let client_address = format!("{at}:2");
         MemberCommand::Add { id, raft_address, client_address, role }
     }
 
@@ -210,7 +217,8 @@ mod tests {
     #[test]
     fn an_announced_member_starts_once() {
         let mut records = MemberRecords::default();
-        let (raft_address, client_address) = ("d:1".to_owned(), String::new());
+        let raft_address = "d:1".to_owned();
+        let client_address = String::new();
         let role = NewMember::Learner;
         records.apply(MemberCommand::Add { id: 4, raft_address, client_address, role }).unwrap();
         assert!(records.apply(add(4, "e", NewMember::Voter)).is_err(), "it is another machine");

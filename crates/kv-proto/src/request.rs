@@ -177,6 +177,8 @@ impl Rpc<'_> {
 
     fn write(&self, id: u64, timeout_millis: u32, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let meta = |kind| Meta { id, timeout_millis, kind };
+
+        // The basic kinds are written directly. All others are wrapped in `Kind::Extended`.
         let (kind, raw): (_, [&[u8]; 2]) = match self {
             Self::Write(command) => return write_frame(out, &meta(Kind::Write), &[command]),
             Self::WriteOnce(write_id, command) => {
@@ -189,17 +191,22 @@ impl Rpc<'_> {
             Self::Status => return write_frame(out, &meta(Kind::Status), &[]),
             Self::Backup(backup) => return write_frame(out, &meta(Kind::Backup(*backup)), &[]),
             Self::Digests => return write_frame(out, &meta(Kind::Digests), &[]),
+
             Self::Outcome(write_id) => (ExtendedKind::Outcome(*write_id), [&[], &[]]),
             Self::Time => (ExtendedKind::Time, [&[], &[]]),
             Self::Query(query) => {
                 let Query { range: Range { key, range_end, options }, filters, .. } = &**query;
-                let (key_bytes, options, filters) = (length(key), *options, *filters);
-                (ExtendedKind::Query { key_bytes, options, filters }, [key, range_end])
+                let kind = ExtendedKind::Query {
+                    key_bytes: length(key),
+                    options: *options,
+                    filters: *filters,
+                };
+                (kind, [key, range_end])
             }
             Self::Lease(query) => (ExtendedKind::Lease(*query), [&[], &[]]),
             Self::Watch(Watch { key, range_end, options }) => {
-                let (key_bytes, options) = (length(key), *options);
-                (ExtendedKind::Watch { key_bytes, options }, [key, range_end])
+                let kind = ExtendedKind::Watch { key_bytes: length(key), options: *options };
+                (kind, [key, range_end])
             }
             Self::WatchProgress => (ExtendedKind::WatchProgress, [&[], &[]]),
             Self::EndWatch => (ExtendedKind::EndWatch, [&[], &[]]),
@@ -214,6 +221,7 @@ impl Rpc<'_> {
                 (ExtendedKind::Forward { caller_bytes: length(caller) }, [caller, request])
             }
         };
+
         write_frame(out, &meta(Kind::Extended(Box::new(kind))), &raw)
     }
 }
@@ -242,6 +250,7 @@ impl<'a> RpcRequest<'a> {
     /// [`RpcResponse::Closing`](crate::RpcResponse) and closes the connection.
     pub fn decode(body: &'a [u8]) -> Result<Self, RpcError> {
         let (Meta { id, timeout_millis, kind }, raw): (Meta, _) = codec::decode(body)?;
+
         let call = match (kind, raw) {
             (Kind::Write, command) => Rpc::Write(command),
             (Kind::WriteOnce(write_id), command) => Rpc::WriteOnce(write_id, command),

@@ -54,8 +54,8 @@ enum Meta<'a> {
     Closing {
         error: Cow<'a, RpcError>,
     },
-    /// The answers to the operations of a nested transaction follow its own one, so that decoding
-    /// needs little stack.
+    /// The replies form a flat list, in which a nested transaction is followed by its operations.
+    /// So the codec does not recurse, and needs little stack.
     Transaction {
         id: u64,
         header: Header,
@@ -94,7 +94,7 @@ enum Meta<'a> {
     },
 }
 
-/// Metadata of an answer to a watch. The raw bytes are the pairs of the events.
+/// Metadata of a reply to a watch. The raw bytes are the pairs of the events.
 #[derive(Serialize, Deserialize)]
 enum WatchBody {
     Created,
@@ -119,7 +119,7 @@ enum PlainMeta<'a> {
 }
 
 /// Metadata of a reply. The raw bytes after it are the key and the value of each pair, then the
-/// next key of a range. After a piece of a backup they are the bytes of that piece.
+/// next key of a range. For a chunk of a backup, they are the bytes of that chunk.
 #[derive(Serialize, Deserialize)]
 enum Body<'a> {
     Put {
@@ -144,11 +144,11 @@ enum Body<'a> {
         total: u64,
     },
     Digests(Cow<'a, DigestsReply>),
-    /// Status of a node whose disk is not fine.
+    /// Status of a node whose disk is slow or full.
     StatusWithDisk(Cow<'a, StatusReply>, DiskState),
     /// Status of a node that sends snapshots, whatever the state of its disk.
     Sending(Box<SendingStatus<'a>>),
-    /// A transaction, with the number of answers to its operations. Only part of
+    /// A transaction, with the number of replies to its operations. Only part of
     /// [`Meta::Transaction`].
     Transaction {
         succeeded: bool,
@@ -235,6 +235,7 @@ impl RpcResponse {
         let mut raw = Vec::new();
         let meta = match *self {
             Self::Done { id, header, ref reply } => {
+                // Puts and gets are the hot path, and take the shortcut of `PlainMeta`.
                 let body = match reply {
                     RpcReply::Put(put) => put_body(put, &mut raw),
                     RpcReply::Range(range) => range_body(range, &mut raw),
@@ -256,6 +257,7 @@ impl RpcResponse {
     pub fn decode(body: &[u8]) -> Result<Self, RpcError> {
         let (meta, raw): (Meta<'static>, _) = codec::decode(body)?;
         let mut raw = Raw(raw);
+
         let done = |id, header, reply| Self::Done { id, header, reply };
         let response = match meta {
             Meta::Done { id, header, body } => done(id, header, raw.reply(body)?),
@@ -281,7 +283,9 @@ impl RpcResponse {
                 done(id, header, RpcReply::Log(Box::new(reply)))
             }
         };
-        raw.end().map(|()| response)
+
+        raw.check_consumed()?;
+        Ok(response)
     }
 }
 
@@ -293,20 +297,17 @@ fn meta<'a>(id: u64, header: Header, reply: &'a RpcReply, raw: &mut Vec<&'a [u8]
         RpcReply::Put(put) => done(put_body(put, raw)),
         RpcReply::Delete(delete) => done(delete_body(delete, raw)),
         RpcReply::Range(range) => done(range_body(range, raw)),
-        RpcReply::Status(status) => done(match (&*status.node.sending, status.node.disk) {
-            ([], DiskState::Fine) => Body::Status(Cow::Borrowed(status)),
-            ([], disk) => Body::StatusWithDisk(Cow::Borrowed(status), disk),
-            (sending, disk) => {
-                let (status, sending) = (Cow::Borrowed(status), Cow::Borrowed(sending));
-                Body::Sending(Box::new(SendingStatus { status, disk, sending }))
-            }
-        }),
+        RpcReply::Status(status) => done(status_body(status)),
         RpcReply::Compact(compact) => done(Body::Compact(*compact)),
         RpcReply::Applied => done(Body::Applied),
         RpcReply::Backup(piece) => {
             raw.push(&piece.bytes);
-            let (bytes, BackupPiece { is_last, total, .. }) = (length(&piece.bytes), piece);
-            done(Body::Backup { bytes, is_last: *is_last, done: piece.done, total: *total })
+            done(Body::Backup {
+                bytes: length(&piece.bytes),
+                is_last: piece.is_last,
+                done: piece.done,
+                total: piece.total,
+            })
         }
         RpcReply::Digests(digests) => done(Body::Digests(Cow::Borrowed(digests))),
         RpcReply::Transaction(reply) => {
@@ -346,6 +347,19 @@ fn range_body<'a>(range: &'a RangeReply, raw: &mut Vec<&'a [u8]>) -> Body<'a> {
     }
 }
 
+/// Returns the oldest variant that can express the status, so that old clients can decode it.
+fn status_body(status: &StatusReply) -> Body<'_> {
+    match (&*status.node.sending, status.node.disk) {
+        ([], DiskState::Fine) => Body::Status(Cow::Borrowed(status)),
+        ([], disk) => Body::StatusWithDisk(Cow::Borrowed(status), disk),
+        (sending, disk) => Body::Sending(Box::new(SendingStatus {
+            status: Cow::Borrowed(status),
+            disk,
+            sending: Cow::Borrowed(sending),
+        })),
+    }
+}
+
 /// Appends the metadata of a transaction and of its operations.
 fn transaction_bodies<'a>(
     reply: &'a TransactionReply,
@@ -354,6 +368,7 @@ fn transaction_bodies<'a>(
 ) {
     let replies = u32::try_from(reply.replies.len()).unwrap_or(u32::MAX);
     bodies.push(Body::Transaction { succeeded: reply.succeeded, replies });
+
     for reply in &reply.replies {
         match reply {
             OperationReply::Put(put) => bodies.push(put_body(put, raw)),
@@ -364,7 +379,7 @@ fn transaction_bodies<'a>(
     }
 }
 
-/// Returns the metadata of an answer about leases, and appends its keys to `raw`.
+/// Returns the metadata of a lease reply, and appends its keys to `raw`.
 fn lease_body<'a>(reply: &'a LeaseReply, raw: &mut Vec<&'a [u8]>) -> lease::Body {
     match *reply {
         LeaseReply::Granted { id, ttl_millis } => lease::Body::Granted { id, ttl_millis },
@@ -386,7 +401,7 @@ fn lease_body<'a>(reply: &'a LeaseReply, raw: &mut Vec<&'a [u8]>) -> lease::Body
     }
 }
 
-/// Returns the metadata of an answer to a watch, and appends its keys and values to `raw`.
+/// Returns the metadata of a watch reply, and appends its keys and values to `raw`.
 fn watch_body<'a>(reply: &'a WatchReply, raw: &mut Vec<&'a [u8]>) -> WatchBody {
     match reply {
         WatchReply::Created => WatchBody::Created,
@@ -411,7 +426,7 @@ impl EventMetadata {
     /// Encodes the metadata.
     pub fn new(event: &Event) -> Self {
         let mut bytes = Vec::new();
-        // This cannot fail: it has a few fields of fixed size.
+        // Encoding cannot fail: the metadata has a few fields of fixed size.
         let _ = codec::encode(&mut bytes, &event_body(event, &mut Vec::new()));
         Self(bytes)
     }
@@ -433,13 +448,18 @@ pub fn write_events<'a>(
     /// The numbers of the variants [`Meta::Watch`] and [`WatchBody::Events`].
     const WATCH: u32 = 5;
     const EVENTS: u32 = 1;
+
     let metadata = events.clone().map(|(_, metadata)| metadata.0.as_slice());
-    if metadata.clone().map(<[u8]>::len).sum::<usize>() > codec::MAX_METADATA_BYTES - 128 {
-        // Near its limit, the codec decides.
+    let metadata_bytes: usize = metadata.clone().map(<[u8]>::len).sum();
+    if metadata_bytes > codec::MAX_METADATA_BYTES - 128 {
+        // The frame may exceed the codec's limit, which only the ordinary encoding checks.
         let events = events.clone().map(|(event, _)| event.clone()).collect();
         let reply = RpcReply::Watch(WatchReply::Events { events, continues });
         return RpcResponse::Done { id, header, reply }.write(out);
     }
+
+    // The codec writes the fields up to the number of events. The remaining metadata is encoded
+    // already, so it is passed as raw bytes, before the keys and values.
     let continues: &[u8] = if continues { &[1] } else { &[0] };
     let pairs = events.clone().flat_map(|(event, _)| std::iter::once(&event.kv).chain(&event.prev));
     let rest = metadata.chain([continues]).chain(pairs.flat_map(|kv| [&*kv.key, &*kv.value]));
@@ -518,7 +538,7 @@ impl<'a> Raw<'a> {
         })
     }
 
-    /// Decodes the answer to an operation at this depth of nested transactions.
+    /// Decodes the reply to an operation at this depth of nested transactions.
     fn operation(
         &mut self,
         bodies: &mut vec::IntoIter<Body<'static>>,
@@ -560,12 +580,10 @@ impl<'a> Raw<'a> {
         Ok(match body {
             WatchBody::Created => WatchReply::Created,
             WatchBody::Events { events, continues } => {
-                let event = |EventBody { kind, pair, prev }| {
-                    let kv = self.key_value(&pair)?;
-                    let prev = prev.map(|pair| self.key_value(&pair)).transpose()?;
-                    Ok(Event { kind, kv, prev })
-                };
-                let events = events.into_iter().map(event).collect::<Result<_, RpcError>>()?;
+                let events = events
+                    .into_iter()
+                    .map(|body| self.event(body))
+                    .collect::<Result<_, RpcError>>()?;
                 WatchReply::Events { events, continues }
             }
             WatchBody::Progress => WatchReply::Progress,
@@ -573,7 +591,13 @@ impl<'a> Raw<'a> {
         })
     }
 
-    fn end(&self) -> Result<(), RpcError> {
+    fn event(&mut self, EventBody { kind, pair, prev }: EventBody) -> Result<Event, RpcError> {
+        let kv = self.key_value(&pair)?;
+        let prev = prev.map(|pair| self.key_value(&pair)).transpose()?;
+        Ok(Event { kind, kv, prev })
+    }
+
+    fn check_consumed(&self) -> Result<(), RpcError> {
         match self.0 {
             [] => Ok(()),
             rest => {

@@ -38,7 +38,7 @@ pub struct Retry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Duplicates {
     Harmless,
-    /// The store recognizes them by their write ID.
+    /// The store recognizes the duplicate by its write ID.
     Detected,
     Harmful,
 }
@@ -49,7 +49,7 @@ enum Stage {
     NotApplied,
     /// An attempt may have taken effect, or may still do so.
     InDoubt,
-    /// The same, and the driver now requests the outcome instead of resending the write.
+    /// Like `InDoubt`, but the driver requests the outcome instead of resending the write.
     Resolving,
 }
 
@@ -110,6 +110,7 @@ impl Retry {
             | Rpc::Auth(_)
             | Rpc::Admin(_) => Duplicates::Harmless,
         };
+
         let stage = if let Rpc::Outcome(_) = call { Stage::Resolving } else { Stage::NotApplied };
         Self { duplicates, can_fail_over, stage, pause: FIRST_PAUSE }
     }
@@ -182,7 +183,8 @@ impl Retry {
             | E::Overwritten
             | E::LeadershipLost
             | E::Timeout { .. } => Decision::Retry,
-            // Some node has told the time, so the leader is about to learn of the feature level.
+            // A node that supports write IDs has reported the store's time, so the leader is about
+            // to learn of the feature level.
             E::LevelMissing(_) if has_id || self.is_resolving() => Decision::Retry,
             E::ShuttingDown if self.is_in_doubt() && !self.can_fail_over => Decision::Unknown,
             // A problem of one node. It says nothing about an earlier attempt, so it must not be

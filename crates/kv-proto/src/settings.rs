@@ -185,6 +185,7 @@ impl Setting {
     /// A message with the allowed values and the reason.
     pub fn check(self, value: u64) -> Result<(), String> {
         const NO_LIMIT: &str = "for no limit, use 'unlimited'";
+
         let why = match self {
             Self::MaxTxnOps if !(2..=HIGHEST_TXN_OPS.into()).contains(&value) => {
                 format!("from 2, which etcd's locks need, to {HIGHEST_TXN_OPS}")
@@ -229,6 +230,7 @@ impl Setting {
             }
             _ => return Ok(()),
         };
+
         Err(format!("{self} must be {why}"))
     }
 }
@@ -243,11 +245,13 @@ impl FromStr for Setting {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let written = name.to_ascii_lowercase().replace('_', "-");
-        Self::ALL.iter().copied().find(|it| it.name() == written).ok_or_else(|| {
-            let names: Vec<_> = Self::ALL.iter().map(|it| it.name()).collect();
-            format!("the settings are {}", names.join(", "))
-        })
+        let normalized = name.to_ascii_lowercase().replace('_', "-");
+        if let Some(setting) = Self::ALL.iter().find(|setting| setting.name() == normalized) {
+            return Ok(*setting);
+        }
+
+        let names: Vec<_> = Self::ALL.iter().map(|setting| setting.name()).collect();
+        Err(format!("the settings are {}", names.join(", ")))
     }
 }
 
@@ -316,12 +320,20 @@ impl SettingsChange {
     ///
     /// The message for the first invalid value.
     pub fn check(&self) -> Result<(), String> {
-        self.values().try_for_each(|(it, value)| value.map_or(Ok(()), |value| it.check(value)))
+        for (setting, value) in self.values() {
+            if let Some(value) = value {
+                setting.check(value)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the changed settings that this release knows, with their new values.
     pub fn values(&self) -> impl Iterator<Item = (Setting, Option<u64>)> {
-        Setting::ALL.iter().filter_map(|setting| Some((*setting, *self.0.get(&(*setting as u8))?)))
+        Setting::ALL.iter().filter_map(|&setting| {
+            let value = self.0.get(&(setting as u8))?;
+            Some((setting, *value))
+        })
     }
 }
 

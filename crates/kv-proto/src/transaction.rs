@@ -288,7 +288,7 @@ pub enum OperationReply {
 /// The raw bytes of a step are its key, then its range end or value.
 #[derive(Serialize, Deserialize)]
 enum Step {
-    /// Its comparisons and operations follow as steps: as many as it says here.
+    /// This many comparisons and operations follow as steps.
     Transaction {
         compare: u32,
         then: u32,
@@ -339,25 +339,30 @@ impl<'a> Transaction<'a> {
     ///
     /// [`RpcError::LimitExceeded`] for more steps than any server allows. `out` is unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let (mut steps, mut raw) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut raw = Vec::new();
         self.write_steps(&mut steps, &mut raw);
+
         let start = out.len();
         if let Err(error) = encode_steps(&steps, out) {
             out.truncate(start);
             return Err(error);
         }
+
         for bytes in raw {
             out.extend_from_slice(bytes);
         }
         Ok(())
     }
 
+    /// Flattens the transaction: appends its steps to `steps`, and their keys and values to `raw`.
     fn write_steps<'s>(&'s self, steps: &mut Vec<Step>, raw: &mut Vec<&'s [u8]>) {
         steps.push(Step::Transaction {
             compare: length(&self.compare),
             then: length(&self.then),
             otherwise: length(&self.otherwise),
         });
+
         for Compare { key, range_end, operator, target } in &self.compare {
             raw.extend([key, range_end]);
             let target = match *target {
@@ -378,6 +383,7 @@ impl<'a> Transaction<'a> {
                 target,
             });
         }
+
         for operation in self.then.iter().chain(&self.otherwise) {
             match operation {
                 Operation::Put(put) => {
@@ -420,6 +426,7 @@ impl<'a> Transaction<'a> {
         let Some((&FORMAT, bytes)) = bytes.split_first() else {
             return Err(Error::malformed("a transaction in an unknown format"));
         };
+
         let (steps, raw) = decode_steps(bytes)?;
         let mut reader = StepReader { steps: steps.into_iter(), raw };
         let transaction = match reader.steps.next() {
@@ -428,6 +435,7 @@ impl<'a> Transaction<'a> {
             }
             _ => return Err(Error::malformed("a transaction that begins with something else")),
         };
+
         match (reader.steps.next(), reader.raw) {
             (None, []) => Ok(transaction),
             _ => Err(Error::malformed("bytes behind a transaction")),
@@ -462,10 +470,12 @@ impl<'a> Transaction<'a> {
         if count as u64 > limit {
             return Err(LimitKind::TxnComparisons.exceeded(count as u64, limit).into());
         }
+
         let count = self.then.len().max(self.otherwise.len());
         if count as u64 > limit {
             return Err(LimitKind::TxnOperations.exceeded(count as u64, limit).into());
         }
+
         self.then.iter().chain(&self.otherwise).try_for_each(|operation| match operation {
             Operation::Transaction(nested) => nested.check_operations(limit),
             _ => Ok(()),
@@ -519,6 +529,7 @@ impl<'a> Transaction<'a> {
         if uses.depth > SHALLOW_DEPTH {
             return DEEP_LEVEL;
         }
+
         // Before level 3, replicas may retain different revisions. So they would not agree on a
         // write beside a read of an old revision.
         let depends_on_history = uses.writes && uses.earlier_revisions;
@@ -530,6 +541,7 @@ impl<'a> Transaction<'a> {
             |compare: &Compare<'_>| matches!(compare.target, Target::LastChange(_));
         let last_changes = self.compare.iter().any(is_about_changes);
         let mut all = Uses { last_changes, depth: 1, ..Uses::default() };
+
         for operation in self.then.iter().chain(&self.otherwise) {
             match operation {
                 Operation::Put(_) | Operation::Delete(_) => all.writes = true,
@@ -554,6 +566,7 @@ impl<'a> Transaction<'a> {
             return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
         }
         *steps += self.compare.len() + self.then.len() + self.otherwise.len();
+
         for Compare { key, range_end, target, .. } in &self.compare {
             limits.check_key(key)?;
             limits.check_range_end(range_end)?;
@@ -561,6 +574,7 @@ impl<'a> Transaction<'a> {
                 limits.check_value(value)?;
             }
         }
+
         for operation in self.then.iter().chain(&self.otherwise) {
             match operation {
                 Operation::Put(put) => Command::Put(*put).validate(limits)?,
@@ -582,20 +596,23 @@ impl<'a> Transaction<'a> {
 
     fn written_by<'s>(branch: &'s [Operation<'a>]) -> Result<Vec<Written<'s>>, Error> {
         let mut written = Vec::new();
-        for (at, operation) in branch.iter().enumerate() {
+        for (position, operation) in branch.iter().enumerate() {
             match operation {
-                Operation::Put(put) => written.push(Written::put(at, put.key)),
+                Operation::Put(put) => written.push(Written::put(position, put.key)),
                 Operation::Delete(delete) => {
-                    written.push(Written::deleted(at, Span::parse(delete.key, delete.range_end)?));
+                    let span = Span::parse(delete.key, delete.range_end)?;
+                    written.push(Written::deleted(position, span));
                 }
                 Operation::Range(_) => {}
-                // Only one of its branches is carried out, so both may change the same keys.
+                // Only one branch of a nested transaction is executed, so both may change the same
+                // keys. Their changes count as those of one operation.
                 Operation::Transaction(nested) => {
                     let nested = nested.check_writes()?;
-                    written.extend(nested.into_iter().map(|it| Written { at, ..it }));
+                    written.extend(nested.into_iter().map(|keys| Written { position, ..keys }));
                 }
             }
         }
+
         check_no_key_twice(&mut written)?;
         Ok(written)
     }
@@ -644,59 +661,85 @@ struct Uses {
 /// Keys that an operation may change.
 #[derive(Clone, Copy, Debug)]
 struct Written<'a> {
-    /// The place of the operation in its branch.
-    at: usize,
+    /// The position of the operation in its branch.
+    position: usize,
     is_put: bool,
     first: &'a [u8],
     end: End<'a>,
 }
 
-/// The end of a range of keys: whether it is the end of the key space, otherwise a key, and whether
-/// that key belongs to the range. Ends compare as their ranges do.
-type End<'a> = (bool, &'a [u8], bool);
+/// The end of a range of keys. In the derived order, a range that extends further is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End<'a> {
+    Key { key: &'a [u8], is_included: bool },
+    Unbounded,
+}
 
 impl<'a> Written<'a> {
-    fn put(at: usize, key: &'a [u8]) -> Self {
-        Self { at, is_put: true, first: key, end: (false, key, true) }
+    fn put(position: usize, key: &'a [u8]) -> Self {
+        Self { position, is_put: true, first: key, end: End::Key { key, is_included: true } }
     }
 
-    fn deleted(at: usize, span: Span<'a>) -> Self {
+    fn deleted(position: usize, span: Span<'a>) -> Self {
         let (first, end) = match span {
-            Span::One(key) => (key, (false, key, true)),
-            Span::Between(first, end) => (first, (false, end, false)),
-            Span::From(first) => (first, (true, [].as_slice(), false)),
+            Span::One(key) => (key, End::Key { key, is_included: true }),
+            Span::Between(first, end) => (first, End::Key { key: end, is_included: false }),
+            Span::From(first) => (first, End::Unbounded),
         };
-        Self { at, is_put: false, first, end }
+        Self { position, is_put: false, first, end }
+    }
+}
+
+/// The deletes that extend furthest, of those that a sweep in key order has passed.
+///
+/// A put conflicts only with a delete of another operation, so two deletes are enough.
+#[derive(Default)]
+struct FurthestDeletes<'a> {
+    furthest: Option<Written<'a>>,
+    /// The furthest delete of any operation other than that of `furthest`.
+    runner_up: Option<Written<'a>>,
+}
+
+impl<'a> FurthestDeletes<'a> {
+    fn add(&mut self, delete: Written<'a>) {
+        let is_other_operation = self.furthest.is_some_and(|it| it.position != delete.position);
+        if self.furthest.is_none_or(|it| delete.end > it.end) {
+            if is_other_operation {
+                self.runner_up = self.furthest;
+            }
+            self.furthest = Some(delete);
+        } else if is_other_operation && self.runner_up.is_none_or(|it| delete.end > it.end) {
+            self.runner_up = Some(delete);
+        }
+    }
+
+    /// Returns whether another operation deletes the key of `put`.
+    fn conflict_with(&self, put: &Written<'a>) -> bool {
+        let is_same_operation = self.furthest.is_some_and(|it| it.position == put.position);
+        let delete = if is_same_operation { self.runner_up } else { self.furthest };
+        delete.is_some_and(|delete| delete.end >= put.end)
     }
 }
 
 /// Checks that no key is put by one operation and changed by another one. Deletes may overlap.
 fn check_no_key_twice(written: &mut [Written<'_>]) -> Result<(), Error> {
-    written.sort_unstable_by_key(|it| (it.first, it.is_put, it.at));
-    // Of the deletes that begin at or before the current key: the one that ends last, and the one
-    // of another operation that ends last.
-    let (mut longest, mut other): (Option<Written<'_>>, Option<Written<'_>>) = (None, None);
+    // In this order, a put follows every delete that begins at or before its key.
+    written.sort_unstable_by_key(|it| (it.first, it.is_put, it.position));
+
+    let mut deletes = FurthestDeletes::default();
     let mut last_put: Option<Written<'_>> = None;
-    for it in written.iter() {
-        if it.is_put {
-            let deleted =
-                if longest.is_some_and(|longest| longest.at == it.at) { other } else { longest };
-            let is_deleted = deleted.is_some_and(|deleted| deleted.end >= it.end);
-            let is_put = last_put.is_some_and(|last| last.first == it.first && last.at != it.at);
-            if is_deleted || is_put {
-                return Err(duplicate_key(it.first).into());
-            }
-            last_put = Some(*it);
-        } else if longest.is_none_or(|longest| it.end > longest.end) {
-            if longest.is_some_and(|longest| longest.at != it.at) {
-                other = longest;
-            }
-            longest = Some(*it);
-        } else if longest.is_some_and(|longest| longest.at != it.at)
-            && other.is_none_or(|other| it.end > other.end)
-        {
-            other = Some(*it);
+    for change in written.iter() {
+        if !change.is_put {
+            deletes.add(*change);
+            continue;
         }
+
+        let is_put_twice = last_put
+            .is_some_and(|last| last.first == change.first && last.position != change.position);
+        if is_put_twice || deletes.conflict_with(change) {
+            return Err(duplicate_key(change.first).into());
+        }
+        last_put = Some(*change);
     }
     Ok(())
 }
@@ -723,12 +766,13 @@ struct StepReader<'a> {
 
 impl<'a> StepReader<'a> {
     fn transaction(&mut self, counts: [u32; 3], depth: usize) -> Result<Transaction<'a>, Error> {
-        // Checked here as well, because every level needs stack.
+        // Validation checks the depth too, but too late to keep this recursion within the stack.
         if depth > MAX_DEPTH {
             return Err(LimitKind::TxnDepth.exceeded(depth as u64, MAX_DEPTH as u64).into());
         }
+
         let [compare, then, otherwise] = counts;
-        // No count allocates memory before its steps are there.
+        // The counts are untrusted, so the lists grow only as their steps are decoded.
         Ok(Transaction {
             compare: (0..compare).map(|_| self.compare()).collect::<Result<_, _>>()?,
             then: (0..then).map(|_| self.operation(depth)).collect::<Result<_, _>>()?,
@@ -742,6 +786,7 @@ impl<'a> StepReader<'a> {
         else {
             return Err(misplaced());
         };
+
         Ok(Compare {
             key: self.take(key_bytes)?,
             range_end: self.take(range_end_bytes)?,

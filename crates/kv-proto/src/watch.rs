@@ -52,8 +52,7 @@ impl Watch {
 
     /// Watches the keys that `key` and `range_end` select together. See [`Span::parse`].
     pub fn new(key: impl Into<Vec<u8>>, range_end: impl Into<Vec<u8>>) -> Self {
-        let (key, range_end) = (key.into(), range_end.into());
-        Self { key, range_end, options: WatchOptions::default() }
+        Self { key: key.into(), range_end: range_end.into(), options: WatchOptions::default() }
     }
 
     /// Starts the watch at this revision.
@@ -140,9 +139,9 @@ pub struct Event {
 /// The kind of a change. No variants will be added, and their order is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
-    /// It was put.
+    /// The key was put.
     Put,
-    /// It was deleted, directly or along with its lease.
+    /// The key was deleted, directly or along with its lease.
     Delete,
 }
 

@@ -37,7 +37,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Kept apart, so that puts do not carry its code.
+    /// Not inlined, to keep its code off the hot path of puts.
     #[inline(never)]
     fn decode_other(bytes: &'a [u8]) -> Result<Self, Error> {
         match bytes.first() {

@@ -102,12 +102,19 @@ struct Series {
     pending: BTreeSet<u64>,
 }
 
+impl Series {
+    /// Returns whether the numbers have run as far ahead of the lowest pending one as they may.
+    fn is_full(&self) -> bool {
+        self.pending.first().is_some_and(|lowest| self.next - lowest >= MAX_UNANSWERED)
+    }
+}
+
 impl WriteIds {
     /// Returns whether the client must request the store's time before the next write.
     pub fn needs_time(&self, now: Duration) -> bool {
-        self.time.is_none_or(|(time, at)| {
-            now.saturating_sub(at) >= if time.is_some() { TIME_LIFETIME } else { ABSENCE_LIFETIME }
-        })
+        let Some((millis, requested_at)) = self.time else { return true };
+        let lifetime = if millis.is_some() { TIME_LIFETIME } else { ABSENCE_LIFETIME };
+        now.saturating_sub(requested_at) >= lifetime
     }
 
     /// Records the response to a request for the time that was sent at `requested_at`.
@@ -121,7 +128,8 @@ impl WriteIds {
 
     /// Adopts the time that another client of the same cluster has learned.
     pub fn follow(&mut self, other: &Self) {
-        if other.time.map(|(time, at)| (at, time)) > self.time.map(|(time, at)| (at, time)) {
+        let recency = |ids: &Self| ids.time.map(|(millis, requested_at)| (requested_at, millis));
+        if recency(other) > recency(self) {
             self.time = other.time;
         }
     }
@@ -129,19 +137,22 @@ impl WriteIds {
     /// Returns the ID for a new write, or `None` if no time is known.
     /// Pass the ID to [`release`](Self::release) or [`abandon`](Self::abandon) later.
     pub fn allocate(&mut self) -> Option<WriteId> {
-        let until_millis = self.time?.0?.saturating_add(MAX_VALID_MILLIS);
-        let is_full =
-            |it: &Series| it.pending.first().is_some_and(|n| it.next - n >= MAX_UNANSWERED);
-        if self.series.last().is_none_or(is_full) {
-            // Every `RandomState` has different keys.
+        let (store_millis, _) = self.time?;
+        let until_millis = store_millis?.saturating_add(MAX_VALID_MILLIS);
+
+        if self.series.last().is_none_or(Series::is_full) {
+            // Every `RandomState` has different keys, so the hash is a random number.
             let client = RandomState::new().hash_one(0);
             self.series.push(Series { client, next: 1, pending: BTreeSet::new() });
         }
+
         let series = self.series.last_mut()?;
         let number = series.next;
         series.next += 1;
         series.pending.insert(number);
-        Some(WriteId::new(series.client, number, *series.pending.first()?, until_millis))
+
+        let lowest_pending = *series.pending.first()?;
+        Some(WriteId::new(series.client, number, lowest_pending, until_millis))
     }
 
     /// Lets the store forget the outcome of a write, with the next write of its series.
@@ -149,6 +160,8 @@ impl WriteIds {
         if let Some(series) = self.series.iter_mut().find(|series| series.client == id.client) {
             series.pending.remove(&id.number);
         }
+
+        // The last series stays even without pending writes, because new IDs come from it.
         let last = self.series.last().map(|last| last.client);
         self.series.retain(|it| !it.pending.is_empty() || Some(it.client) == last);
     }

@@ -13,6 +13,7 @@ fn typed_errors() -> Vec<RpcError> {
     let reached = [L::SortedBytes, L::TxnVisitedKeys, L::TxnLoadedBytes, L::Streams];
     let features = [F::Other, F::MemberChanges, F::Transactions, F::Leases, F::Watches];
     let features = features.into_iter().chain([F::WriteIds, F::Settings, F::Imports]);
+
     let mut all = vec![
         RpcError::Importing,
         RpcError::Alarm(kv_proto::admin::Alarm::NoSpace),
@@ -43,6 +44,7 @@ fn a_typed_error_survives_the_released_type_and_every_protocol_version() {
         if error != RpcError::LevelMissing(Feature::Other) {
             assert_eq!(released.to_string(), error.to_string());
         }
+
         let response = RpcResponse::Failed { id: 1, error };
         for version in 1..=6 {
             assert_eq!(RpcResponse::decode(&body(response.clone(), version)), Ok(response.clone()));
@@ -60,6 +62,7 @@ fn older_clients_get_the_released_code_and_sentence_and_newer_ones_no_prose() {
         let typed = body(response, 6);
         assert!(code(&typed) >= 20 && typed.len() < 48, "{error:?}");
     }
+
     let missing = RpcResponse::Failed { id: 1, error: RpcError::LevelMissing(Feature::Leases) };
     let sentence = "leases are not possible yet: a node that is down, or of an earlier release, is \
                     a member";
@@ -81,6 +84,7 @@ fn sentences_of_released_nodes_and_programs_are_understood() {
                   the limit with 'kv-cli config set max-watches'";
     let released = Error::InvalidOptions { reason: reason.into() };
     assert_eq!(RpcError::from(released), LimitKind::Watches.exceeded(2, 1));
+
     let own = Error::level_missing("traces are not possible");
     assert!(own.is_level_missing() && own.to_string().starts_with("traces"));
 }

@@ -60,11 +60,14 @@ fn pair() -> KeyValue {
 #[test]
 fn commands() {
     expect(&command(Command::Put(Put::new(b"k", b"va"))), "0100000000010000000000000000006b7661");
+
     let keep =
         Put { key: b"k", value: None, lease: LeaseChange::Attach(LeaseId::new(77)), prev: true };
     expect(&command(Command::Put(keep)), "01000000000100000001010000004d00000000000000016b");
+
     let delete = Delete { key: b"a", range_end: b"c", prev: true };
     expect(&command(Command::Delete(delete)), "010100000001000000016163");
+
     let compact = Compact::Revision(Revision::new(9));
     expect(&command(Command::Compact(compact)), "0102000000000000000900000000000000");
     expect(&command(Command::Compact(Compact::Keep(9))), "0102000000010000000900000000000000");
@@ -75,6 +78,7 @@ fn handshakes() {
     let mut frame = Vec::new();
     ClientHello::default().write(&mut frame).expect("a hello is short");
     expect(&frame[HEADER_BYTES..], "6b762d70726f746f01000800");
+
     let welcome = ServerHello::Welcome(Welcome {
         version: 1,
         cluster_id: 0xc1,
@@ -89,6 +93,7 @@ fn handshakes() {
         "000000000100c100000000000000020000000000000000100000000010000000 \
          18000000400010270000000400000500000000000000302e312e30",
     );
+
     let mut frame = Vec::new();
     ServerHello::Refused(Error::ShuttingDown).write(&mut frame).expect("a hello is short");
     expect(&frame[HEADER_BYTES..], "010000000e000000");
@@ -97,13 +102,15 @@ fn handshakes() {
 #[test]
 fn a_welcome_ends_with_the_timeline_since_version_6() {
     let written = |version, timeline| {
-        let (limits, server) = (Limits::default(), String::new());
+        let limits = Limits::default();
+        let server = String::new();
         let welcome = Welcome { version, cluster_id: 0xc1, node_id: 2, limits, server };
         let mut frame = Vec::new();
         let hello = ServerHello::Welcome(welcome);
         hello.write_with_timeline(timeline, &mut frame).expect("a hello is short");
         frame.split_off(HEADER_BYTES)
     };
+
     assert_eq!(written(5, Some(258)), written(5, None));
     let named = written(6, Some(258));
     expect(
@@ -119,7 +126,9 @@ fn a_forwarded_request_follows_its_caller() {
     use kv_proto::{Forward, Rpc, RpcRequest};
     let mut forward = Forward::new(b"(a request)");
     forward.caller = b"me";
-    let (request, mut frame) = (RpcRequest::new(258, 5_000, Rpc::Forward(forward)), Vec::new());
+
+    let request = RpcRequest::new(258, 5_000, Rpc::Forward(forward));
+    let mut frame = Vec::new();
     request.write(&mut frame).expect("the request is short");
     expect(
         &frame[HEADER_BYTES..],
@@ -134,6 +143,7 @@ fn requests() {
         &request(Call::Write(b"(a command)")),
         "02010000000000008813000000000000286120636f6d6d616e6429",
     );
+
     let mut range = Range::new(b"a".to_vec(), b"c".to_vec());
     range.options.revision = Some(Revision::new(6));
     range.options.limit = Some(10);
@@ -144,6 +154,7 @@ fn requests() {
         "0201000000000000881300000100000001000000010600000000000000010a00 \
          00000000000000000000000100020000006163",
     );
+
     expect(&request(Call::Status), "02010000000000008813000002000000");
     let backup = BackupRequest { piece: 3, consistency: Consistency::Stale };
     expect(
@@ -160,6 +171,7 @@ fn replies_to_writes() {
         "000000000201000000000000c100000000000000020000000000000009000000 \
          0000000003000000000000000000000000",
     );
+
     let put = PutReply { prev: Some(pair()) };
     expect(
         &done(Reply::Put(put)),
@@ -167,6 +179,7 @@ fn replies_to_writes() {
          0000000003000000000000000000000001010000000200000005000000000000 \
          0007000000000000000200000000000000014d000000000000006b7661",
     );
+
     let delete = DeleteReply { deleted: 1, prev: vec![pair()] };
     expect(
         &done(Reply::Delete(delete)),
@@ -192,6 +205,7 @@ fn replies_to_reads() {
          050000000000000007000000000000000200000000000000014d000000000000 \
          0002000000000000000101010000006b76616c",
     );
+
     let member = Member { id: 2, raft_address: "h:1".into(), client_address: Some("h:2".into()) };
     let mut status = StatusReply {
         node: NodeStatus {
@@ -218,6 +232,7 @@ fn replies_to_reads() {
          000000000500000000000000302e312e30010000000000000002000000000000 \
          000300000000000000683a31010300000000000000683a32",
     );
+
     // A node with a full disk, for clients of versions 2 and 1.
     status.node.disk = DiskState::Full;
     let full = done(Reply::Status(status.clone()));
@@ -227,6 +242,7 @@ fn replies_to_reads() {
     let with_full_disk = status.clone();
     status.node.disk = DiskState::Fine;
     assert_eq!(older, Reply::Status(status.clone()));
+
     // A node that sends a snapshot, and its answer to a client of version 2.
     status = with_full_disk;
     status.node.sending = vec![Sending { to: 3, pieces: 4, bytes: 5, done: 6, total: 7 }];
@@ -245,16 +261,19 @@ fn replies_of_version_2() {
     let header = "000000000201000000000000c100000000000000020000000000000009000000\
                   000000000300000000000000";
     let expect_body = |reply, golden: &str| expect(&done(reply), &format!("{header}{golden}"));
+
     let compacted = Revision::new(8);
     expect_body(
         Reply::Compact(CompactReply { compacted, overdue: 7 }),
         "0400000008000000000000000700000000000000",
     );
+
     let bytes = b"piece".as_slice().into();
     expect_body(
         Reply::Backup(BackupPiece { bytes, is_last: true, done: 3, total: 4 }),
         "0500000005000000010300000000000000040000000000000070 69656365",
     );
+
     let digest = |index| StateDigest { index, digest: 0xd1 };
     let difference = Some(Difference { index: 64, others: vec![1, 2], is_outvoted: true });
     expect_body(
@@ -325,13 +344,16 @@ fn errors() {
         "0100000002010000000000000100000002000000000000000103000000000000 \
          00683a32",
     );
+
     let diverged = Response::Failed { id: 258, error: Error::Diverged { node: 3, index: 64 } };
     expect(
         &response(&diverged),
         "01000000020100000000000012000000030000000000000040 00000000000000",
     );
+
     let no_space = Response::Failed { id: 258, error: Error::NoSpace { node: 3 } };
     expect(&response(&no_space), "01000000020100000000000013000000 0300000000000000");
+
     let closing = Response::Closing { error: Error::malformed("x") };
     expect(&response(&closing), "020000000b000000010000000000000078");
 }

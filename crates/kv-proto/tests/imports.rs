@@ -26,9 +26,11 @@ fn an_import_has_the_documented_bytes() {
         b"\x01\x09\0\0\0\0\0\0\0\x05\0\0\0\x07\0\0\0\0\0\0\0\x01\0\0\0\x04\0\0\0\0",
         b"keyvaluegone",
     ];
+
     let bytes = encode(&example());
     assert_eq!(bytes, expected.concat());
     assert_eq!(Write::decode(&bytes), Ok(example()));
+
     for cut in 0..bytes.len() {
         assert!(matches!(Write::decode(&bytes[..cut]), Err(Error::Malformed { .. })), "at {cut}");
     }

@@ -50,6 +50,7 @@ fn every_request_comes_back_and_earlier_decoders_refuse_it() {
     filters.min_mod_revision = Some(Revision::new(4));
     query = query.filtered(filters);
     let watch = Watch::prefix(b"a").from_revision(Revision::new(4)).with_previous();
+
     for call in [
         AnyCall::Query(Box::new(query)),
         AnyCall::Lease(LeaseQuery::TimeToLive { id: LeaseId::new(7), keys: true }),
@@ -67,6 +68,7 @@ fn every_request_comes_back_and_earlier_decoders_refuse_it() {
         let request = AnyRequest::new(7, 5000, call);
         let mut frame = Vec::new();
         request.write(&mut frame).expect("it is short");
+
         let body = &frame[HEADER_BYTES..];
         assert_eq!(AnyRequest::decode(body), Ok(request));
         assert!(matches!(Request::decode(body), Err(Error::Malformed { .. })));
@@ -94,6 +96,7 @@ fn every_answer_comes_back_and_earlier_decoders_refuse_it() {
     ];
     let leases = leases.map(|reply| AnyResponse::done(7, HEADER, AnyReply::Lease(reply)));
     let watches = watches.map(|reply| AnyResponse::Watch { id: 7, header: HEADER, reply });
+
     let outcomes = [
         AnyReply::Outcome(WriteOutcome::NotApplied),
         AnyReply::Outcome(WriteOutcome::Forgotten),
@@ -106,6 +109,7 @@ fn every_answer_comes_back_and_earlier_decoders_refuse_it() {
         let response = AnyResponse::done(7, HEADER, reply.clone());
         assert_eq!(response.into_result(), Ok((HEADER, reply)));
     }
+
     let outcomes = outcomes.map(|reply| AnyResponse::done(7, HEADER, reply));
     let longer = [events(), lease_with_keys()];
     for response in leases.into_iter().chain(watches).chain(outcomes).chain(longer) {
@@ -128,11 +132,13 @@ fn changes_of_leases_have_the_documented_bytes_and_limits() {
         assert_eq!(Write::decode(&bytes), Ok(write));
         bytes
     };
+
     let grant = LeaseCommand::Grant { id: Some(id), ttl_millis: 9 };
     assert_eq!(bytes(grant), *b"\x04\0\0\0\0\x01\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0");
     let renew = LeaseCommand::Renew { ids: vec![id] };
     assert_eq!(bytes(renew), *b"\x04\x01\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0");
     assert_eq!(bytes(LeaseCommand::Revoke { id }), *b"\x04\x02\0\0\0\x07\0\0\0\0\0\0\0");
+
     let limits = Limits::default();
     for refused in [
         LeaseCommand::Grant { id: None, ttl_millis: kv_proto::lease::MAX_TTL_MILLIS + 1 },
@@ -146,12 +152,16 @@ fn changes_of_leases_have_the_documented_bytes_and_limits() {
 #[test]
 fn the_health_of_a_node_has_the_documented_bytes() {
     let mut health = kv_proto::admin::Health::default();
-    (health.timeline, health.feature_level, health.supported_level) = (Some(9), 3, 4);
+    health.timeline = Some(9);
+    health.feature_level = 3;
+    health.supported_level = 4;
     health.member_levels = [(2, Some(3)), (3, None)].into();
     health.has_complete_state = true;
     health.alarms = vec![kv_proto::admin::Alarm::Corrupt];
+
     let response = AnyResponse::done(7, HEADER, AnyReply::Admin(AdminReply::Health(health).into()));
     let body = body_of(&response);
+
     let documented: [&[u8]; 6] = [
         b"\x05\0\0\0\x01\x09\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0",
         b"\x02\0\0\0\0\0\0\0",
@@ -171,7 +181,9 @@ fn events_with_encoded_metadata_give_the_same_frame_or_the_same_error() {
     for (count, continues, fits) in [(0, false, true), (3, true, true), (20_000, false, false)] {
         let events: Vec<_> = [&put, &deletion].into_iter().cycle().take(count).cloned().collect();
         let metadata: Vec<_> = events.iter().map(EventMetadata::new).collect();
-        let (mut shared, mut plain) = (Vec::new(), Vec::new());
+
+        let mut shared = Vec::new();
+        let mut plain = Vec::new();
         let result = write_events(&mut shared, 7, HEADER, &events.iter().zip(&metadata), continues);
         let reply = RpcReply::Watch(WatchReply::Events { events, continues });
         assert_eq!(result, RpcResponse::Done { id: 7, header: HEADER, reply }.write(&mut plain));

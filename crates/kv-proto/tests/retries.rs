@@ -29,6 +29,7 @@ fn a_write_without_an_id_is_resent_only_if_it_was_not_applied() {
     assert_eq!(decide(&write, true, &harmless), Decision::Retry);
     assert_eq!(decide(&write, true, &[Attempt::NoResponse]), Decision::Unknown);
     assert_eq!(decide(&write, true, &[failed(&RpcError::LeadershipLost)]), Decision::Return);
+
     let read = Rpc::Range(Range::key("k"));
     assert_eq!(decide(&read, false, &[Attempt::NoResponse]), Decision::Retry);
 }
@@ -46,6 +47,7 @@ fn the_problem_of_one_node_is_returned_only_without_failover_and_without_doubt()
 fn a_rejection_after_a_lost_response_is_checked_against_the_log() {
     let rejection = LimitKind::TxnOperations.exceeded(3, 2);
     assert_eq!(decide(&WRITE, true, &[failed(&rejection)]), Decision::Return);
+
     let mut retry = Retry::new(&WRITE, true);
     retry.after(Attempt::NoResponse);
     assert_eq!(retry.after(failed(&rejection)), Decision::Retry);
@@ -58,7 +60,9 @@ fn a_rejection_after_a_lost_response_is_checked_against_the_log() {
 fn a_new_id_is_used_only_if_the_old_one_was_certainly_not_applied() {
     let [not_applied, forgotten] =
         [WriteOutcome::NotApplied, WriteOutcome::Forgotten].map(RpcReply::Outcome);
-    let (lost, reply) = (Attempt::NoResponse, |reply| Attempt::Response(Ok(reply)));
+    let lost = Attempt::NoResponse;
+    let reply = |reply| Attempt::Response(Ok(reply));
+
     assert_eq!(decide(&WRITE, true, &[lost, reply(&not_applied)]), Decision::NewId);
     assert_eq!(decide(&WRITE, true, &[reply(&forgotten)]), Decision::NewId);
     assert_eq!(decide(&WRITE, true, &[lost, reply(&forgotten)]), Decision::Unknown);
@@ -77,9 +81,11 @@ fn only_a_write_with_an_id_waits_for_the_feature_level() {
 fn a_slow_write_does_not_hold_up_the_next_ones() {
     let mut ids = WriteIds::default();
     assert!(ids.needs_time(Duration::ZERO) && ids.allocate().is_none());
+
     ids.learn_time(Some(5000), Duration::ZERO);
     ids.learn_time(Some(4000), Duration::ZERO);
     assert!(!ids.needs_time(Duration::from_secs(59)) && ids.needs_time(Duration::from_mins(1)));
+
     let slow = ids.allocate().unwrap();
     assert_eq!(slow.until_millis, 5000 + MAX_VALID_MILLIS);
     for _ in 0..3 * MAX_UNANSWERED {
@@ -87,18 +93,22 @@ fn a_slow_write_does_not_hold_up_the_next_ones() {
         id.validate().unwrap();
         ids.release(id);
     }
+
     let later = ids.allocate().unwrap();
     assert_ne!(later.client, slow.client);
     assert_eq!(later.lowest_unanswered, later.number);
+
     ids.abandon(later);
     assert_ne!(ids.allocate().unwrap().client, later.client);
 }
 
 #[test]
 fn a_client_follows_a_store_whose_clock_went_back() {
-    let (mut ids, mut other) = (WriteIds::default(), WriteIds::default());
+    let mut ids = WriteIds::default();
+    let mut other = WriteIds::default();
     ids.learn_time(Some(1_000_000), Duration::ZERO);
     other.follow(&ids);
+
     ids.learn_time(Some(7), Duration::from_mins(1));
     other.follow(&ids);
     for mut ids in [ids, other] {

@@ -333,8 +333,10 @@ fn a_full_reply_fits_a_frame() -> Result<(), Box<dyn std::error::Error>> {
             next_key: Some(vec![b'k'; limits.max_key_bytes as usize].into()),
         }),
     };
+
     let mut frame = Vec::new();
     response.write(&mut frame)?;
+
     let body = &frame[HEADER_BYTES..];
     assert!(body.len() <= limits.max_response_frame_bytes());
     assert_eq!(Response::decode(body)?, response);

@@ -57,11 +57,13 @@ fn the_largest_key_and_value_pass_and_one_byte_more_does_not() {
     let value = vec![b'v'; (1 << 20) + 1];
     let check = |key: &[u8], value: &[u8]| Command::Put(Put::new(key, value)).validate(&limits());
     assert_eq!(check(&key[1..], &value[1..]), Ok(()));
+
     let key_error = check(&key, b"").expect_err("the key is too large");
     assert_eq!(
         key_error.to_string(),
         "a key of 4097 bytes is above the limit of 4096: use a shorter one"
     );
+
     let value_error = check(b"k", &value).expect_err("the value is too large");
     assert_eq!(
         value_error.to_string(),
@@ -90,6 +92,7 @@ fn a_put_that_keeps_the_value_and_brings_one_is_refused() {
     let mut bytes = Vec::new();
     put.encode(&mut bytes).expect("the key is short");
     assert_eq!(Command::decode(&bytes), Ok(put));
+
     bytes.extend_from_slice(b"value");
     assert!(matches!(Command::decode(&bytes), Err(Error::InvalidOptions { .. })));
 }
@@ -101,16 +104,21 @@ fn a_stranger_and_a_newer_client_are_told_why() {
     let body = &mut frame[wire::frame::HEADER_BYTES..];
     body[0] ^= 1;
     assert!(matches!(ClientHello::decode(body), Err(Error::Malformed { .. })));
+
     let mut newer = ClientHello::default();
-    (newer.min_version, newer.max_version) = (PROTOCOL_VERSION + 1, 9);
+    newer.min_version = PROTOCOL_VERSION + 1;
+    newer.max_version = 9;
     assert!(matches!(newer.negotiate(), Err(Error::UnsupportedVersion { .. })));
     newer.min_version = PROTOCOL_VERSION;
     assert_eq!(newer.negotiate(), Ok(PROTOCOL_VERSION), "the newest that both know");
+
     let mut older = ClientHello::default();
     older.max_version = 1;
     assert_eq!(older.negotiate(), Ok(1), "a client from before goes on working");
+
     let mut upside_down = ClientHello::default();
-    (upside_down.min_version, upside_down.max_version) = (9, 0);
+    upside_down.min_version = 9;
+    upside_down.max_version = 0;
     assert!(upside_down.negotiate().is_err());
 }
 
@@ -160,6 +168,7 @@ fn outcomes_and_exit_codes_agree_with_the_table() {
     let unknown = [0, 16, 17];
     let not_found = [8, 9];
     let unavailable = [1, 2, 3, 13, 14, 15, 18, 19];
+
     for error in one_of_each() {
         let code = error.code();
         let expected = if unknown.contains(&code) {
@@ -173,6 +182,7 @@ fn outcomes_and_exit_codes_agree_with_the_table() {
         };
         assert_eq!(ExitCode::of(&error), expected, "{error}");
     }
+
     let timeout = Error::Timeout { waited_millis: 5, outcome: Outcome::NotApplied };
     assert_eq!(ExitCode::of(&timeout).code(), 4);
 }

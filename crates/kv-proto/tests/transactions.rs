@@ -48,6 +48,7 @@ pub(crate) fn answer(reply: TransactionReply) -> Vec<u8> {
     let response = AnyResponse::done(258, header, AnyReply::Transaction(reply));
     response.write(&mut frame).expect("it is short");
     let body = frame.split_off(HEADER_BYTES);
+
     assert_eq!(AnyResponse::decode(&body), Ok(response));
     assert!(Response::decode(&body).is_err(), "clients of earlier versions do not know it");
     body
@@ -78,6 +79,7 @@ fn every_byte_is_as_documented() {
         b"kkva",
     ];
     assert_eq!(encode(&create), expected.concat());
+
     let reply = TransactionReply::new(true, vec![OperationReply::Put(PutReply::default())]);
     let expected = [
         b"\x03\0\0\0\x02\x01\0\0\0\0\0\0".as_slice(),
@@ -96,6 +98,7 @@ fn transactions_are_not_nested_without_end() {
     let mut bytes = vec![3];
     bytes.extend_from_slice(&(DEPTH as u64).to_le_bytes());
     bytes.extend_from_slice(&b"\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0".repeat(DEPTH));
+
     let error = Transaction::decode(&bytes).expect_err("it is too deep");
     assert!(error.to_string().contains("limit of 129"), "{error}");
 }
@@ -106,6 +109,7 @@ fn more_than_eight_levels_need_feature_level_5() {
         let put = Transaction::new([], [Put::new(b"k", b"v").into()]);
         (1..depth).fold(put, |inner, _| Transaction::default().or_else([inner.into()]))
     };
+
     assert_eq!([nest(8).feature_level(), nest(9).feature_level()], [2, 5]);
     assert!(nest(8).check_depth(2).is_ok() && nest(129).check_depth(5).is_ok());
     assert!(nest(9).check_depth(4).is_err_and(|error| error.to_string().contains("limit of 8")));

@@ -83,12 +83,25 @@ macro_rules! conversions {
 }
 
 conversions! {
-    0 Internal { reason }, 1 NotLeader { leader, client_address }, 2 NoLeader, 3 Busy,
-    4 TooLarge { part, size_bytes, limit_bytes }, 5 EmptyKey, 6 FutureRevision { asked, current },
-    7 Compacted { asked, compacted }, 8 KeyNotFound, 9 LeaseNotFound { lease },
-    12 UnsupportedVersion { server_min, server_max }, 13 TooManyInFlight { limit },
-    14 ShuttingDown, 15 Overwritten, 16 LeadershipLost, 17 Timeout { waited_millis, outcome },
-    18 Diverged { node, index }, 19 NoSpace { node },
+    0 Internal { reason },
+    1 NotLeader { leader, client_address },
+    2 NoLeader,
+    3 Busy,
+    4 TooLarge { part, size_bytes, limit_bytes },
+    5 EmptyKey,
+    6 FutureRevision { asked, current },
+    7 Compacted { asked, compacted },
+    8 KeyNotFound,
+    9 LeaseNotFound { lease },
+    // The macro itself handles 10, `InvalidOptions`, and 11, `Malformed`.
+    12 UnsupportedVersion { server_min, server_max },
+    13 TooManyInFlight { limit },
+    14 ShuttingDown,
+    15 Overwritten,
+    16 LeadershipLost,
+    17 Timeout { waited_millis, outcome },
+    18 Diverged { node, index },
+    19 NoSpace { node },
 }
 
 impl RpcError {
@@ -97,7 +110,8 @@ impl RpcError {
     pub fn for_version(self, version: u16) -> Self {
         match self {
             _ if version >= crate::hello::TYPED_ERRORS_SINCE_VERSION => self,
-            // These make the client react correctly: it uses another node, or retries shortly.
+            // Version 1 lacks these two errors. The substitutes make the client react correctly:
+            // it uses another node, or retries shortly.
             Self::Diverged { .. } if version < 2 => Self::ShuttingDown,
             Self::NoSpace { .. } if version < 2 => Self::Busy,
             Self::MissingLeaseId => Self::Malformed { reason: sentence(&self) },
@@ -106,7 +120,7 @@ impl RpcError {
         }
     }
 
-    /// The reverse of [`for_version`](Self::for_version), for errors of older nodes.
+    /// The reverse of [`for_version`](Self::for_version), for errors of protocol versions 1 to 5.
     pub(crate) fn typed(self) -> Self {
         Error::from(self).into()
     }
@@ -160,7 +174,7 @@ impl From<CodecError> for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, RpcError::from(self.clone())) {
-            // Only the sentence knows which feature that is.
+            // The typed error has lost the name of the feature, which the text still contains.
             (Self::InvalidOptions { reason }, RpcError::LevelMissing(Feature::Other)) => {
                 f.write_str(reason)
             }

@@ -1,4 +1,5 @@
-//! The released requests, replies and responses. They are encoded and decoded as the current ones.
+//! The requests, replies and responses of releases 0.1.0 and 0.1.1. They are converted to the
+//! current types for encoding, and from them after decoding.
 
 #![expect(missing_docs, reason = "the current types document the same variants and methods")]
 #![expect(clippy::missing_errors_doc, reason = "likewise")]

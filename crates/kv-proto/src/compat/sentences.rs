@@ -1,4 +1,4 @@
-//! The sentences that released nodes use in place of typed errors. **They are a format.**
+//! The sentences that replace typed errors in protocol versions 1 to 5. **They are a format.**
 //!
 //! Below feature level 5, the sentence of a rejected write enters the state digest, and released
 //! clients match on [`LEVEL_MISSING`]. A node that words one differently is taken for corrupt, so
@@ -13,6 +13,47 @@ use crate::limits::Limits;
 
 pub(super) const LEVEL_MISSING: &str =
     " yet: a node that is down, or of an earlier release, is a member";
+
+/// The limits that [`recognize`] tries.
+const LIMITS: [LimitKind; 16] = [
+    LimitKind::LeaseTtl,
+    LimitKind::Leases,
+    LimitKind::Renewals,
+    LimitKind::DeletedPairs,
+    LimitKind::SortedBytes,
+    LimitKind::TxnSteps,
+    LimitKind::TxnDepth,
+    LimitKind::TxnComparisons,
+    LimitKind::TxnOperations,
+    LimitKind::TxnVisitedKeys,
+    LimitKind::Watches,
+    LimitKind::TxnLoadedBytes,
+    LimitKind::TxnReplyBytes,
+    LimitKind::Streams,
+    LimitKind::RequestMemory,
+    LimitKind::ResponseMemory,
+];
+
+/// The features that [`recognize`] tries.
+const FEATURES: [Feature; 8] = [
+    Feature::MemberChanges,
+    Feature::Transactions,
+    Feature::Leases,
+    Feature::Watches,
+    Feature::WriteIds,
+    Feature::Settings,
+    Feature::Imports,
+    Feature::Users,
+];
+
+/// The errors without fields that [`recognize`] tries.
+const PLAIN_ERRORS: [RpcError; 5] = [
+    RpcError::Importing,
+    RpcError::NotPermitted,
+    RpcError::ZeroLimit,
+    RpcError::ZeroLeaseId,
+    RpcError::MissingLeaseId,
+];
 
 /// Returns the text that stands for `error` where only a sentence can be sent or stored.
 pub(super) fn sentence(error: &RpcError) -> String {
@@ -64,6 +105,7 @@ fn limit_sentence(kind: LimitKind, count: u64, limit: u64) -> Option<String> {
         )
     };
     let or_raise = ", or raise the limit with 'kv-cli config set max-txn-ops'";
+
     Some(match kind {
         LimitKind::TxnSteps => above("comparisons and operations in all"),
         LimitKind::TxnDepth => above("transactions inside each other"),
@@ -109,34 +151,26 @@ fn limit_sentence(kind: LimitKind, count: u64, limit: u64) -> Option<String> {
 /// The reverse of [`sentence`]: fills the key or the numbers in `text` into every typed error, and
 /// returns the one that has exactly this sentence.
 pub(super) fn recognize(text: &str) -> Option<RpcError> {
-    use {Feature as F, LimitKind as L, RpcError as E};
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok());
     let (actual, maximum) = match (numbers.next(), numbers.next()) {
         (actual, Some(maximum)) => (actual, maximum),
         // The only sentence without a number is about this limit, which is fixed.
         (only, None) => (None, only.unwrap_or(Limits::default().max_reply_bytes.into())),
     };
-    let limits =
-        [L::LeaseTtl, L::Leases, L::Renewals, L::DeletedPairs, L::SortedBytes, L::TxnSteps]
-            .into_iter()
-            .chain([
-                L::TxnDepth,
-                L::TxnComparisons,
-                L::TxnOperations,
-                L::TxnVisitedKeys,
-                L::Watches,
-            ])
-            .chain([L::TxnLoadedBytes, L::TxnReplyBytes, L::Streams, L::RequestMemory])
-            .chain([L::ResponseMemory])
-            .map(|limit| E::LimitExceeded { limit, actual, maximum });
-    let features = [F::MemberChanges, F::Transactions, F::Leases, F::Watches, F::WriteIds];
-    let features =
-        features.into_iter().chain([F::Settings, F::Imports, F::Users]).map(E::LevelMissing);
-    let key = text.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"'));
-    let others = [E::Importing, E::NotPermitted, E::ZeroLimit, E::ZeroLeaseId, E::MissingLeaseId];
-    let others = others.into_iter().chain(key.map(|(key, _)| E::DuplicateKey { key: key.into() }));
-    let others = others.chain(AuthError::ALL.iter().copied().map(E::Auth));
-    let others = others.chain([Alarm::NoSpace, Alarm::Corrupt].map(E::Alarm));
-    let exact = limits.chain(features).chain(others).find(|error| sentence(error) == text);
-    exact.or_else(|| text.ends_with(LEVEL_MISSING).then_some(E::LevelMissing(F::Other)))
+    let quoted_key = text.split_once('"').and_then(|(_, rest)| rest.rsplit_once('"'));
+
+    let mut candidates = LIMITS
+        .into_iter()
+        .map(|limit| RpcError::LimitExceeded { limit, actual, maximum })
+        .chain(FEATURES.map(RpcError::LevelMissing))
+        .chain(PLAIN_ERRORS)
+        .chain(quoted_key.map(|(key, _)| RpcError::DuplicateKey { key: key.into() }))
+        .chain(AuthError::ALL.iter().copied().map(RpcError::Auth))
+        .chain([Alarm::NoSpace, Alarm::Corrupt].map(RpcError::Alarm));
+    if let Some(error) = candidates.find(|error| sentence(error) == text) {
+        return Some(error);
+    }
+
+    // `Error::level_missing` accepts any description of a feature.
+    text.ends_with(LEVEL_MISSING).then_some(RpcError::LevelMissing(Feature::Other))
 }

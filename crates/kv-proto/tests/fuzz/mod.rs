@@ -34,6 +34,7 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     };
     let put = command(Command::Put(Put::new(b"key", b"value")));
     let delete = command(Command::Delete(Delete { key: b"a", range_end: b"z", prev: true }));
+
     let pair = KeyValue {
         key: b"key".as_slice().into(),
         value: b"value".as_slice().into(),
@@ -49,6 +50,7 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         next_key: Some(b"next".as_slice().into()),
     };
     let put_reply = Reply::Put(PutReply { prev: Some(pair) });
+
     vec![
         ("request-write", request(Call::Write(&put))),
         ("request-range", request(Call::Range(Range::new(b"a".to_vec(), b"z".to_vec())))),
@@ -108,7 +110,9 @@ fn not_leader() -> Error {
 }
 
 fn welcome() -> Welcome {
-    let (version, limits, server) = (PROTOCOL_VERSION, Limits::default(), "0.1.0".into());
+    let version = PROTOCOL_VERSION;
+    let limits = Limits::default();
+    let server = "0.1.0".into();
     Welcome { version, cluster_id: 7, node_id: 1, limits, server }
 }
 
