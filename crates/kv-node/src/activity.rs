@@ -20,7 +20,7 @@ use crate::reply::{Replies, Reply, ReplySink};
 /// Who has sent a request, or owns a watch.
 pub(crate) type Sender = (Principal, Source);
 
-/// Clones share the sample.
+/// The sampled activity of a node. Clones share the sample.
 #[derive(Clone, Debug)]
 pub struct Activity {
     sampler: Arc<Sampler>,
@@ -29,7 +29,10 @@ pub struct Activity {
 
 /// Samples the responses on their way to another sink.
 #[derive(Debug)]
-struct SampledReplies(Activity, Replies);
+struct SampledReplies {
+    activity: Activity,
+    inner: Replies,
+}
 
 impl Activity {
     pub fn new(now: Time, auth: SharedAuth) -> Self {
@@ -38,7 +41,7 @@ impl Activity {
 
     /// Returns a sink that samples the size of the responses, and passes them to `replies`.
     pub fn sample_replies(&self, replies: Replies) -> Replies {
-        Arc::new(SampledReplies(self.clone(), replies))
+        Arc::new(SampledReplies { activity: self.clone(), inner: replies })
     }
 
     /// Returns the activity within the time `reach` with the open `watches`, as far as `viewer` may
@@ -48,6 +51,7 @@ impl Activity {
         report.rows.extend(watches.rows);
         report.is_estimate |= watches.is_estimate;
         report.merge_rows();
+
         restrict(&mut report, &self.auth.get(), viewer);
         report
     }
@@ -88,7 +92,9 @@ impl Activity {
     #[inline]
     pub(crate) fn change(&self, SizeChange { number, key, old_bytes, new_bytes }: SizeChange<'_>) {
         let size = |value: Option<u32>| value.map_or(0, |bytes| key.len() + bytes as usize);
-        let (old, new) = (size(old_bytes), size(new_bytes));
+        let old = size(old_bytes);
+        let new = size(new_bytes);
+
         self.sampler.offer(number, old.abs_diff(new), || {
             let keys = i8::from(new_bytes.is_some()) - i8::from(old_bytes.is_some());
             let counts = Counts {
@@ -118,6 +124,7 @@ impl Activity {
 
     fn response(&self, Reply { request_id, result }: &Reply) {
         let Ok((_, reply)) = result else { return };
+
         let mut bytes = 0;
         visit_pairs(reply, &mut |pairs| {
             bytes += pairs.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>();
@@ -125,18 +132,20 @@ impl Activity {
         if bytes == 0 {
             return;
         }
+
         let nonce = request_id.request ^ request_id.arrived_nanos.rotate_left(32);
         self.sampler.offer(nonce, bytes, || {
-            // By now, the request is gone. Its results tell where it has read.
+            // The request is gone by now, so its keys are inferred from the results.
             let mut keys = None;
             visit_pairs(reply, &mut |pairs| {
-                keys =
-                    union(keys.take().into_iter().chain(pairs.iter().map(|it| Keys::key(&it.key))));
+                let returned = pairs.iter().map(|pair| Keys::key(&pair.key));
+                keys = union(keys.take().into_iter().chain(returned));
             });
             self.row(sender(request_id), keys, Counts { bytes: float(bytes), ..Counts::default() })
         });
     }
 
+    /// Returns `None` for the request of a node, which has no client address.
     fn row(&self, (principal, source): Sender, keys: Option<Keys>, counts: Counts) -> Option<Row> {
         let address = Some(source.address()?);
         let user = self.auth.get().name_of(principal).map(str::to_owned);
@@ -147,12 +156,13 @@ impl Activity {
 impl ReplySink for SampledReplies {
     fn send(&self, replies: Vec<Reply>) {
         for reply in &replies {
-            self.0.response(reply);
+            self.activity.response(reply);
         }
-        self.1.send(replies);
+        self.inner.send(replies);
     }
 }
 
+/// Limits a report to what `viewer` may see. Root sees everything.
 fn restrict(report: &mut Report, auth: &Auth, viewer: Principal) {
     if auth.authorize(viewer, Need::Root).is_err() {
         let may_read =

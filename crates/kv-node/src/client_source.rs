@@ -1,4 +1,4 @@
-//! What counts as one sender where anyone can send: for delays of logins, and for audit budgets.
+//! Which addresses count as one sender, for the throttling of logins and for audit budgets.
 
 use core::net::{IpAddr, Ipv6Addr};
 

@@ -5,11 +5,12 @@ use std::sync::{Arc, OnceLock};
 use kv_proto::{Revision, TIMELINE_LEVEL};
 use kv_store::{ClusterState, Timeline};
 
+/// How a cluster was bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Founding {
     /// With this timeline, before its first response.
     WithTimeline(u64),
-    /// By an earlier release, or from a backup: clients may know it by its cluster id alone.
+    /// Below feature level 4, or from a backup: clients may know it by its cluster ID alone.
     Earlier,
 }
 
@@ -30,20 +31,22 @@ impl KnownTimeline {
         self.0.id.get().copied()
     }
 
-    /// Returns how the cluster was founded, once the state shows it.
+    /// Returns how the cluster was bootstrapped, once the state shows it.
     pub fn founding(&self) -> Option<Founding> {
         self.0.founding.get().copied()
     }
 
     /// Records what a state at this revision shows.
     pub(crate) fn follow(&self, cluster: ClusterState, revision: Revision) {
-        // A restored cluster has a timeline at a lower level too. But its members of an earlier
-        // release cannot name it, and a client that knew it would reject them.
-        if let Some(id) = cluster.timeline.id().filter(|_| cluster.feature_level >= TIMELINE_LEVEL)
+        // A restored cluster has a timeline at a lower level too. But members that lack level 4
+        // cannot name the timeline, and a client that knew it would reject them.
+        if cluster.feature_level >= TIMELINE_LEVEL
+            && let Some(id) = cluster.timeline.id()
         {
             self.0.id.get_or_init(|| id);
         }
-        // A founding leader raises the level and names the timeline before any other command.
+
+        // At bootstrap, a leader raises the level and names the timeline before any other command.
         let has_past =
             revision > Revision::FRESH || (1..TIMELINE_LEVEL).contains(&cluster.feature_level);
         let founding = match cluster.timeline {

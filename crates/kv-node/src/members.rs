@@ -21,6 +21,7 @@ impl FromStr for Members {
     /// Parses `1=HOST:PORT,2=HOST:PORT`, or bare addresses, which are numbered from 1.
     fn from_str(text: &str) -> Result<Self, String> {
         let addresses = addresses::members(text).map_err(|error| error.to_string())?;
+
         // A list with some of the ids is probably a mistake, and would join the wrong nodes.
         let named = text.matches('=').count();
         if named != 0 && named != addresses.len() {
@@ -30,6 +31,7 @@ impl FromStr for Members {
                     .into(),
             );
         }
+
         Ok(Self { addresses: addresses.into_iter().collect(), id: None })
     }
 }
@@ -60,6 +62,7 @@ impl Members {
         others.map(|(id, address)| (NodeId::new(id), address.to_string()))
     }
 
+    /// Returns the IDs as a list for messages.
     pub fn ids(&self) -> String {
         let ids: Vec<String> = self.addresses.keys().map(u64::to_string).collect();
         ids.join(", ")

@@ -39,6 +39,7 @@ impl Peers {
         if membership.index <= *index || membership.records.0.is_empty() {
             return;
         }
+
         *index = membership.index;
         let peers = addresses(self.own, &self.started_with, membership);
         // An error means that the loop has stopped; then the event is not needed.

@@ -40,6 +40,7 @@ pub fn replica(
         raft_node::boot(recovered, ClusterConfig::default(), recovered.start)
     };
     let raft = Raft::restore(config.clone(), boot, now).map_err(|error| error.to_string())?;
+
     // Nothing is stored, so nothing is compacted anyway.
     let keep = LogRetention { entries: u64::MAX, bytes: u64::MAX };
     let application = KvApplication::new(config.id, addresses);

@@ -24,7 +24,7 @@ pub struct Shared {
     pub memory: ResponseMemory,
     pub timeline: KnownTimeline,
     pub auth: SharedAuth,
-    /// Until then, `auth` may be from any time in the past.
+    /// While this is false, `auth` may be from any time in the past.
     pub has_complete_state: Arc<AtomicBool>,
     pub tokens: Tokens,
     pub audit: AuditLog,

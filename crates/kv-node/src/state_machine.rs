@@ -60,9 +60,11 @@ impl StateMachine {
     /// empty one.
     pub(crate) fn replace<E>(&mut self, open: impl FnOnce() -> Result<Store, E>) -> Result<(), E> {
         let pins = self.store.pins().clone();
-        // This waits for the old writer, which must not touch the manifest of the new state.
+
+        // Dropping the old store waits for its writer, which must not touch the new manifest.
         self.store = Store::new(Limits::default());
         self.store = open()?;
+
         self.store.adopt_pins(pins);
         self.digest_history = DigestHistory::new(self.store.digest());
         Ok(())
@@ -83,8 +85,11 @@ impl StateMachine {
             self.store.look_ahead(entries.iter().filter_map(command));
             for entry in entries {
                 let waiter = waiters.next_if(|(index, _)| *index == entry.at.index);
-                replies.extend(self.apply_one(entry, waiter.map(|(_, request_id)| *request_id))?);
-                self.digest_history.note(self.store.digest().1);
+                let waiter = waiter.map(|(_, request_id)| *request_id);
+                replies.extend(self.apply_one(entry, waiter)?);
+
+                let (_, digest) = self.store.digest();
+                self.digest_history.note(digest);
             }
         }
         Ok(())
@@ -98,13 +103,19 @@ impl StateMachine {
         let at = Position { term: entry.at.term.get(), index: entry.at.index.get() };
         let applied = match &entry.payload {
             Payload::Command(command) => Some(self.store.apply(at, command)?),
-            Payload::Noop => self.store.skip(at).map(|()| None)?,
+            Payload::Noop => {
+                self.store.skip(at)?;
+                None
+            }
             Payload::Config(cluster) => {
-                self.store.set_members(at, &write_members(cluster)).map(|()| None)?
+                self.store.set_members(at, &write_members(cluster))?;
+                None
             }
         };
+
         let result = applied.as_ref().map(|applied| &applied.result);
         self.audit.applied(&self.store, command(entry).zip(result), waiter.is_some());
+
         let Some(applied) = applied else { return Ok(None) };
         if matches!(applied.result, Ok(RpcReply::Transaction(_))) {
             self.operations.transactions += 1;
@@ -116,7 +127,7 @@ impl StateMachine {
         }))
     }
 
-    /// Decides whether `principal` may have a query answered from the current state.
+    /// Decides whether `principal` may execute a query on the current state.
     #[inline]
     pub(crate) fn authorize(
         &self,
@@ -127,9 +138,12 @@ impl StateMachine {
         if !self.store.auth().is_enabled() && !matches!(query, Q::Auth(_) | Q::Denied(_)) {
             return Ok(());
         }
-        let (write, command);
+
+        // Declared here, because `need` borrows them.
+        let write;
+        let command;
         let need = match query {
-            // kv-client finds the oldest revision so. The first revision holds no key.
+            // kv-client finds the oldest revision with this read. Revision 1 has no key to reveal.
             Q::Range(Query { range, .. })
                 if range.options.revision == Some(Revision::FRESH)
                     && (&*range.key, &*range.range_end) == (b"\0", b"") =>

@@ -30,8 +30,8 @@ use tempfile::TempDir;
 /// The number of puts in each measurement.
 const PUTS: u64 = 1024;
 
-/// The most allocations of [`PUTS`] puts in each stage: first for single puts, then for batches of
-/// 16.
+/// The maximum allocations of [`PUTS`] puts in each stage: first for single puts, then for batches
+/// of 16.
 ///
 /// They are: a batch of requests and each command; the proposed batch, and the requests that wait
 /// for it; the metadata of a record; the responses of a batch. On a follower: the parts of the
@@ -58,6 +58,7 @@ fn the_allocations_of_a_put_stay_within_their_limits() {
         cluster.put_all(together);
         std::mem::take(&mut cluster.allocations)
     });
+
     println!("allocations of {PUTS} puts: one at a time, 16 together");
     let mut all = [0; 2];
     let mut worse = Vec::new();
@@ -69,6 +70,7 @@ fn the_allocations_of_a_put_stay_within_their_limits() {
             worse.push(format!("{stage}: {here:?} and not {bounds:?}"));
         }
     }
+
     println!("{:>22} {:>6} {:>6}", "all", all[0], all[1]);
     assert!(worse.is_empty(), "there are more allocations than before: {}", worse.join("; "));
 }
@@ -109,6 +111,7 @@ impl Cluster {
             answers: 0,
             allocations: BTreeMap::new(),
         };
+
         // The others sleep until it leads.
         while cluster.nodes[0].replica.raft().role() != RoleKind::Leader {
             cluster.turn(0, [Event::Wake], cluster.nodes[0].replica.deadline());
@@ -172,13 +175,13 @@ impl Cluster {
                 replica.end_iteration(now, &mut effects);
             });
             for effect in effects.drain(..) {
-                events.extend(self.carry_out(at, effect));
+                events.extend(self.execute(at, effect));
             }
             self.nodes[at].effects = effects;
         }
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect) -> Option<Event> {
+    fn execute(&mut self, at: usize, effect: Effect) -> Option<Event> {
         match effect {
             Effect::Send(message) => self.send(at, &message),
             Effect::Persist(write) => return Some(self.persist(at, &write)),
@@ -221,6 +224,7 @@ impl Cluster {
                 decode(reader.next_frame().unwrap().expect("all of it has arrived")).unwrap()
             });
             self.read.push(frame);
+
             let Packet::Messages(messages) = packet else { panic!("{packet:?}") };
             self.turn(to, messages.into_iter().map(Event::Message), Time::ZERO);
         }
@@ -272,13 +276,16 @@ impl Node {
         let (log, _) = Log::open(disk, &options).unwrap();
         let state = directory.path().join("state");
         let store = Store::open(&state, &kv_store::Options::default()).unwrap();
+
         let boot = Boot::new(members.to_config());
         let raft = Raft::restore(Config::new(NodeId::new(id)), boot, Time::ZERO).unwrap();
         let addresses = MemberAddresses::new(members, id, format!("node-{id}:9080"));
         let application = KvApplication::new(NodeId::new(id), addresses);
         let keep = LogRetention { entries: 100, bytes: 1 << 20 };
         let replica = Replica::new(raft, application, Duration::from_millis(300), keep);
-        let (from_peers, effects) = (FrameReader::new(1 << 20), Vec::new());
+
+        let from_peers = FrameReader::new(1 << 20);
+        let effects = Vec::new();
         Self { replica, log, store, from_peers, effects, _directory: directory }
     }
 }
@@ -294,7 +301,8 @@ fn apply(store: &mut Store, entry: &Entry) -> Option<Applied> {
 
 /// The frame of a put of a value of 256 bytes at one of [`PUTS`] keys.
 fn ask(id: u64, stream: &mut Vec<u8>) {
-    let (key, mut command) = (format!("key/{id:012}"), Vec::new());
+    let key = format!("key/{id:012}");
+    let mut command = Vec::new();
     Command::Put(Put::new(key.as_bytes(), &[7; 256])).encode(&mut command).unwrap();
     let request = RpcRequest::new(id, 5000, Rpc::Write(&command));
     request.write(stream).unwrap();

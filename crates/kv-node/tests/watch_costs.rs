@@ -33,6 +33,7 @@ impl Node {
         let retention = Retention { revisions: u64::MAX, history_bytes: u64::MAX };
         let options = Options { retention, cache_bytes: 0, ..Options::default() };
         let store = Store::open(&folder.path().join("state"), &options).unwrap();
+
         let (sender, searches) = channel();
         let options = WatchOptions {
             activity: kv_node::activity::Activity::new(Time::ZERO, kv_store::SharedAuth::default()),
@@ -44,6 +45,7 @@ impl Node {
         };
         let (hub, reader) = WatchRunner::new(&store, options, Time::ZERO).unwrap();
         hub.exhaust_shared_memory();
+
         Self {
             hub,
             reader,
@@ -66,6 +68,7 @@ impl Node {
                 self.searched_slices += 1;
             }
         }
+
         let has_work = self.hub.due_in(self.now).is_zero() || self.reader.has_work();
         self.hub.step(self.now).unwrap();
         has_work
@@ -105,10 +108,8 @@ impl Node {
     fn watch(&mut self, watch: Watch) -> Receiver<Answer> {
         let (outlet, answers) = channel();
         self.clients += 1;
-        let (call, outlet) = (
-            WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default()),
-            move |it| _ = outlet.send(it),
-        );
+        let call = WatchCall::Create(watch, Principal::Anonymous, kv_proto::Source::default());
+        let outlet = move |it| _ = outlet.send(it);
         self.hub.watches().call(ClientId::Connection(self.clients), 0, call, Box::new(outlet));
         answers
     }
@@ -183,6 +184,7 @@ fn a_watch_that_comes_later_misses_nothing_that_a_scan_for_other_keys_skips() {
         watches.push(node.watch(Watch::key(format!("{:04}", 100 + number)).from_revision(from)));
         (0..=number % 3).for_each(|_| _ = node.step(number % 2 == 0));
     }
+
     for (number, answers) in (102..).zip(&watches) {
         assert_eq!(node.revisions(answers), [number, 10_000 + number]);
     }
@@ -199,15 +201,19 @@ fn a_search_for_most_keys_is_given_up_early_and_once() {
 #[test]
 fn a_watch_from_the_future_learns_of_a_compaction_that_waits_behind_a_sweep() {
     let mut node = Node::new().without_pins();
-    let (from, compacted) = (Revision::new(300), Revision::new(500));
+    let from = Revision::new(300);
+    let compacted = Revision::new(500);
     let answers = node.watch(Watch::prefix(b"").from_revision(from));
     node.settle();
+
     (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 0));
     node.apply(&Command::Compact(Compact::Revision(from)));
     node.evict();
+
     node.store.defer_deletions(1);
     node.apply(&Command::Delete(Delete { key: b"0", range_end: b"9", prev: false }));
     node.apply(&Command::Compact(Compact::Revision(compacted)));
+
     // Not `from`, at which its client would try again.
     assert_eq!(node.fetch(&answers).1, Some(WatchEnd::Compacted { compacted }));
 }
@@ -220,9 +226,11 @@ fn a_compaction_during_a_resume_ends_the_watch_instead_of_leaving_a_gap() {
         node.evict();
         let answers = node.watch(from_start(Watch::key("007")));
         (0..steps).for_each(|_| _ = node.step(true));
+
         let compacted = Revision::new(590);
         node.apply(&Command::Compact(Compact::Revision(compacted)));
         node.evict();
+
         let (events, end) = node.fetch(&answers);
         let is_whole = events.len() == 2 && end.is_none();
         assert!(is_whole || events.is_empty() && end == Some(WatchEnd::Compacted { compacted }));
@@ -238,6 +246,7 @@ fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
     node.evict();
     let watches = [(); 5].map(|()| node.watch(Watch::prefix(b"").with_previous()));
     node.settle();
+
     (0..KEYS).for_each(|key| node.put(&key.to_string(), 2_000));
     // Each stalls after every event, and the last one continues when the others have finished.
     for answers in &watches {
@@ -248,11 +257,13 @@ fn watches_of_different_speeds_share_each_previous_pair_and_each_encoding() {
             event.native();
         }
     }
+
     // So does a client that comes back after all have left.
     (1..=5).for_each(|client| node.hub.watches().close(ClientId::Connection(client)));
     let again =
         node.watch(Watch::prefix(b"").with_previous().from_revision(Revision::new(2 + KEYS)));
     assert_eq!(node.revisions(&again).len() as u64, KEYS);
+
     let report = node.hub.watches().report();
     assert_eq!((report.events, report.previous_pairs, report.encodings), (6 * KEYS, KEYS, KEYS));
 }
@@ -263,6 +274,7 @@ fn a_compaction_ends_a_watch_only_if_its_client_lags_for_long() {
         let mut node = Node::new();
         let answers = node.watch(Watch::prefix(b"").with_previous());
         node.settle();
+
         (0..600).for_each(|number| node.put(&format!("{:03}", number % 300), 100));
         let compacted = node.store.revision();
         node.apply(&Command::Compact(Compact::Revision(compacted)));
@@ -273,6 +285,7 @@ fn a_compaction_ends_a_watch_only_if_its_client_lags_for_long() {
             node.settle();
             node.now = node.now + Duration::from_secs(1);
         }
+
         let (events, end) = node.fetch(&answers);
         assert_eq!(end, (!survives).then_some(WatchEnd::Compacted { compacted }));
         assert_eq!(events.iter().filter(|it| it.prev.is_some()).count() == 300, survives);
@@ -287,15 +300,19 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
         .encode(&mut level)
         .unwrap();
     node.apply_bytes(&level);
+
     let answers = node.watch(Watch::prefix(b"watched/"));
     node.settle();
+
     // A read of the file ends before the last change of each revision.
     let value = vec![7; 300_000];
     let puts = [(&b"watched/1"[..], &[][..]), (b"watched/2", &value), (b"other", &[])];
     let puts = puts.map(|(key, value)| Put::new(key, value).into());
-    let (write, mut bytes, mut command) =
-        (Write::Transaction(Transaction::new([], puts)), vec![], vec![]);
+    let write = Write::Transaction(Transaction::new([], puts));
+    let mut bytes = vec![];
+    let mut command = vec![];
     write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
+
     for number in 0..6 {
         node.apply_bytes(&command);
         node.evict();
@@ -309,7 +326,9 @@ fn progress_does_not_overtake_the_reply_that_completes_a_revision() {
             node.step(false);
         }
     }
-    let (mut complete, mut notifications) = (Revision::ZERO, 0);
+
+    let mut complete = Revision::ZERO;
+    let mut notifications = 0;
     loop {
         node.settle();
         let Ok(Answer { header, reply, .. }) = answers.try_recv() else { break };

@@ -54,13 +54,18 @@ fn raised_limits_do_not_reduce_the_concurrency_of_forwarded_writes() {
 fn each_caller_has_exactly_its_rights() {
     let mut put = Vec::new();
     Command::Put(Put::new(b"k", b"v")).encode(&mut put).unwrap();
-    let (raft_address, client_address) = ("a:1".to_owned(), "a:2".to_owned());
+
+    let raft_address = "a:1".to_owned();
+    let client_address = "a:2".to_owned();
     let add = MemberCommand::Add { id: 4, raft_address, client_address, role: NewMember::Voter };
     let add = encoded(&ClusterCommand::Members(add));
     let remove = encoded(&ClusterCommand::Members(MemberCommand::Remove { id: 2 }));
+
     let settings = encoded(&ClusterCommand::Settings(SettingsChange::default()));
-    let (id, status) = (WriteId::new(1, 1, 1, 1), Rpc::Status.to_body().unwrap());
+    let id = WriteId::new(1, 1, 1, 1);
+    let status = Rpc::Status.to_body().unwrap();
     let backup = BackupRequest { piece: 0, consistency: Consistency::Stale };
+
     // Whether a member, and a joining node, may do it.
     for (call, member, joining) in [
         (Rpc::Status, true, true),
@@ -91,6 +96,7 @@ fn each_caller_has_exactly_its_rights() {
             assert_eq!(admit_call(caller, call.clone()).err(), expected, "{caller:?}: {call:?}");
         }
     }
+
     for action in [Action::Observe, Action::Administer] {
         let denied = |caller| {
             admit(caller, Operation::Gateway(action), &Limits::default(), &Auth::default(), &|| 0)
@@ -113,12 +119,15 @@ fn a_forwarded_request_is_admitted_like_any_other() {
     let forward = |caller, call: Rpc<'_>| {
         admit_call(caller, Rpc::Forward(Forward::new(&call.to_body().unwrap())))
     };
+
     assert_eq!(forward(CLIENT, Rpc::Range(Range::key(""))).err(), Some(RpcError::EmptyKey));
     assert_eq!(forward(MEMBER, Rpc::Watch(Watch::key("k"))).err(), Some(RpcError::NotPermitted));
+
     let status = Rpc::Status.to_body().unwrap();
     for call in [Rpc::Watch(Watch::key("k")), Rpc::Forward(Forward::new(&status))] {
         assert!(matches!(forward(CLIENT, call), Err(RpcError::InvalidArgument { .. })));
     }
+
     assert!(
         matches!(forward(CLIENT, Rpc::Status), Ok(Admitted::Forward(it)) if it.caller == CLIENT)
     );

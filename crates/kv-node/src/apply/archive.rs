@@ -1,5 +1,5 @@
 //! A node's part in a continuous backup: it serves its log, retains the entries that the archive
-//! lacks, and knows whether that is stale. No write ever waits for an archiver.
+//! lacks, and knows whether the archive is stale. No write ever waits for an archiver.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,10 +27,11 @@ pub(super) struct ArchiveProgress {
     /// The last report, and the last one of a restorable archive, each with its arrival.
     last: Option<(Archived, Time)>,
     restorable: Option<(Archived, Time)>,
-    /// Outlasts an archiver that has exited because of the problem.
+    /// The last reported problem. It stays even if the archiver exits because of it.
     problem: Option<ArchiveProblem>,
     /// The free disk space since the archive has last advanced, at its highest.
-    most_free_bytes: u64,
+    max_free_bytes: u64,
+    /// The connections whose reads are in the audit log, newest first.
     audited: VecDeque<u64>,
     /// An archive ends at one of these states. However long its archiver was away, it can then see
     /// that the history is the same.
@@ -53,7 +54,7 @@ impl ArchiveProgress {
 
     pub(super) fn note(&mut self, now: Time, report: Archived) {
         if self.last.is_none_or(|(last, _)| last.index != report.index) {
-            self.most_free_bytes = 0;
+            self.max_free_bytes = 0;
         }
         self.last = Some((report, now));
         if report.is_restorable {
@@ -66,16 +67,20 @@ impl ArchiveProgress {
     /// free space: a gap is better than a full disk.
     pub(super) fn retained_after(&mut self, now: Time, free_bytes: u64) -> Option<u64> {
         let (max_age, since) = self.configured?;
+
         // The free space is not known yet at the start.
         if free_bytes < u64::MAX {
-            self.most_free_bytes = self.most_free_bytes.max(free_bytes);
+            self.max_free_bytes = self.max_free_bytes.max(free_bytes);
         }
+
         let (index, age) = match self.last {
             Some(last) => (last.0.index, age(last, now)),
             // After a restart, the archiver may need any entry.
             None => (0, now.since(since)),
         };
-        (age <= max_age && free_bytes >= self.most_free_bytes / 2).then_some(index)
+        let is_fresh = age <= max_age;
+        let has_space = free_bytes >= self.max_free_bytes / 2;
+        (is_fresh && has_space).then_some(index)
     }
 
     pub(super) fn health(&self, now: Time) -> Option<BackupHealth> {
@@ -108,18 +113,24 @@ impl ArchiveProgress {
         call: &LogCall,
     ) -> (LogReply, Option<(Index, Index)>) {
         let (index, digest) = state.store().digest();
-        let (after, last) = (call.after.unwrap_or(index), call.last.min(index));
+        let after = call.after.unwrap_or(index);
+        let last = call.last.min(index);
+
         let mut reply = LogReply::default();
         reply.applied = StateDigest { index, digest };
         reply.applied_term = state.store().position().term;
         let served = || self.served.iter().find(|it| it.index == after).map(|it| it.digest);
         reply.digest_before = state.digest_at(after).or_else(served);
-        // Only such a call begins a round, and makes this state a goal.
+
+        // Only a call without an upper bound begins a round of the archiver, which then ends at
+        // this state.
         if call.last == u64::MAX && self.served.front() != Some(&reply.applied) {
             self.served.truncate(MAX_SERVED - 1);
             self.served.push_front(reply.applied);
         }
-        (reply, (after < last).then(|| (Index::new(after + 1), Index::new(last))))
+
+        let range = (after < last).then(|| (Index::new(after + 1), Index::new(last)));
+        (reply, range)
     }
 }
 
@@ -139,9 +150,10 @@ pub struct LogTask {
 }
 
 impl LogTask {
-    /// Returns the reply with these entries. `None` means that the log has lost the first.
+    /// Returns the reply with these entries. `None` means that the first entry was compacted.
     pub fn reply(mut self, entries: Option<&Entries>) -> Result<RpcReply, RpcError> {
         self.reply.is_compacted = entries.is_none();
+
         let out = &mut self.reply.entries;
         out.reserve(entries.map_or(0, Entries::size_bytes));
         for entry in entries.into_iter().flat_map(|entries| entries.iter()) {
@@ -157,6 +169,7 @@ impl LogTask {
                 }
             }
         }
+
         Ok(RpcReply::Log(Box::new(self.reply)))
     }
 }

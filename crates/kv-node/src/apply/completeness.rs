@@ -6,7 +6,7 @@
 //!
 //! 1. A node that starts without any state is incomplete until it has caught up with a leader. So
 //!    is one with a damaged state, whose replacement may be older and lack the revocation of a
-//!    right. Its host keeps that in mind across restarts.
+//!    right. Its host remembers the incomplete state across restarts.
 //! 2. Any other node is complete once it has replayed what its own log knows to be committed. That
 //!    needs no quorum.
 
@@ -29,8 +29,10 @@ pub enum Completeness {
 impl Completeness {
     /// Examines a node. If it has to catch up, the replica will send [`Query::CaughtUp`].
     pub fn at_start(was_catching_up: bool, store: &Store, replica: &mut Replica) -> Self {
-        let (raft, applied) = (replica.raft().status(), Index::new(store.applied_index()));
-        // Of a damaged log, any part may be left.
+        let raft = replica.raft().status();
+        let applied = Index::new(store.applied_index());
+
+        // A damaged log may have lost any part, so replaying it does not complete the state.
         let has_no_state = applied == Index::ZERO && (raft.commit == applied || raft.recovering);
         if has_no_state || was_catching_up {
             replica.query_when_caught_up(RequestId::default(), Query::CaughtUp);

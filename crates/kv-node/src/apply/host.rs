@@ -18,7 +18,8 @@ use super::revision_times::SavedTimes;
 use crate::auth::PasswordJob;
 use crate::replica::{Deadline, RequestId};
 
-/// No method may block for long. The defaults suit a host without certificates or a network.
+/// The services of the process. No method may block for long. The defaults suit a host without
+/// certificates or a network.
 pub trait Host {
     /// Starts a task, which responds by itself. An error is the response instead.
     fn spawn(&mut self, task: Task) -> Result<(), RpcError>;

@@ -41,7 +41,7 @@ use self::removals::Removals;
 use self::replay_limit::ReplayLimit;
 pub use self::revision_times::SavedTimes;
 use self::revision_times::{Moment, RevisionTimes};
-use crate::maintenance::{MemoryLimit, Policy, Upkeep};
+use crate::maintenance::{MemoryLimit, Policy, Reporting, Upkeep};
 use crate::peers::Peers;
 use crate::reads::{ReadCounts, ReadLimits, Readers, Reads};
 use crate::replica::{Event, Notice, RequestId};
@@ -99,8 +99,9 @@ pub struct Parts<H> {
     pub host: H,
 }
 
-/// Its methods are those of [`raft_node::Backend`]. After an error, the store may hold a
-/// half-applied entry, so the node must stop.
+/// The state of the apply thread. Its methods are those of [`raft_node::Backend`].
+///
+/// After an error, the store may hold a half-applied entry, so the node must stop.
 #[derive(Debug)]
 pub struct Applier<H> {
     /// Dropped before the host, because that ends the wait of a backup for space in its file.
@@ -165,13 +166,11 @@ impl<H: Host> Applier<H> {
             shared,
             host: parts.host,
         };
+
         applier.notices.send(Notice::CompleteState(applier.completeness.is_complete()));
         applier.adopt_store();
         applier.follow_cluster();
-        applier
-            .shared
-            .has_complete_state
-            .store(applier.completeness.is_complete(), Ordering::Release);
+        applier.publish_completeness();
         applier
     }
 
@@ -211,12 +210,13 @@ impl<H: Host> Applier<H> {
         Ok(())
     }
 
-    /// Only the node that has proposed an entry has a waiter for it.
+    /// Samples the writes that have a waiter, so that only the proposing node counts each.
     fn sample_writes(&mut self, entries: &Entries, waiters: &[(Index, RequestId)]) {
         let Some(first) = entries.first().map(|entry| entry.at.index.get()) else { return };
         for (index, request_id) in waiters {
-            let place = usize::try_from(index.get().wrapping_sub(first)).ok();
-            if let Some(command) = place.and_then(|place| command(entries.get(place)?)) {
+            let offset = usize::try_from(index.get().wrapping_sub(first)).ok();
+            let entry = offset.and_then(|offset| entries.get(offset));
+            if let Some(command) = entry.and_then(command) {
                 self.requests += 1;
                 self.shared.activity.write(self.requests, request_id, command);
             }
@@ -227,20 +227,24 @@ impl<H: Host> Applier<H> {
         self.batch.len() >= REPLIES_PER_BATCH || self.reads.batch_bytes() >= BYTES_PER_BATCH
     }
 
+    /// Publishes the changes of the state, and then sends the collected responses.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         let now = self.shared.clock.now();
-        // A failure of the store behind a read was only reported to its client so far.
+        // If the store has failed during a read, only that read's client has been told so far.
         self.check_state(now)?;
+
         self.follow_cluster();
         if self.completeness.is_replayed(self.applied()) {
             self.finish_state();
         }
-        // Only now that the users of that state are published.
-        self.shared.has_complete_state.store(self.completeness.is_complete(), Ordering::Release);
+        // Other threads trust the published users once the state is complete, so this comes second.
+        self.publish_completeness();
+
         // Before the responses, so that the alarm precedes the next write of the same client.
-        self.report_quota(false);
+        self.report_quota(Reporting::OnChange);
         self.notices.report_progress(self.state.store());
         self.note_revision(now);
+
         self.reads.send(std::mem::take(&mut self.batch));
         self.wake_watches();
         self.work(now)
@@ -292,6 +296,7 @@ impl<H: Host> Applier<H> {
         open: impl FnOnce(Option<&[u8]>) -> Result<Store, E>,
     ) -> Result<(), E> {
         self.state.replace(|| open(received.put_in_place()?.as_deref()))?;
+
         self.adopt_store();
         self.revision_times.interrupt();
         self.archive.forget_states();
@@ -313,13 +318,14 @@ impl<H: Host> Applier<H> {
         self.save_times();
     }
 
-    /// Takes a store into use, at the start and after a snapshot.
+    /// Configures a newly opened store, at the start and after a snapshot.
     fn adopt_store(&mut self) {
         let store = self.state.store_mut();
         store.defer_deletions(self.thresholds.swept_keys);
         store.slice_reads(self.thresholds.slice_keys);
         let commits = Arc::clone(&self.commits);
         store.on_commit(move |took| commits.add(took));
+
         self.notices.follow(store);
         self.sample_changes();
         self.publish();
@@ -336,11 +342,17 @@ impl<H: Host> Applier<H> {
         }
     }
 
-    /// Must be called whenever the state has changed, before any response from it is sent.
+    fn publish_completeness(&self) {
+        self.shared.has_complete_state.store(self.completeness.is_complete(), Ordering::Release);
+    }
+
+    /// Publishes the timeline, the feature level and the users to the other threads. Must be called
+    /// whenever the state has changed, before any response from it is sent.
     fn publish(&mut self) {
         let store = self.state.store();
         self.shared.timeline.follow(store.cluster(), store.revision());
         self.shared.settings.follow_level(store.cluster().feature_level);
+
         if !Arc::ptr_eq(&self.published_auth, store.auth()) {
             let before = std::mem::replace(&mut self.published_auth, Arc::clone(store.auth()));
             self.shared.auth.set(Arc::clone(store.auth()));
@@ -367,11 +379,12 @@ impl<H: Host> Applier<H> {
         if !self.notices.report_members(self.state.store()) {
             return;
         }
+
         self.follow_settings();
         self.log_changes();
         // The members can be decoded, or this node would not have started.
         if let Ok(membership) = self.membership() {
-            // First, because the request may have come through the node that is now disconnected.
+            // Respond first: the request may have come through the node that is disconnected next.
             self.removals.release(&membership);
             self.peers.follow(&membership);
             self.follow_memory_limit(&membership.voters);
@@ -392,24 +405,30 @@ impl<H: Host> Applier<H> {
     fn follow_settings(&mut self) {
         let store = self.state.store_mut();
         let values = self.shared.settings.values(&store.settings());
-        // Except for this one, every setting has a value.
+
+        // Every setting except `keep-revisions` has a value.
         store.keep_revisions(values.get(Setting::KeepRevisions));
         let value = |setting| values.get(setting).unwrap_or_default();
         store.keep_bytes(value(Setting::KeepSize));
         store.keep_memory(value(Setting::KeepMemory));
         let caches = CacheSizes::of(&values);
         store.resize_caches(caches.recent, caches.read);
+
         self.shared.settings.follow(&values);
         self.notices.send(Notice::WantedLevel(wanted_level(&values)));
         self.shared.audit.set_size(value(Setting::AuditSize));
         self.shared.memory.set_limit(value(Setting::MaxAnswerMemory));
-        let (entries, bytes) = (value(Setting::LogKeepEntries), value(Setting::LogKeepSize));
+
+        let entries = value(Setting::LogKeepEntries);
+        let bytes = value(Setting::LogKeepSize);
         self.archive.configure(self.shared.clock.now(), value(Setting::BackupMaxAge));
         self.retain_for_archive(self.shared.clock.now());
         self.replay_limit.retention = LogRetention { entries, bytes };
         self.notices.send(Notice::LogRetention(self.replay_limit.retention));
-        // A follower keeps the last report until it leads, and it may be about other limits.
+
+        // A follower keeps the last excess until it leads, but the limits may have changed.
         self.notices.send(Notice::ExcessHistory(None));
+
         self.host.follow_settings(&values);
         self.watches.follow(values);
     }
@@ -456,11 +475,14 @@ impl<H: Host> Applier<H> {
             self.revision_times.interrupt();
             self.logged = (self.applied() < logged).then_some(logged);
         }
-        let (revision, timeline) = (self.store().revision(), self.store().cluster().timeline.id());
+
+        let revision = self.store().revision();
+        let timeline = self.store().cluster().timeline.id();
         if self.completeness.is_complete() && self.revision_times.is_new(timeline, revision) {
             let now = Moment { time: now, unix_millis: self.shared.clock.unix_millis() };
             self.revision_times.note(now, timeline, revision);
         }
+
         if self.revision_times.is_due(now) {
             self.save_times();
         }
@@ -470,11 +492,11 @@ impl<H: Host> Applier<H> {
         self.revision_times.save(self.shared.clock.now(), |times| self.host.save_times(times));
     }
 
-    fn report_quota(&mut self, repeats: bool) {
+    fn report_quota(&mut self, reporting: Reporting) {
         // A state that is being replayed may be over a quota that no longer applies.
         if self.completeness.is_complete()
             && let Some(notice) =
-                self.upkeep.due_alarm(self.state.store(), self.state.node_id(), repeats)
+                self.upkeep.due_alarm(self.state.store(), self.state.node_id(), reporting)
         {
             self.notices.send(notice);
         }
@@ -489,6 +511,7 @@ impl<H: Host> Applier<H> {
         }
     }
 
+    /// Fails if the store has failed. Otherwise runs the periodic work that is due.
     fn check_state(&mut self, now: Time) -> Result<(), StoreError> {
         self.store().check()?;
         self.removals.expire(now);
@@ -496,18 +519,22 @@ impl<H: Host> Applier<H> {
             self.period_ends_at = self.shared.activity.begin_period(now);
         }
         self.retain_for_archive(now);
+
         if self.upkeep.starts_round(now) {
             // No log entry tells that a voter has stopped or returned.
             if let Ok(membership) = self.membership() {
                 self.follow_memory_limit(&membership.voters);
             }
+
             self.report_applied();
-            self.report_quota(true);
+            self.report_quota(Reporting::Repeat);
+
             self.state.store_mut().sweep_compacted();
             if let Some(oldest) = self.upkeep.due_compaction(now, self.state.store()) {
                 self.notices.send(Notice::ExcessHistory(Some(oldest)));
             }
-            // A leader change may have lost the last one.
+
+            // A leader change may have lost the proposal of the last key.
             if self.lacks_token_key() {
                 self.offer_token_key();
             }
@@ -515,8 +542,8 @@ impl<H: Host> Applier<H> {
         Ok(())
     }
 
-    /// Does a slice of the work that no request has just asked for. The thread calls it whenever it
-    /// has sent its responses, and again and again while it is idle.
+    /// Does a slice of the background work: sweeps and waiting reads. The thread calls this
+    /// whenever it has sent its responses, and repeatedly while it is idle.
     fn work(&mut self, now: Time) -> Result<(), StoreError> {
         if self.store().has_sweeping() {
             self.state.store_mut().sweep(self.thresholds.swept_keys)?;
@@ -527,7 +554,7 @@ impl<H: Host> Applier<H> {
 
     /// Returns when [`work`](Self::work) is needed, if it is.
     fn work_due_in(&self) -> Option<Duration> {
-        self.store().has_sweeping().then_some(Duration::ZERO).or_else(|| self.reads.due_in())
+        if self.store().has_sweeping() { Some(Duration::ZERO) } else { self.reads.due_in() }
     }
 
     fn wake_watches(&self) {
@@ -550,6 +577,7 @@ pub fn membership(
         .map_err(|reason| RpcError::Internal { reason })?;
     let voters = members.members().filter(|id| !members.learners.contains(id));
     let learners = members.learners.iter().copied();
+
     Ok(Membership::new(
         store.applied_index(),
         voters.map(NodeId::get).collect(),

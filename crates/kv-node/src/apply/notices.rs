@@ -7,11 +7,11 @@ use kv_store::{Clock, Store};
 
 use crate::replica::{Event, Notice};
 
-/// The way to the event loop, and what it knows already.
+/// The channel to the event loop, and the values that were last reported on it.
 #[derive(Debug)]
 pub(super) struct Notices {
     events: Sender<Event>,
-    /// `None` after a start or a snapshot, when the members may be any.
+    /// `None` after a start or a snapshot, when the members must be reported in any case.
     member_changes: Option<u64>,
     term: u64,
     clock: Clock,
@@ -47,11 +47,15 @@ impl Notices {
     /// Reports a new term, and the store's clock. Must follow the reports of what the state calls
     /// for, because a leader acts on them from then on.
     pub(super) fn report_progress(&mut self, store: &Store) {
-        let (term, clock) = (store.position().term, store.clock());
-        if std::mem::replace(&mut self.term, term) != term {
+        let term = store.position().term;
+        if self.term != term {
+            self.term = term;
             self.send(Notice::AppliedTerm(term));
         }
-        if std::mem::replace(&mut self.clock, clock) != clock {
+
+        let clock = store.clock();
+        if self.clock != clock {
+            self.clock = clock;
             self.send(Notice::Clock(clock));
         }
     }

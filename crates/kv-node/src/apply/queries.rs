@@ -8,6 +8,7 @@ use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
 use kv_proto::certificates::CertificateList;
 use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
 use kv_proto::levels::{PROOF_LEVEL, wanted_level};
+use kv_proto::log_feed::LogCall;
 use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AdminCall, AdminReply, FEATURE_LEVEL, Header, RpcError, RpcReply, Setting, StatusReply,
@@ -23,22 +24,27 @@ use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
 use crate::audit::Client;
 use crate::auth::{PasswordJob, PasswordWork};
 use crate::reads::{Keys, ReadRequest};
-use crate::replica::{Deadline, Inspection, PendingQuery, Query, RequestId};
+use crate::replica::{
+    Deadline, Inspection, Inspector, PendingQuery, Query, ReplicaState, RequestId,
+};
 use crate::reply::Reply;
 
-/// The response to a query, or `None` if it has none here.
+/// The response to a query, or `None` if a task sends it or the query needs none.
 type Response = Result<Option<RpcReply>, RpcError>;
 
 impl<H: Host> Applier<H> {
+    /// Authorizes a query, and executes it. Reads of keys may have to wait for memory.
     pub fn query(&mut self, query: PendingQuery) -> Result<(), StoreError> {
         let PendingQuery { waiter: request_id, query, term, deadline } = query;
         self.requests += 1;
         self.shared.activity.query(self.requests, &request_id, &query);
+
         if let Err(error) = self.state.authorize(request_id.principal, &query) {
             self.shared.audit.denied_query(self.client(request_id), &query, &error);
             self.batch.push(Reply::failed(request_id, error));
             return Ok(());
         }
+
         let keys = match query {
             Query::Range(query) => {
                 self.state.operations.ranges += 1;
@@ -50,15 +56,15 @@ impl<H: Host> Applier<H> {
             }
             query => {
                 let header = self.state.header(term);
-                let response = self.respond(request_id, header, deadline, query).transpose();
-                let reply = |result: Result<_, _>| Reply {
-                    request_id,
-                    result: result.map(|reply| (header, reply)),
-                };
-                self.batch.extend(response.map(reply));
+                if let Some(result) = self.respond(request_id, header, deadline, query).transpose()
+                {
+                    let result = result.map(|reply| (header, reply));
+                    self.batch.push(Reply { request_id, result });
+                }
                 return Ok(());
             }
         };
+
         let request = ReadRequest::new(request_id, keys, term, deadline);
         self.reads.add(request, &self.state, &mut self.batch)
     }
@@ -77,7 +83,7 @@ impl<H: Host> Applier<H> {
                 return Err(RpcError::Internal { reason: format!("{query:?} is misrouted") });
             }
             Query::Lease(query, time) => RpcReply::Lease(store.find_lease(&query, time)),
-            // After a thaw, it is a write again. Every client retries this error immediately.
+            // After a thaw, a renewal is a write again. Every client retries the error immediately.
             Query::Renewal(ids) => {
                 RpcReply::Lease(store.renew_frozen(&ids).ok_or(RpcError::Overwritten)?)
             }
@@ -97,36 +103,10 @@ impl<H: Host> Applier<H> {
                 let task = BackupTask { request_id, header, request, deadline, snapshots };
                 return self.spawn(Task::Backup(task));
             }
-            Query::Log(call) => {
-                self.archive.note_problem(&call);
-                if let Some(report) = call.archived {
-                    let now = self.shared.clock.now();
-                    self.archive.note(now, report);
-                    self.retain_for_archive(now);
-                }
-                let (reply, range) = self.archive.plan_read(&self.state, &call);
-                let Some((first, last)) = range else {
-                    return Ok(Some(RpcReply::Log(Box::new(reply))));
-                };
-                if self.archive.is_new_reader(request_id.connection) {
-                    self.shared.audit.administered(self.client(request_id), "read-log");
-                }
-                let task = LogTask { request_id, header, deadline, first, last, reply };
-                return self.spawn(Task::Log(task));
-            }
+            Query::Log(call) => return self.read_log(request_id, header, deadline, &call),
             Query::Inspect(inspector, replica) => {
                 if let Some(replica) = &replica {
-                    let history = self.upkeep.history_reach(self.shared.clock.now(), store);
-                    inspector.0(Inspection {
-                        replica,
-                        store,
-                        is_complete: self.completeness.is_complete(),
-                        commits: &self.commits,
-                        operations: self.state.operations,
-                        history,
-                        unannounced_memory_bytes: self.memory_limit.unannounced(store),
-                        backup: self.archive.health(self.shared.clock.now()),
-                    });
+                    self.inspect(&inspector, replica);
                 }
                 return Ok(None);
             }
@@ -140,7 +120,8 @@ impl<H: Host> Applier<H> {
                 admin_reply(AdminReply::Traced(Trace::new(index.get(), stages)))
             }
             Query::Auth(call) => return self.auth(request_id, header, deadline, *call),
-            // The node has the permission now. Every client retries this error immediately.
+            // The current state permits what admission denied. Every client retries this error
+            // immediately.
             Query::Denied(_) => return Err(RpcError::Overwritten),
             Query::Redirect(error) => return Err(error),
             Query::CaughtUp => {
@@ -148,6 +129,47 @@ impl<H: Host> Applier<H> {
                 return Ok(None);
             }
         }))
+    }
+
+    /// Records an archiver's report, and starts the read of the entries that it requests.
+    fn read_log(
+        &mut self,
+        request_id: RequestId,
+        header: Header,
+        deadline: Deadline,
+        call: &LogCall,
+    ) -> Response {
+        self.archive.note_problem(call);
+        if let Some(report) = call.archived {
+            let now = self.shared.clock.now();
+            self.archive.note(now, report);
+            self.retain_for_archive(now);
+        }
+
+        let (reply, range) = self.archive.plan_read(&self.state, call);
+        let Some((first, last)) = range else {
+            return Ok(Some(RpcReply::Log(Box::new(reply))));
+        };
+
+        if self.archive.is_new_reader(request_id.connection) {
+            self.shared.audit.administered(self.client(request_id), "read-log");
+        }
+        self.spawn(Task::Log(LogTask { request_id, header, deadline, first, last, reply }))
+    }
+
+    fn inspect(&self, inspector: &Inspector, replica: &ReplicaState) {
+        let store = self.store();
+        let history = self.upkeep.history_reach(self.shared.clock.now(), store);
+        inspector.0(Inspection {
+            replica,
+            store,
+            is_complete: self.completeness.is_complete(),
+            commits: &self.commits,
+            operations: self.state.operations,
+            history,
+            unannounced_memory_bytes: self.memory_limit.unannounced(store),
+            backup: self.archive.health(self.shared.clock.now()),
+        });
     }
 
     fn spawn(&mut self, task: Task) -> Response {
@@ -166,9 +188,10 @@ impl<H: Host> Applier<H> {
         if let Ok(membership) = self.membership() {
             status.members.retain(|member| !has_left(member.id, &membership));
         }
+
         let (applied_index, state_digest) = self.store().digest();
         status.node.applied_index = applied_index;
-        // Its steps are invertible, so two readings could reveal a value.
+        // The steps of the digest are invertible, so two readings could reveal a value.
         let is_root = self.store().authorize(request_id.principal, Need::Root).is_ok();
         status.node.state_digest = if is_root { state_digest } else { 0 };
         status
@@ -176,7 +199,8 @@ impl<H: Host> Applier<H> {
 
     /// Completes the event loop's part of the node's health.
     fn health(&self, mut health: Health) -> Health {
-        let (store, cluster) = (self.store(), self.store().cluster());
+        let store = self.store();
+        let cluster = store.cluster();
         health.timeline = cluster.timeline.id();
         health.feature_level = cluster.feature_level;
 
@@ -203,7 +227,7 @@ impl<H: Host> Applier<H> {
     fn admin(&self, request_id: RequestId, call: AdminCall) -> Result<AdminReply, RpcError> {
         let now = Moment::of(&*self.shared.clock);
         Ok(match call {
-            // The event loop has done it.
+            // The event loop has completed the transfer.
             AdminCall::TransferLeadership { .. } => {
                 self.shared.audit.administered(self.client(request_id), "transfer-leader");
                 AdminReply::LeadershipTransferred
@@ -239,11 +263,15 @@ impl<H: Host> Applier<H> {
     ) -> Response {
         let auth = Arc::clone(self.store().auth());
         let slow = |work| Task::Password(PasswordJob { request_id, header, deadline, work });
+
         let reply = match call {
             AuthCall::Status => {
                 let user = auth.name_of(request_id.principal).filter(|_| auth.is_enabled());
-                let (is_enabled, revision) = (auth.is_enabled(), auth.revision());
-                AuthReply::Status { is_enabled, revision, user: user.map(str::to_owned) }
+                AuthReply::Status {
+                    is_enabled: auth.is_enabled(),
+                    revision: auth.revision(),
+                    user: user.map(str::to_owned),
+                }
             }
             AuthCall::Login(_) if !auth.is_enabled() => return Err(AuthError::NotEnabled.into()),
             // The leader is about to provide the key. Every client retries this error.
@@ -271,10 +299,11 @@ impl<H: Host> Applier<H> {
         let is_recording = self.store().cluster().feature_level >= PROOF_LEVEL;
         let issue = |user: &str| {
             let (issued, record) = self.host.issue_certificate(auth, user)?;
-            // The client may never record it.
+            // Audited here, because the client may never record the certificate in the Raft log.
             self.shared.audit.issued(self.client(request_id), user, issued.serial);
-            Ok::<_, RpcError>((issued, Some(record).filter(|_| is_recording)))
+            Ok::<_, RpcError>((issued, is_recording.then_some(record)))
         };
+
         Ok(match call {
             KeyringCall::Status => KeyringReply::Status(KeyringStatus {
                 stage: auth.keyring().stage,
@@ -301,14 +330,16 @@ impl<H: Host> Applier<H> {
         })
     }
 
+    /// Verifies the token of an earlier login, and renews the token if that is due.
     fn log_in_again(&self, token: Secret) -> Result<AuthReply, AuthError> {
         let auth = self.store().auth();
         let principal = self.shared.identify(token.expose().as_bytes());
         let principal = principal.filter(|it| auth.name_of(*it).is_some());
         let principal = principal.ok_or(AuthError::InvalidToken)?;
+
         let ttl_millis = self.shared.settings.get(Setting::AuthTokenTtl);
-        let renewed =
-            self.shared.tokens.renew(auth, &token, self.shared.clock.unix_millis(), ttl_millis);
+        let now = self.shared.clock.unix_millis();
+        let renewed = self.shared.tokens.renew(auth, &token, now, ttl_millis);
         Ok(AuthReply::LoggedIn { principal, token: renewed.unwrap_or(token) })
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_proto::admin::Membership;
 use kv_proto::{ClusterCommand, LogCommand, MemberCommand, Outcome, RpcError};
-use raft_core::{Entries, Index, Payload, Time};
+use raft_core::{Entries, Entry, Index, Payload, Time};
 
 use crate::clock::SharedClock;
 use crate::replica::RequestId;
@@ -45,10 +45,7 @@ impl Removals {
         batch: &mut Vec<Reply>,
     ) {
         for entry in entries.iter() {
-            if let Payload::Command(command) = &entry.payload
-                && let Ok(LogCommand::Cluster(ClusterCommand::Members(change))) =
-                    LogCommand::decode(command)
-                && let MemberCommand::Remove { id: member } = change
+            if let Some(member) = removed_member(entry)
                 && let Some((_, waiter)) = waiters.iter().find(|(at, _)| *at == entry.at.index)
                 && let Some(at) =
                     batch.iter().rposition(|it| it.request_id == *waiter && it.result.is_ok())
@@ -89,6 +86,15 @@ impl Removals {
 impl Drop for Removals {
     fn drop(&mut self) {
         self.give_up();
+    }
+}
+
+/// Returns the member that an entry removes, if the entry is a removal.
+fn removed_member(entry: &Entry) -> Option<u64> {
+    let Payload::Command(command) = &entry.payload else { return None };
+    match LogCommand::decode(command) {
+        Ok(LogCommand::Cluster(ClusterCommand::Members(MemberCommand::Remove { id }))) => Some(id),
+        _ => None,
     }
 }
 

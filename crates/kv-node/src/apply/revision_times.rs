@@ -20,7 +20,7 @@ const RESOLUTION: Duration = Duration::from_secs(1);
 /// Above this number, the older half of the samples is thinned out.
 const MAX_SAMPLES: usize = 16_384;
 
-/// That dates no change later than by this fraction of its age.
+/// Thinning moves the time of a change by at most its age divided by this number.
 const AGE_PER_ERROR: u32 = 300;
 
 const MAX_FRAME_BYTES: usize = 64;
@@ -30,7 +30,7 @@ const MAX_FRAME_BYTES: usize = 64;
 pub enum SavedTimes {
     /// Replaces what is saved.
     Whole(Vec<u8>),
-    /// Is appended to it.
+    /// Is appended to what is saved.
     More(Vec<u8>),
 }
 
@@ -75,9 +75,11 @@ impl Moment {
     }
 
     fn since(self, sample: &Sample) -> Duration {
-        let by_wall_clock =
-            || Duration::from_millis(self.unix_millis.saturating_sub(sample.unix_millis));
-        sample.time.map_or_else(by_wall_clock, |time| self.time.since(time))
+        match sample.time {
+            Some(time) => self.time.since(time),
+            // The sample is from an earlier run.
+            None => Duration::from_millis(self.unix_millis.saturating_sub(sample.unix_millis)),
+        }
     }
 }
 
@@ -92,19 +94,18 @@ impl RevisionTimes {
     }
 
     pub(super) fn note(&mut self, now: Moment, timeline: Option<u64>, revision: Revision) {
-        if std::mem::replace(&mut self.timeline, timeline) != timeline {
-            let unread = std::mem::take(&mut self.unread);
-            if self.samples.is_empty() {
-                for sample in read(&unread, timeline, now) {
-                    self.push(now, sample);
-                }
-            }
+        if self.timeline != timeline {
+            self.timeline = timeline;
+            self.load_saved(now);
         }
-        let follows_gap = !std::mem::replace(&mut self.is_continuous, true);
+
+        let follows_gap = !self.is_continuous;
+        self.is_continuous = true;
         // After a crash, the node may apply entries again that it has dated before.
         if revision <= self.last_revision() {
             return;
         }
+
         if follows_gap {
             self.open_until = None;
         } else if self.open_until.is_some_and(|until| now.time < until) {
@@ -112,8 +113,19 @@ impl RevisionTimes {
         } else {
             self.open_until = Some(now.time + RESOLUTION);
         }
+
         let Moment { time, unix_millis } = now;
         self.push(now, Sample { revision, unix_millis, follows_gap, time: Some(time) });
+    }
+
+    /// Loads the samples of earlier runs, unless this run has some already.
+    fn load_saved(&mut self, now: Moment) {
+        let unread = std::mem::take(&mut self.unread);
+        if self.samples.is_empty() {
+            for sample in read(&unread, self.timeline, now) {
+                self.push(now, sample);
+            }
+        }
     }
 
     /// Must be called when the state has skipped entries.
@@ -128,17 +140,21 @@ impl RevisionTimes {
         }
     }
 
-    /// The revisions of a dropped sample get the time of the next one, so that must be near.
+    /// Drops samples from the older half. The revisions of a dropped sample get the time of the
+    /// next sample, so the two must be close.
     fn thin_out(&mut self, now: Moment) {
         let mut kept = vec![self.samples[0]];
         for pair in self.samples[1..=MAX_SAMPLES / 2].windows(2) {
-            let (it, next, age) = (pair[0], pair[1], now.since(&pair[1]));
-            let width = now.since(&kept[kept.len() - 1]).saturating_sub(age);
-            if it.follows_gap || next.follows_gap || width > age / AGE_PER_ERROR {
-                kept.push(it);
+            let sample = pair[0];
+            let next = pair[1];
+            let age = now.since(&next);
+            let error_if_dropped = now.since(&kept[kept.len() - 1]).saturating_sub(age);
+            if sample.follows_gap || next.follows_gap || error_if_dropped > age / AGE_PER_ERROR {
+                kept.push(sample);
             }
         }
-        // Only thousands of restarts leave that many.
+
+        // If too many samples remain, the oldest go. That takes thousands of restarts.
         kept.drain(..kept.len().saturating_sub(MAX_SAMPLES * 7 / 16));
         kept[0].follows_gap = true;
         self.samples.splice(..MAX_SAMPLES / 2, kept);
@@ -183,20 +199,25 @@ impl RevisionTimes {
         self.timeline.is_some() && self.last_revision() > self.saved_revision
     }
 
-    /// Passes what is new to `save`, which returns false if it drops that.
+    /// Passes the unsaved samples to `save`, which returns false if it drops them.
     pub(super) fn save(&mut self, now: Time, save: impl FnOnce(SavedTimes) -> bool) {
         if !self.has_unsaved() {
             return;
         }
+
+        // Append to the saved record, unless it has a hole or has grown too long.
         let kept = self.saved_samples.filter(|count| *count < 2 * MAX_SAMPLES);
         let is_kept = |it: &Sample| kept.is_some() && it.revision <= self.saved_revision;
-        let (new, mut bytes) = (&self.samples[self.samples.partition_point(is_kept)..], Vec::new());
+        let new = &self.samples[self.samples.partition_point(is_kept)..];
+
+        let mut bytes = Vec::new();
         for sample in new {
             // Only a body of gigabytes fails.
             let _ = write_frame(&mut bytes, &(self.timeline, sample), &[]);
         }
-        let is_taken =
-            save(if kept.is_some() { SavedTimes::More(bytes) } else { SavedTimes::Whole(bytes) });
+        let times = if kept.is_some() { SavedTimes::More(bytes) } else { SavedTimes::Whole(bytes) };
+        let is_taken = save(times);
+
         self.saved_samples = is_taken.then(|| kept.unwrap_or_default() + new.len());
         self.saved_revision = self.last_revision();
         self.save_at = Some(now + RESOLUTION);
@@ -206,17 +227,25 @@ impl RevisionTimes {
 /// Returns the saved samples, up to the first one that is damaged, of another timeline (a restore
 /// reuses revisions), or in the future.
 fn read(mut bytes: &[u8], timeline: Option<u64>, now: Moment) -> Vec<Sample> {
-    let (mut frames, mut samples) = (FrameReader::new(MAX_FRAME_BYTES), Vec::new());
+    let mut frames = FrameReader::new(MAX_FRAME_BYTES);
+    let mut samples = Vec::new();
     loop {
-        match frames.next_frame().map(|body| body.map(codec::decode_all::<(Option<u64>, Sample)>)) {
-            Ok(Some(Ok((of, sample))))
-                if of == timeline && sample.unix_millis <= now.unix_millis =>
-            {
-                samples.push(sample);
-            }
-            Ok(None) if frames.fill(&mut bytes).is_ok_and(|read| read > 0) => {}
-            _ => return samples,
+        let body = match frames.next_frame() {
+            Ok(Some(body)) => body,
+            Ok(None) => match frames.fill(&mut bytes) {
+                Ok(1..) => continue,
+                Ok(0) | Err(_) => return samples,
+            },
+            Err(_) => return samples,
+        };
+
+        let Ok((saved_timeline, sample)) = codec::decode_all::<(Option<u64>, Sample)>(body) else {
+            return samples;
+        };
+        if saved_timeline != timeline || sample.unix_millis > now.unix_millis {
+            return samples;
         }
+        samples.push(sample);
     }
 }
 
@@ -246,13 +275,16 @@ mod tests {
 
     #[test]
     fn a_time_gives_its_revision_or_an_earlier_one() {
-        let (mut times, mut file, millis) =
-            (RevisionTimes::default(), Vec::new(), Duration::from_millis);
+        let mut times = RevisionTimes::default();
+        let mut file = Vec::new();
+        let millis = Duration::from_millis;
         // Ten writes a second, for ten hours.
         for write in 0..360_000 {
             note(&mut times, &mut file, moment(0, 100 * write), 5 + write);
         }
+
         assert!(times.samples.len() <= MAX_SAMPLES && file.len() < 2 << 20);
+
         let mut restarted = RevisionTimes::new(file);
         restarted.note(moment(36_000_000, 0), TIMELINE, Revision::new(360_004));
         for (times, now) in [(times, moment(0, 36_000_000)), (restarted, moment(36_000_000, 0))] {
@@ -268,11 +300,13 @@ mod tests {
 
     #[test]
     fn rare_changes_keep_their_times_when_frequent_ones_follow() {
-        let (mut times, mut file) = (RevisionTimes::default(), Vec::new());
+        let mut times = RevisionTimes::default();
+        let mut file = Vec::new();
         for revision in 1..20_000_u64 {
             let seconds = 800 * revision.min(7) + revision.saturating_sub(7);
             note(&mut times, &mut file, moment(0, 1000 * seconds), revision);
         }
+
         for revision in 2..7 {
             let age = times.age(moment(0, 30_000_000), Revision::new(revision));
             assert_eq!(age, Some(Duration::from_secs(30_000 - 800 * revision)));
@@ -281,10 +315,12 @@ mod tests {
 
     #[test]
     fn what_a_node_has_not_seen_or_cannot_trust_has_no_time() {
-        let (mut times, mut file) = (RevisionTimes::default(), Vec::new());
+        let mut times = RevisionTimes::default();
+        let mut file = Vec::new();
         for revision in 1..=3 {
             note(&mut times, &mut file, moment(0, 10_000 * revision), revision);
         }
+
         let restart = |file: &[u8], timeline, start| {
             let mut times = RevisionTimes::new(file.to_vec());
             times.note(moment(start, 0), timeline, Revision::new(4));
@@ -293,6 +329,7 @@ mod tests {
             let age = |revision| times.age(now, Revision::new(revision)).map(|it| it.as_secs());
             ([2, 3, 4, 5].map(age), times.at(now, Duration::from_secs(20)))
         };
+
         assert_eq!(restart(&file, TIMELINE, 90_000), ([Some(80), Some(70), None, Some(5)], None));
         assert_eq!(restart(&file, Some(8), 90_000).0, [None, None, None, Some(5)]);
         assert_eq!(restart(&file, TIMELINE, 25_000).0, [Some(15), None, None, Some(5)]);

@@ -31,17 +31,24 @@ pub(crate) struct EntryRecorder {
 impl EntryRecorder {
     /// Records nothing before [`resume`](Self::resume).
     pub(crate) fn new(log: AuditLog) -> Self {
-        let (auth, leases, time, address) = Default::default();
-        Self { log, auth, leases, time, address }
+        Self {
+            log,
+            auth: Arc::default(),
+            leases: LeaseCounts::default(),
+            time: (0, String::new()),
+            address: (Source::default(), None),
+        }
     }
 
     /// Continues with a state that is not the result of the last entry: at the start, and after a
     /// snapshot.
     pub(crate) fn resume(&mut self, store: &Store) {
-        (self.auth, self.leases) = (Arc::clone(store.auth()), store.lease_counts());
+        self.auth = Arc::clone(store.auth());
+        self.leases = store.lease_counts();
+
         self.log.with_buffer(|buffer| {
             follow(buffer, store);
-            if buffer.has_room() {
+            if buffer.has_space() {
                 buffer.skip_to(store.applied_index());
             }
         });
@@ -55,15 +62,16 @@ impl EntryRecorder {
         command: Option<Applied<'_>>,
         is_proposer: bool,
     ) {
+        // The audit log begins with the first user or role.
         if store.auth().changes() == 0 {
             return;
         }
-        self.record(
-            store,
-            command.and_then(|(bytes, result)| Some((bytes, result.as_ref().ok()?))),
-        );
-        // One node is enough, as for the denials that never enter the log.
-        if let (Some((bytes, Err(error))), true) = (command, is_proposer) {
+
+        let succeeded = command.and_then(|(bytes, result)| Some((bytes, result.as_ref().ok()?)));
+        self.record(store, succeeded);
+
+        // Only one node records a denial, as for the denials that never enter the log.
+        if is_proposer && let Some((bytes, Err(error))) = command {
             let (Origin { principal, source, .. }, _) = Origin::split(bytes);
             let client = Client { name: self.auth.name_of(principal), source };
             self.log.denied(client, operation(bytes), error);
@@ -74,32 +82,29 @@ impl EntryRecorder {
     fn record(&mut self, store: &Store, command: Option<(&[u8], &RpcReply)>) {
         let Self { log, auth, leases, time, address } = self;
         let index = store.applied_index();
+
         log.with_buffer(|buffer| {
             follow(buffer, store);
             if auth.changes() == 0 {
                 // The log begins with this entry, so nothing before it is missing.
                 buffer.recorded_index = buffer.recorded_index.max(index - 1);
             }
+
             // A flood of writes must not cost the record of a new user.
-            let is_administration = || {
-                command.is_some_and(|(bytes, reply)| {
-                    *reply == RpcReply::Applied
-                        && store.changed_keys().is_empty()
-                        && LogCommand::decode(bytes).ok().as_ref().and_then(describe).is_some()
-                })
-            };
-            let has_room = buffer.has_room() || buffer.has_reserve() && is_administration();
-            if index <= buffer.recorded_index || !has_room {
+            let has_space =
+                buffer.has_space() || buffer.has_reserve() && is_administration(store, command);
+            if index <= buffer.recorded_index || !has_space {
                 return;
             }
             buffer.skip_to(index - 1);
             buffer.recorded_index = index;
+
             let Some((bytes, reply)) = command else { return };
             let (origin, _) = Origin::split(bytes);
             let is_key_write =
                 matches!(reply, RpcReply::Put(_) | RpcReply::Delete(_) | RpcReply::Transaction(_));
             let command = if is_key_write { None } else { LogCommand::decode(bytes).ok() };
-            // A repeated copy of a write has its reply, but no effect.
+            // The duplicate of a write has the original's reply, but no effect.
             let has_effect = |action: &str| match action {
                 "lease-grant" => store.lease_counts().granted > leases.granted,
                 "lease-revoke" => store.lease_counts().ended > leases.ended,
@@ -107,10 +112,12 @@ impl EntryRecorder {
                 "compact" => origin.source.address().is_some(),
                 _ => true,
             };
-            let action = command.as_ref().and_then(describe).filter(|it| has_effect(it.0));
+            let action =
+                command.as_ref().and_then(describe).filter(|(action, _)| has_effect(action));
             if action.is_none() && store.changed_keys().is_empty() {
                 return;
             }
+
             if origin.unix_millis != time.0 {
                 *time = (origin.unix_millis, line::time(origin.unix_millis));
             }
@@ -125,6 +132,7 @@ impl EntryRecorder {
                 address: address.1.as_deref().map(Into::into),
                 ..AuditRecord::default()
             };
+
             if let Some((action, detail)) = action {
                 let detail = line::detail(detail);
                 buffer.push(&AuditRecord { action: action.into(), detail, ..author.clone() });
@@ -132,11 +140,19 @@ impl EntryRecorder {
             let cause = command.as_ref().and_then(cause_of_changes).map(Into::into);
             push_keys(buffer, store, AuditRecord { detail: cause, ..author });
         });
+
         *leases = store.lease_counts();
         if !Arc::ptr_eq(auth, store.auth()) {
             *auth = Arc::clone(store.auth());
         }
     }
+}
+
+/// Returns whether the last command has changed members, settings or users, and no keys.
+fn is_administration(store: &Store, command: Option<(&[u8], &RpcReply)>) -> bool {
+    let Some((bytes, RpcReply::Applied)) = command else { return false };
+    store.changed_keys().is_empty()
+        && LogCommand::decode(bytes).is_ok_and(|command| describe(&command).is_some())
 }
 
 /// Starts or stops the recording according to the state.
@@ -146,7 +162,7 @@ fn follow(buffer: &mut Buffer, store: &Store) {
     if buffer.is_active && timeline != buffer.timeline {
         let before = std::mem::replace(&mut buffer.timeline, timeline);
         buffer.recorded_index = 0;
-        if let Some(before) = before.filter(|_| buffer.has_room()) {
+        if let Some(before) = before.filter(|_| buffer.has_space()) {
             let detail = format!("earlier records are in audit/*-{before:016x}.jsonl");
             buffer.push(&AuditRecord {
                 detail: Some(detail.into()),
@@ -161,9 +177,8 @@ fn push_keys<'a>(buffer: &mut Buffer, store: &'a Store, mut record: AuditRecord<
     for change in store.changed_keys() {
         record.action = if change.is_put { "put" } else { "delete" }.into();
         record.revision = Some(change.revision.get());
-        let (last, count) =
-            change.last_and_count.as_ref().map(|(last, count)| (&**last, *count)).unzip();
-        record.count = count;
+        record.count = change.last_and_count.as_ref().map(|(_, count)| *count);
+        let last = change.last_and_count.as_ref().map(|(last, _)| &**last);
         line::set_keys(&mut record, &change.key, last);
         buffer.push(&record);
     }
@@ -184,6 +199,7 @@ fn cause_of_changes(command: &LogCommand<'_>) -> Option<&'static str> {
 /// Returns the name and the key of a command that was denied.
 pub(super) fn operation(command: &[u8]) -> (&'static str, Option<&[u8]>) {
     let Ok(command) = LogCommand::decode(command) else { return ("write", None) };
+
     if let LogCommand::Write(write) | LogCommand::Identified(_, write) = &command {
         match write {
             Write::Command(Command::Put(put)) => return ("put", Some(put.key)),
@@ -245,6 +261,7 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
         [] => format!("\"{}\"", key.escape_ascii()),
         _ => format!("[\"{}\", \"{}\")", key.escape_ascii(), end.escape_ascii()),
     };
+
     Some(match command {
         AuthCommand::Enable => ("auth-enable", String::new()),
         AuthCommand::Disable => ("auth-disable", String::new()),
@@ -276,8 +293,8 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
             KeyringCommand::RevokeUser { name } => ("cert-revoke", format!("all of {name}")),
             KeyringCommand::Rotate => ("cert-rotate", "begin".to_owned()),
             KeyringCommand::FinishRotation => ("cert-rotate", "finish".to_owned()),
-            // Several nodes may propose one, and only the first has an effect. The node that issues
-            // a certificate records that by itself.
+            // Several nodes may propose the same step, and only the first has an effect. The node
+            // that issues a certificate audits it locally.
             KeyringCommand::Record(_)
             | KeyringCommand::Found { .. }
             | KeyringCommand::Provide { .. }

@@ -43,21 +43,25 @@ pub(super) fn gap(
     }
 }
 
+/// Stores a key, or the first and last key of a range: as text if possible, otherwise in base64.
 pub(super) fn set_keys<'a>(record: &mut AuditRecord<'a>, key: &'a [u8], last: Option<&'a [u8]>) {
     let is_long = key.len().max(last.map_or(0, <[u8]>::len)) > MAX_KEY_BYTES;
     record.key_digest = is_long.then(|| digest(key).into());
-    (record.key, record.last_key, record.key_encoding) = if let (Ok(key), Ok(last)) =
-        (str::from_utf8(key), last.map(str::from_utf8).transpose())
-    {
-        let cut = |key: &'a str| Cow::from(&key[..key.floor_char_boundary(MAX_KEY_BYTES)]);
-        (Some(cut(key)), last.map(cut), None)
+
+    if let (Ok(key), Ok(last)) = (str::from_utf8(key), last.map(str::from_utf8).transpose()) {
+        let truncate = |key: &'a str| Cow::from(&key[..key.floor_char_boundary(MAX_KEY_BYTES)]);
+        record.key = Some(truncate(key));
+        record.last_key = last.map(truncate);
+        record.key_encoding = None;
     } else {
         let encode = |key: &[u8]| Cow::from(STANDARD.encode(&key[..key.len().min(MAX_KEY_BYTES)]));
-        (Some(encode(key)), last.map(encode), Some("base64".into()))
-    };
+        record.key = Some(encode(key));
+        record.last_key = last.map(encode);
+        record.key_encoding = Some("base64".into());
+    }
 }
 
-/// Tells long keys apart that begin alike.
+/// Returns a hash that distinguishes long keys with the same recorded prefix.
 pub(super) fn digest(key: &[u8]) -> String {
     let hash = Sha256::digest(key);
     format!("{:016x}", hash.first_chunk().copied().map_or(0, u64::from_be_bytes))
@@ -70,6 +74,7 @@ pub(super) fn detail(mut text: String) -> Option<Cow<'static, str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
+/// Returns the first and the last key of a record. They are equal for a single key.
 pub(super) fn keys<'a>(record: &'a AuditRecord<'_>) -> Option<[Cow<'a, [u8]>; 2]> {
     let decode = |text: &'a str| match record.key_encoding {
         None => Some(text.as_bytes().into()),

@@ -28,7 +28,7 @@ enum Kind {
     FailedLogin,
     Denial,
     Administration,
-    /// Has no budget: its serial number may be needed to revoke it.
+    /// Has no budget: the serial number may be needed to revoke the certificate.
     Certificate,
 }
 
@@ -37,7 +37,7 @@ const ACTIONS: [&str; 5] = ["login", "login-failed", "denied", "administration",
 
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
-    /// Only the name of an existing user: people type their password there by mistake.
+    /// Only the name of an existing user: people type their password as the name by mistake.
     pub name: Option<&'a str>,
     pub source: Source,
 }
@@ -57,9 +57,21 @@ struct Used {
     skipped: u64,
 }
 
+/// Whether an event fits its budget.
+enum Spending {
+    Within,
+    /// The first event of the period that is only counted.
+    FirstExcess,
+    FurtherExcess,
+}
+
 impl Budgets {
-    /// Counts an event, and returns how many were skipped if it is one of them, otherwise 0.
-    fn spend(&mut self, kind: Kind, client: Client<'_>) -> u64 {
+    /// Charges an event to its budget.
+    fn spend(&mut self, kind: Kind, client: Client<'_>) -> Spending {
+        if matches!(kind, Kind::Certificate) {
+            return Spending::Within;
+        }
+
         let used = self.used.entry((kind as usize, client.name.map(Into::into))).or_default();
         let address = client.source.address().map(|it| source(it.ip()));
         let is_within = used.recorded < EVENTS_PER_USER
@@ -67,10 +79,11 @@ impl Budgets {
         if is_within {
             used.recorded += 1;
             *used.by_address.entry(address).or_default() += 1;
-        } else {
-            used.skipped += 1;
+            return Spending::Within;
         }
-        if is_within { 0 } else { used.skipped }
+
+        used.skipped += 1;
+        if used.skipped == 1 { Spending::FirstExcess } else { Spending::FurtherExcess }
     }
 
     /// Returns when the events beyond the budgets are due to be reported, if any period is open.
@@ -80,10 +93,12 @@ impl Budgets {
 }
 
 impl AuditLog {
-    /// Records a check of a password.
-    pub(crate) fn login(&self, client: Client<'_>, is_correct: bool) {
-        let kind = if is_correct { Kind::Login } else { Kind::FailedLogin };
-        self.note(kind, client, AuditRecord::default());
+    pub(crate) fn logged_in(&self, client: Client<'_>) {
+        self.note(Kind::Login, client, AuditRecord::default());
+    }
+
+    pub(crate) fn login_failed(&self, client: Client<'_>) {
+        self.note(Kind::FailedLogin, client, AuditRecord::default());
     }
 
     /// Records something that only root may do, and that has no log entry.
@@ -94,13 +109,12 @@ impl AuditLog {
 
     /// Records that a certificate was issued to a user.
     pub(crate) fn issued(&self, client: Client<'_>, user: &str, serial: u64) {
-        let (action, detail) =
-            ("cert-client".into(), Some(format!("{serial:016x} to {user}").into()));
-        self.note(
-            Kind::Certificate,
-            client,
-            AuditRecord { action, detail, ..AuditRecord::default() },
-        );
+        let record = AuditRecord {
+            action: "cert-client".into(),
+            detail: Some(format!("{serial:016x} to {user}").into()),
+            ..AuditRecord::default()
+        };
+        self.note(Kind::Certificate, client, record);
     }
 
     /// Records that an operation has failed, if the reason is a missing login or permission.
@@ -114,6 +128,7 @@ impl AuditLog {
         if !error.is_denial() {
             return;
         }
+
         let reason = if error.needs_login() { "not logged in" } else { "no permission" };
         let detail = Some(format!("{operation}: {reason}").into());
         let mut record = AuditRecord { detail, ..AuditRecord::default() };
@@ -127,7 +142,7 @@ impl AuditLog {
     #[cold]
     pub(crate) fn denied_query(&self, client: Client<'_>, query: &Query, error: &RpcError) {
         let operation = match query {
-            // kv-client asks so for the revision, and whether a watch's node is alive.
+            // kv-client reads this key to learn the revision, and whether a watch's node is alive.
             Query::Range(query) if query.range.key == b"\0" && query.range.range_end.is_empty() => {
                 return;
             }
@@ -140,7 +155,7 @@ impl AuditLog {
             Query::Backup(_) => ("backup", None),
             Query::Auth(_) => ("auth", None),
             Query::Status(_) | Query::Health(_) => ("status", None),
-            // `kv-cli status` asks for every user, and does without the response.
+            // `kv-cli status` requests the digests whoever runs it, and tolerates a denial.
             Query::Digests(_) => return,
             _ => ("administration", None),
         };
@@ -151,24 +166,28 @@ impl AuditLog {
     fn note(&self, kind: Kind, client: Client<'_>, mut record: AuditRecord<'_>) {
         self.with_buffer(|buffer| {
             let is_of_root = matches!(kind, Kind::Administration | Kind::Certificate);
-            if !(buffer.has_room() || is_of_root && buffer.has_reserve()) {
+            if !(buffer.has_space() || is_of_root && buffer.has_reserve()) {
                 return;
             }
+
             buffer.budgets.began_at.get_or_insert(buffer.clock.now());
-            let has_budget = !matches!(kind, Kind::Certificate);
-            match if has_budget { buffer.budgets.spend(kind, client) } else { 0 } {
-                0 => {}
-                // Every search shows a gap, and a crash may keep the count from being written.
-                1 => {
+            match buffer.budgets.spend(kind, client) {
+                Spending::Within => {}
+                // Mark a gap now: every search shows gaps, and a crash may lose the final count.
+                Spending::FirstExcess => {
                     let action = ACTIONS[kind as usize];
                     let detail = format!(
                         "too many events '{action}': for up to a minute, some are only counted"
                     );
-                    let (action, detail) = (AuditRecord::GAP.into(), Some(detail.into()));
-                    record = AuditRecord { action, detail, ..AuditRecord::default() };
+                    record = AuditRecord {
+                        action: AuditRecord::GAP.into(),
+                        detail: Some(detail.into()),
+                        ..AuditRecord::default()
+                    };
                 }
-                _ => return,
+                Spending::FurtherExcess => return,
             }
+
             let AuditRecord { time, index, node, action, .. } =
                 buffer.local_record(ACTIONS[kind as usize]);
             if record.action.is_empty() {
@@ -183,15 +202,21 @@ impl AuditLog {
 
 impl Buffer {
     pub(super) fn local_record(&self, action: &'static str) -> AuditRecord<'static> {
-        let (time, index, node) = (self.time(), self.recorded_index, Some(self.node));
-        AuditRecord { time, index, node, action: action.into(), ..AuditRecord::default() }
+        AuditRecord {
+            time: self.time(),
+            index: self.recorded_index,
+            node: Some(self.node),
+            action: action.into(),
+            ..AuditRecord::default()
+        }
     }
 
     /// Records how many events were beyond the budgets, and renews them.
     pub(super) fn end_period(&mut self) {
         for ((kind, user), Used { skipped, .. }) in std::mem::take(&mut self.budgets).used {
-            if skipped > 0 && self.has_room() {
-                let (user, count) = (user.map(Into::into), Some(skipped));
+            if skipped > 0 && self.has_space() {
+                let user = user.map(Into::into);
+                let count = Some(skipped);
                 let detail = Some(format!("{skipped} more within a minute").into());
                 self.push(&AuditRecord { user, count, detail, ..self.local_record(ACTIONS[kind]) });
             }

@@ -99,10 +99,12 @@ impl AuditLog {
 }
 
 impl Buffer {
-    fn has_room(&self) -> bool {
+    /// Returns whether the log is recording, and can take an ordinary record.
+    fn has_space(&self) -> bool {
         self.is_active && self.max_file_bytes > 0 && self.lines.len() < MAX_BUFFER_BYTES
     }
 
+    /// Returns whether the log is recording, and can take an administrative record.
     fn has_reserve(&self) -> bool {
         self.is_active
             && self.max_file_bytes > 0

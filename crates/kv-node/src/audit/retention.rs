@@ -12,10 +12,10 @@ use serde::Deserialize;
 
 use super::line;
 
-/// Old administrative records take at most this part of the audit log, and so do all others.
+/// Old administrative records take at most 1/8 of the audit log, and so do old ordinary ones.
 const KEPT_PART: u64 = 8;
 
-/// Of the others, one group takes at most this part. More would be copied again and again.
+/// One group of ordinary records takes at most 1/64. More would be copied at every thinning.
 const GROUP_PART: u64 = 64;
 
 /// The actions that clients without the role root can cause, and those of the node itself.
@@ -63,10 +63,14 @@ pub fn thin_out(lines: &[u8], max_bytes: u64, node: u64) -> Vec<u8> {
     // A power failure may have torn a line.
     let records: Vec<(Head<'_>, &[u8])> =
         lines.filter_map(|text| Some((serde_json::from_slice(text).ok()?, text))).collect();
+
+    // The records are in order, so each group loses its oldest until its excess is gone.
     let mut excess = excess_bytes(&records, max_bytes);
-    let (mut kept, mut dropped) = (Vec::new(), BTreeMap::<&str, Dropped<'_>>::new());
+    let mut kept = Vec::new();
+    let mut dropped = BTreeMap::<&str, Dropped<'_>>::new();
     for (head, text) in &records {
         let count = match (head.dropped, excess.get_mut(&head.group())) {
+            // The gap of an earlier thinning is merged into the new one.
             (Some(count), _) => count,
             (None, Some(bytes @ 1..)) => {
                 *bytes = bytes.saturating_sub(text.len() as u64);
@@ -78,9 +82,11 @@ pub fn thin_out(lines: &[u8], max_bytes: u64, node: u64) -> Vec<u8> {
             }
         };
         let of_user = dropped.entry(&head.user).or_insert(Dropped { count: 0, last: head });
-        (of_user.count, of_user.last) = (of_user.count.saturating_add(count), head);
+        of_user.count = of_user.count.saturating_add(count);
+        of_user.last = head;
     }
-    // In front, so that a gap comes before the rest of an entry that it has cut.
+
+    // The sort is stable, so a gap stays before the remaining records of its entry.
     kept.splice(..0, dropped.values().map(|it| (it.last.index, it.to_line(node).into())));
     kept.sort_by_key(|(index, _)| *index);
     kept.into_iter().map(|(_, text)| text).collect::<Vec<_>>().concat()
@@ -95,16 +101,19 @@ fn excess_bytes<'a>(
     for (head, text) in records.iter().filter(|(head, _)| head.dropped.is_none()) {
         *groups.entry(head.group()).or_default() += text.len() as u64;
     }
+
     for (is_ordinary, group_part) in [(true, GROUP_PART), (false, KEPT_PART)] {
         let class =
             groups.iter_mut().filter(|((_, action), _)| ORDINARY.contains(action) == is_ordinary);
         let mut sizes: Vec<&mut u64> = class.map(|(_, bytes)| bytes).collect();
-        // The small ones first: what they leave of their shares goes to the others.
+
+        // The small groups go first: what they leave of their shares goes to the others.
         sizes.sort();
         let mut left_bytes = max_bytes / KEPT_PART;
         for (waiting, bytes) in (1..=sizes.len() as u64).rev().zip(sizes) {
             let share = (left_bytes / waiting).min(max_bytes / group_part).min(*bytes);
-            (left_bytes, *bytes) = (left_bytes - share, *bytes - share);
+            left_bytes -= share;
+            *bytes -= share;
         }
     }
     groups
@@ -126,6 +135,7 @@ impl Dropped<'_> {
             detail: Some(detail.into()),
             ..AuditRecord::default()
         };
+
         let mut text = Vec::new();
         line::write(&record, &mut text);
         text
@@ -141,7 +151,8 @@ mod tests {
     fn lines(records: impl IntoIterator<Item = (u64, String, &'static str)>) -> Vec<u8> {
         let mut text = Vec::new();
         for (index, user, action) in records {
-            let (user, action) = (Some(user.into()), action.into());
+            let user = Some(user.into());
+            let action = action.into();
             line::write(&AuditRecord { index, user, action, ..AuditRecord::default() }, &mut text);
         }
         text
@@ -160,6 +171,7 @@ mod tests {
             let flood = (10 + 5000 * round..).take(5000).map(|index| (index, "eve".into(), "put"));
             kept = thin_out(&[kept, lines(flood), b"{\"time".to_vec()].concat(), MAX_BYTES, 1);
         }
+
         assert!(kept.starts_with(&early) && (kept.len() as u64) < MAX_BYTES / 32);
         let records = parse(&kept);
         let (gap, rest) = records[4..].split_first().unwrap();

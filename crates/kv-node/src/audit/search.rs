@@ -17,28 +17,33 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
         AuditFilter::Records { since_unix_millis, .. } => line::time(since_unix_millis),
         AuditFilter::Writers { .. } | AuditFilter::Revisions(_) => String::new(),
     };
+
     if is_too_recent(&query.filter, lines) {
         let mut page = AuditPage::default();
         page.next = Some(AuditCursor(start.0, start.1));
         return page;
     }
+
     let mut last_revision = None;
-    let (mut page, mut page_bytes, mut left_bytes) = (AuditPage::default(), 0, lines.len());
+    let mut page = AuditPage::default();
+    let mut page_bytes = 0;
+    let mut left_bytes = lines.len();
     for text in lines.split_inclusive(|byte| *byte == b'\n').rev() {
         left_bytes -= text.len();
         // A power failure may have torn a line.
         let Ok(record) = serde_json::from_slice::<AuditRecord<'_>>(text) else { continue };
         page.oldest_index = Some(record.index);
+
         let found = match &query.filter {
             AuditFilter::Records { keys, user, .. } => {
                 // The gap of a node may hide anyone's records, that of a user only its own.
                 let is_gap = record.action == AuditRecord::GAP;
-                let is_wanted = (is_gap
-                    || keys.as_ref().is_none_or(|(key, end)| concerns(&record, key, end)))
-                    && (user.is_none()
-                        || user.as_deref() == record.user.as_deref()
-                        || is_gap && record.user.is_none());
-                (is_wanted && *record.time >= *since).then_some(record)
+                let matches_keys =
+                    is_gap || keys.as_ref().is_none_or(|(key, end)| concerns(&record, key, end));
+                let matches_user = user.is_none()
+                    || user.as_deref() == record.user.as_deref()
+                    || is_gap && record.user.is_none();
+                (matches_keys && matches_user && *record.time >= *since).then_some(record)
             }
             AuditFilter::Writers { key, since } => match record.revision {
                 Some(revision) if revision < since.get() => return page,
@@ -53,6 +58,7 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
                 _ => None,
             },
         };
+
         if let Some(text) = found.and_then(|record| serde_json::to_string(&record).ok()) {
             page_bytes += text.len();
             page.lines.push(text);
@@ -61,6 +67,7 @@ pub(super) fn search(query: &AuditQuery, Slice { lines, start }: &Slice) -> Audi
             }
         }
     }
+
     page.next = Some(AuditCursor(start.0, start.1 + left_bytes as u64));
     page
 }
@@ -79,16 +86,20 @@ fn concerns(record: &AuditRecord<'_>, key: &[u8], range_end: &[u8]) -> bool {
     let (Some([first, last]), Ok(span)) = (line::keys(record), Span::parse(key, range_end)) else {
         return false;
     };
-    let is_cut = record.key_digest.is_some();
-    if is_cut && record.last_key.is_none() && range_end.is_empty() {
+
+    // Of a single long key, only the digest is exact.
+    let is_truncated = record.key_digest.is_some();
+    if is_truncated && record.last_key.is_none() && range_end.is_empty() {
         return record.key_digest.as_deref() == Some(&*line::digest(key));
     }
-    (*key <= *last || is_cut && key.starts_with(&last))
-        && match span.bounds().1 {
-            Bound::Included(end) => *first <= *end,
-            Bound::Excluded(end) => *first < *end,
-            Bound::Unbounded => true,
-        }
+
+    let reaches_start = *key <= *last || is_truncated && key.starts_with(&last);
+    let begins_before_end = match span.bounds().1 {
+        Bound::Included(end) => *first <= *end,
+        Bound::Excluded(end) => *first < *end,
+        Bound::Unbounded => true,
+    };
+    reaches_start && begins_before_end
 }
 
 /// Leaves out the address, and the other keys of a large deletion.

@@ -35,7 +35,7 @@ pub struct Slice {
 pub struct AuditWriter<F> {
     log: AuditLog,
     files: F,
-    /// Takes turns with the buffer, so that neither is allocated again.
+    /// Is swapped with the buffer's lines, so that neither is allocated again.
     spare: Vec<u8>,
     /// The index that was recorded when the buffer was last taken.
     taken_index: u64,
@@ -49,7 +49,8 @@ impl<F: AuditFiles> AuditWriter<F> {
         let last = files.last_recorded();
         let taken_index = last.map_or(0, |(_, index)| index);
         log.with_buffer(|buffer| {
-            (buffer.node, buffer.recorded_index) = (node, taken_index);
+            buffer.node = node;
+            buffer.recorded_index = taken_index;
             buffer.timeline = last.map(|(timeline, _)| timeline);
         });
         Self { log, files, spare: Vec::new(), taken_index, lost_since: None }
@@ -70,7 +71,7 @@ impl<F: AuditFiles> AuditWriter<F> {
         // This line tells the next start that the entries since the last record are not missing.
         self.log.with_buffer(|buffer| {
             buffer.end_period();
-            if buffer.has_room() {
+            if buffer.has_space() {
                 buffer.push(&buffer.local_record("stop"));
             }
         });
@@ -79,18 +80,23 @@ impl<F: AuditFiles> AuditWriter<F> {
 
     /// Moves the buffer to the files. Returns the timeline, and the index that is recorded.
     pub fn write(&mut self) -> (Option<u64>, u64) {
+        // Take the lines, and release the lock before the disk is touched.
         let mut buffer = self.log.lock();
         if buffer.budgets.ends_at().is_some_and(|at| at <= buffer.clock.now()) {
             buffer.end_period();
         }
         self.spare.clear();
         std::mem::swap(&mut self.spare, &mut buffer.lines);
-        let (node, timeline, index) = (buffer.node, buffer.timeline, buffer.recorded_index);
+        let node = buffer.node;
+        let timeline = buffer.timeline;
+        let index = buffer.recorded_index;
         let max_bytes = buffer.max_file_bytes;
         let time = buffer.time();
         drop(buffer);
+
         let has_work = !self.spare.is_empty() || self.lost_since.is_some();
         let Some(id) = timeline.filter(|_| has_work) else { return (timeline, index) };
+
         let before = std::mem::replace(&mut self.taken_index, index);
         if let Some(first) = self.lost_since {
             let mut gap = Vec::new();
@@ -98,6 +104,7 @@ impl<F: AuditFiles> AuditWriter<F> {
             line::write(&line::gap(time, node, first.min(before)..=before), &mut gap);
             self.spare.splice(..0, gap);
         }
+
         // The record of the command that stops the recording must not delete the files.
         let max_bytes = if max_bytes == 0 { u64::MAX } else { max_bytes };
         match self.files.append(id, &self.spare, max_bytes) {
@@ -111,12 +118,17 @@ impl<F: AuditFiles> AuditWriter<F> {
         (timeline, index)
     }
 
+    /// Writes the buffered records, and returns the next page of a search.
     pub fn page(&mut self, query: &AuditQuery) -> Result<AuditPage, RpcError> {
         let (timeline, recorded_index) = self.write();
-        let slice = timeline.map_or(Ok(None), |id| self.files.read_before(id, query.after));
+        let slice = match timeline {
+            Some(id) => self.files.read_before(id, query.after),
+            None => Ok(None),
+        };
         let slice = slice.map_err(|why| RpcError::Internal {
             reason: format!("cannot read the audit log: {why}"),
         })?;
+
         let mut page = slice.map(|slice| search(query, &slice)).unwrap_or_default();
         page.recorded_index = recorded_index;
         Ok(page)

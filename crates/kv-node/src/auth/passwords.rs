@@ -100,9 +100,14 @@ impl Passwords {
 
     /// Executes the next job that is due, and returns its response.
     pub fn step(&mut self) -> Option<Reply> {
-        let now = Some(self.clock.now()).filter(|now| *now >= self.rests_until)?;
+        let now = self.clock.now();
+        if now < self.rests_until {
+            return None;
+        }
+
         let job = self.queue.pop(now)?;
-        Some(Reply::admin(job.request_id, job.header, self.execute(&job).map(AdminReply::Auth)))
+        let result = self.execute(&job).map(AdminReply::Auth);
+        Some(Reply::admin(job.request_id, job.header, result))
     }
 
     fn execute(&mut self, job: &PasswordJob) -> Result<AuthReply, RpcError> {
@@ -113,30 +118,43 @@ impl Passwords {
             }
             PasswordWork::Login { auth, tokens, user, password } => (auth, tokens, user, password),
         };
+
         let principal = self.check(auth, user, password.expose());
         let name = auth.user(user).map(|_| &**user);
-        self.audit.login(Client { name, source: job.request_id.source }, principal.is_some());
+        let client = Client { name, source: job.request_id.source };
         let Some(principal) = principal else {
-            let now = self.clock.now();
-            self.queue.fail(job.address().map(source), user, now);
-            if now >= self.next_warning_at {
-                self.next_warning_at = now + WARNING_PAUSE;
-                let from = job.address().map_or("another node".to_owned(), |it| it.to_string());
-                warn!("a login from {from} failed; further failures are not logged for a minute");
-            }
+            self.audit.login_failed(client);
+            self.note_failure(job, user);
             return Err(AuthError::LoginFailed.into());
         };
+        self.audit.logged_in(client);
+
         let now = self.clock.unix_millis();
         let token = Tokens::issue(auth, principal, now);
         let principal = principal.with_proof(auth.token_proof(tokens.end_of(now)));
         Ok(AuthReply::LoggedIn { principal, token: token.ok_or(RpcError::NoLeader)? })
     }
 
+    /// Slows down further logins from the job's address, and warns the operator.
+    fn note_failure(&mut self, job: &PasswordJob, user: &str) {
+        let now = self.clock.now();
+        self.queue.fail(job.address().map(source), user, now);
+
+        if now >= self.next_warning_at {
+            self.next_warning_at = now + WARNING_PAUSE;
+            let from = job.address().map_or("another node".to_owned(), |it| it.to_string());
+            warn!("a login from {from} failed; further failures are not logged for a minute");
+        }
+    }
+
+    /// Returns the user if the password is correct.
+    ///
     /// Runs only when the throttle allows it. If a remembered password were accepted sooner, the
     /// lack of a quick response would reveal a wrong guess at no cost.
     fn check(&mut self, auth: &Auth, user: &str, password: &str) -> Option<Principal> {
         let known = auth.user(user).and_then(|(principal, hash)| Some((principal, hash?.expose())));
         let (principal, hash) = known.unwrap_or((Principal::Invalid, DECOY));
+
         let proof = mac(&self.key, hash.as_bytes()).chain_update(password).finalize().into_bytes();
         if self.accepted.get(&principal).is_some_and(|accepted| *accepted == *proof) {
             return Some(principal);
@@ -145,11 +163,13 @@ impl Passwords {
         if !is_right || known.is_none() || !(1..=MAX_PASSWORD_BYTES).contains(&password.len()) {
             return None;
         }
+
         self.accepted.retain(|principal, _| auth.name_of(*principal).is_some());
         self.accepted.insert(principal, proof.into());
         Some(principal)
     }
 
+    /// Runs `work`, and delays the next job by as long as that took.
     fn timed<T>(&mut self, work: impl FnOnce() -> T) -> T {
         let started = self.clock.now();
         let result = work();
@@ -164,6 +184,7 @@ pub fn hash(password: &Secret) -> Result<Secret, RpcError> {
     if password.expose().len() > MAX_PASSWORD_BYTES {
         return Err(AuthError::PasswordTooLong.into());
     }
+
     match bcrypt::hash_with_result(password.expose(), COST) {
         Ok(parts) => Ok(parts.format_for_version(bcrypt::Version::TwoA).into()),
         Err(error) => {

@@ -74,11 +74,13 @@ impl<T> Throttle<T> {
     /// Queues a login, or returns it if the queue is full.
     pub(super) fn push(&mut self, source: Source, name: &str, login: T) -> Result<(), T> {
         let of_source = self.waiting.get(&source).map_or(0, VecDeque::len);
-        // A few flooding addresses must not take the room of all others.
-        let is_full = self.count >= MAX_WAITING / if of_source == 0 { 1 } else { 2 };
-        if is_full || of_source >= MAX_OF_SOURCE {
+        // Flooding addresses must not lock out the others, so half of the queue is reserved for
+        // addresses without a waiting login.
+        let max_waiting = if of_source == 0 { MAX_WAITING } else { MAX_WAITING / 2 };
+        if self.count >= max_waiting || of_source >= MAX_OF_SOURCE {
             return Err(login);
         }
+
         if of_source == 0 {
             self.turns.push_back(source);
         }
@@ -93,10 +95,13 @@ impl<T> Throttle<T> {
         let clean = turns().position(|due_at| due_at.is_none());
         let place = clean.or_else(|| turns().position(|due_at| due_at <= Some(now)))?;
         let source = self.turns.remove(place)?;
+
+        // Within the source, a user without failures goes first.
         let queue = self.waiting.get_mut(&source)?;
         let failed = self.failures.get(&source).map_or(&[][..], |failures| &failures.names);
         let first = queue.iter().position(|(name, _)| !failed.contains(name)).unwrap_or(0);
         let login = queue.remove(first).map(|(_, login)| login);
+
         if queue.is_empty() {
             self.waiting.remove(&source);
         } else {
@@ -111,17 +116,22 @@ impl<T> Throttle<T> {
         self.turns.iter().map(|source| self.due_at(*source, now).unwrap_or(now)).min()
     }
 
+    /// Records a failed login.
     pub(super) fn fail(&mut self, source: Source, name: &str, now: Time) {
         if self.failures.len() >= MAX_SOURCES {
             // bcrypt allows far fewer failures than that within the time that they are remembered.
             self.failures.retain(|_, failures| failures.are_recent(now));
         }
+
         let recent = self.failures.remove(&source).filter(|failures| failures.are_recent(now));
         let (count, mut names) = recent.map(|it| (it.count, it.names)).unwrap_or_default();
+
+        // Move the name to the end, and forget the oldest if there are too many.
         let name = self.hasher.hash_one(name);
         names.retain(|other| *other != name);
         names.drain(..names.len().saturating_sub(MAX_NAMES - 1));
         names.push(name);
+
         let count = count.saturating_add(1);
         self.failures.insert(source, Failures { count, last_at: now, names });
     }
@@ -142,13 +152,16 @@ mod tests {
 
     #[test]
     fn a_guesser_waits_and_others_do_not() {
-        let (mut queue, now) = (Throttle::new(), Time::ZERO);
+        let mut queue = Throttle::new();
+        let now = Time::ZERO;
         (0..100).for_each(|_| queue.fail(GUESSER, "bob", now));
         queue.push(GUESSER, "bob", "guess").unwrap();
         queue.push(None, "bob", "honest").unwrap();
+
         assert_eq!([queue.pop(now), queue.pop(now)], [Some("honest"), None]);
         assert_eq!(queue.next_due(now), Some(now + MAX_PAUSE));
         assert_eq!(queue.pop(now + MAX_PAUSE), Some("guess"));
+
         // A minute later, a single typo costs nothing.
         queue.fail(GUESSER, "bob", now + MEMORY);
         queue.push(GUESSER, "bob", "again").unwrap();
@@ -157,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_client_with_an_old_password_does_not_starve_its_neighbours() {
-        let (mut queue, now) = (Throttle::new(), Time::ZERO);
+        let mut queue = Throttle::new();
+        let now = Time::ZERO;
         (0..100).for_each(|_| queue.fail(GUESSER, "bob", now));
         for name in ["bob", "bob", "ann", "bob", "root"] {
             queue.push(GUESSER, name, name).unwrap();

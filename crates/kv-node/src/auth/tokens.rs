@@ -39,16 +39,17 @@ pub struct Tokens {
     max_age_millis: Option<u64>,
 }
 
-/// Also saves verifying a signature for every request.
+/// The tokens that were verified. This cache also saves verifying a signature for every request.
 #[derive(Default)]
 struct Used {
-    /// The key that all of them were verified with.
+    /// The key that all of these tokens were verified with.
     key: Secret,
-    /// With the time of the last use, and the time at which the token is too old.
+    /// For each token: its user, the time of its last use, and when it reaches its maximum age.
     last_uses: HashMap<Box<[u8]>, (Principal, u64, u64)>,
     swept_at: u64,
 }
 
+/// The signed part of a token.
 struct Claims {
     principal: Principal,
     changes: u64,
@@ -86,9 +87,12 @@ impl Tokens {
     ) -> Option<Secret> {
         let decoded = BASE64.decode(token.expose()).ok()?;
         let claims = Claims::decode(&decoded[..decoded.len().checked_sub(SIGNATURE_BYTES)?])?;
+
         let is_due = now.saturating_sub(claims.issued_at) >= ttl_millis / 4;
-        (is_due && self.max_age_millis.is_none())
-            .then(|| Self::issue(auth, claims.principal, now))?
+        if !is_due || self.max_age_millis.is_some() {
+            return None;
+        }
+        Self::issue(auth, claims.principal, now)
     }
 
     /// Returns whom a token stands for. `None` means that it may be newer than `auth`: the node
@@ -102,6 +106,8 @@ impl Tokens {
     ) -> Option<Principal> {
         let is_live = |since: u64| now < since.saturating_add(ttl_millis);
         let used = &mut *self.used.lock().unwrap_or_else(PoisonError::into_inner);
+
+        // A token that is in use needs no verification, and each use restarts its TTL.
         if auth.token_key() == Some(&used.key)
             && let Some((principal, used_at, ends_at)) = used.last_uses.get_mut(token)
             && now < *ends_at
@@ -110,6 +116,7 @@ impl Tokens {
             *used_at = now;
             return Some(*principal);
         }
+
         let decoded = BASE64.decode(token).unwrap_or_default();
         let (signed, signature) = decoded.split_at(decoded.len().saturating_sub(SIGNATURE_BYTES));
         let claims = Claims::decode(signed);
@@ -120,12 +127,15 @@ impl Tokens {
         else {
             return Some(Principal::Invalid);
         };
+
         let ends_at = self.end_of(issued_at);
         let has_expired = !is_live(issued_at) || now >= ends_at;
         if mac(key, signed).verify_slice(signature).is_err() || has_expired {
             return Some(Principal::Invalid);
         }
         let principal = principal.with_proof(auth.token_proof(ends_at));
+
+        // Cache the token. A new signing key invalidates all earlier ones.
         if used.key != *key {
             *used = Used { key: key.clone(), ..Used::default() };
         }
@@ -144,10 +154,15 @@ impl Claims {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (rest, issued_at) = bytes.split_last_chunk()?;
         let (principal, changes) = rest.split_last_chunk()?;
-        let principal =
-            Some(Principal::from_bytes(principal)).filter(|it| it.user_id().is_some())?;
-        let [changes, issued_at] = [*changes, *issued_at].map(u64::from_le_bytes);
-        Some(Self { principal, changes, issued_at })
+        let principal = Principal::from_bytes(principal);
+        // Only users have tokens.
+        principal.user_id()?;
+
+        Some(Self {
+            principal,
+            changes: u64::from_le_bytes(*changes),
+            issued_at: u64::from_le_bytes(*issued_at),
+        })
     }
 }
 
@@ -194,7 +209,8 @@ mod tests {
 
     #[test]
     fn a_token_lives_as_long_as_it_is_used_on_the_same_node() {
-        let ((store, root, token), node) = (logged_in(), Tokens::default());
+        let (store, root, token) = logged_in();
+        let node = Tokens::default();
         for now in [1099, 1198, 1297] {
             assert_eq!(node.identify(store.auth(), &token, now, TTL), Some(root));
         }
@@ -206,7 +222,8 @@ mod tests {
     #[test]
     fn a_maximum_age_ends_a_token_that_is_in_use_and_no_successor_extends_it() {
         let (store, root, token) = logged_in();
-        let (auth, node) = (store.auth(), Tokens::with_max_age(Some(Duration::from_millis(150))));
+        let auth = store.auth();
+        let node = Tokens::with_max_age(Some(Duration::from_millis(150)));
         let found = [1080, 1149, 1150].map(|now| node.identify(auth, &token, now, TTL).unwrap());
         let root = root.with_proof(auth.token_proof(1150));
         assert_eq!(found, [root, root, Principal::Invalid]);
@@ -217,7 +234,8 @@ mod tests {
 
     #[test]
     fn no_changed_or_shortened_token_stands_for_a_user() {
-        let ((store, _, token), node) = (logged_in(), Tokens::default());
+        let (store, _, token) = logged_in();
+        let node = Tokens::default();
         let bytes = BASE64.decode(&token).unwrap();
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
@@ -232,7 +250,8 @@ mod tests {
 
     #[test]
     fn disabling_ends_every_token_and_a_lagging_node_cannot_tell() {
-        let ((mut store, root, token), node) = (logged_in(), Tokens::default());
+        let (mut store, root, token) = logged_in();
+        let node = Tokens::default();
         let lagging = Arc::clone(store.auth());
         assert_eq!(node.identify(&lagging, &token, 1000, TTL), Some(root));
         apply(&mut store, [AuthCommand::Disable]);

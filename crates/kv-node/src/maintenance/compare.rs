@@ -9,7 +9,7 @@
 //!    three.
 //! 2. One other node is never enough, not even the leader: with two different states, nothing tells
 //!    which one is correct.
-//! 3. A node that does not answer does not count.
+//! 3. A node that does not respond does not count.
 //! 4. A difference stays known until it is disproved: until this node is equal again to all nodes
 //!    from which it differed, because a state was replaced.
 
@@ -17,6 +17,10 @@ use std::collections::BTreeMap;
 
 use kv_proto::{Difference, DigestsReply, StateDigest};
 
+/// The known digests of one node, by their indexes.
+type Digests = BTreeMap<u64, u64>;
+
+/// The result of comparing this node with the others once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     difference: Option<Difference>,
@@ -36,33 +40,53 @@ impl Comparison {
 }
 
 /// Compares the state of node `own` with that of the others, in a cluster of `members` nodes.
-/// `replies` has the digests of each node that has answered, including `own`.
+/// `replies` has the digests of each node that has responded, including `own`.
 pub fn compare(own: u64, members: usize, replies: &BTreeMap<u64, DigestsReply>) -> Comparison {
     let Some(mine) = replies.get(&own).map(digests) else { return Comparison::default() };
-    let others: BTreeMap<u64, BTreeMap<u64, u64>> =
+    let others: BTreeMap<u64, Digests> =
         replies.iter().filter(|(id, _)| **id != own).map(|(id, it)| (*id, digests(it))).collect();
-    let last_shared = |theirs: &BTreeMap<u64, u64>| {
-        mine.iter().rev().find(|(index, _)| theirs.contains_key(index)).map(|(index, _)| *index)
-    };
-    let compared = others.iter().filter_map(|(id, theirs)| Some((*id, last_shared(theirs)?)));
-    let (differing, equal): (Vec<_>, Vec<_>) =
-        compared.partition(|(id, index)| mine.get(index) != others[id].get(index));
-    let corrupt_at = mine.iter().rev().find(|(index, digest)| {
-        let theirs = || others.values().filter_map(|theirs| theirs.get(index));
-        theirs().any(|other| {
-            other != *digest && theirs().filter(|it| *it == other).count() > members / 2
-        })
-    });
-    let latest = differing.iter().map(|(_, index)| *index).max();
-    let difference = latest.map(|latest| Difference {
-        index: corrupt_at.map_or(latest, |(index, _)| *index),
-        others: differing.into_iter().map(|(id, _)| id).collect(),
+
+    let mut equal = Vec::new();
+    let mut differing = Vec::new();
+    let mut latest_difference = None;
+    for (&id, theirs) in &others {
+        let Some(index) = mine.keys().rfind(|index| theirs.contains_key(index)) else { continue };
+        if mine[index] == theirs[index] {
+            equal.push(id);
+        } else {
+            differing.push(id);
+            latest_difference = latest_difference.max(Some(*index));
+        }
+    }
+
+    let corrupt_at = last_outvoted_index(&mine, &others, members);
+    let difference = latest_difference.map(|latest| Difference {
+        index: corrupt_at.unwrap_or(latest),
+        others: differing,
         is_outvoted: corrupt_at.is_some(),
     });
-    Comparison { difference, equal: equal.into_iter().map(|(id, _)| id).collect() }
+    Comparison { difference, equal }
 }
 
-fn digests(reply: &DigestsReply) -> BTreeMap<u64, u64> {
+/// Returns the last index at which a majority of the members agrees on another digest (rule 1).
+fn last_outvoted_index(
+    mine: &Digests,
+    others: &BTreeMap<u64, Digests>,
+    members: usize,
+) -> Option<u64> {
+    for (index, own_digest) in mine.iter().rev() {
+        let votes = others.values().filter_map(|theirs| theirs.get(index));
+        for digest in votes.clone().filter(|digest| *digest != own_digest) {
+            let agreeing = votes.clone().filter(|vote| *vote == digest).count();
+            if agreeing > members / 2 {
+                return Some(*index);
+            }
+        }
+    }
+    None
+}
+
+fn digests(reply: &DigestsReply) -> Digests {
     let known = reply.checkpoints.iter().chain([&reply.applied]);
     known.map(|StateDigest { index, digest }| (*index, *digest)).collect()
 }
@@ -96,14 +120,17 @@ mod tests {
     fn a_difference_stays_known_until_the_states_are_equal_again() {
         let one = Some(differs_from(&[3], false));
         let two = Some(differs_from(&[1, 2], true));
+
         let silence = Comparison::default;
         assert_eq!(silence().after(None), None);
         assert_eq!(silence().after(one.as_ref()), one);
+
         let equal = |ids: &[u64]| Comparison { difference: None, equal: ids.to_vec() };
         assert_eq!(equal(&[2]).after(one.as_ref()), one, "node 3 is still to be compared");
         assert_eq!(equal(&[2, 3]).after(one.as_ref()), None);
         assert_eq!(equal(&[1]).after(two.as_ref()), two);
         assert_eq!(equal(&[1, 2]).after(two.as_ref()), None);
+
         // The state was corrupt, and now fewer nodes answer.
         let differs = |difference| Comparison { difference: Some(difference), equal: vec![] };
         let fewer = differs(differs_from(&[1], false));

@@ -42,7 +42,8 @@ impl DigestHistory {
     }
 
     pub(crate) fn at(&self, index: u64) -> Option<u64> {
-        self.digests.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
+        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.digests.get(offset).copied()
     }
 
     /// Returns the reply to another node; the argument is the current index and digest.
@@ -77,7 +78,8 @@ mod tests {
     fn two_nodes_that_are_not_too_far_apart_have_a_checkpoint_in_common() {
         for (ahead, behind) in [(70, 65), (100_000, 99_000), (100_000, 40_000), (1 << 20, 1 << 20)]
         {
-            let (one, other) = (up_to(ahead).reply((ahead, 0)), up_to(behind).reply((behind, 0)));
+            let one = up_to(ahead).reply((ahead, 0));
+            let other = up_to(behind).reply((behind, 0));
             assert!(one.checkpoints.len() <= 29);
             let shared = one.checkpoints.iter().filter(|at| other.checkpoints.contains(at)).count();
             assert!(shared > 0, "{ahead} and {behind}");

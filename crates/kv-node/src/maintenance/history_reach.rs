@@ -38,13 +38,15 @@ mod tests {
 
     #[test]
     fn the_reach_follows_compactions_closely_with_few_samples() {
-        let (start, mut reach) = (Time::ZERO, HistoryReach::default());
+        let start = Time::ZERO;
+        let mut reach = HistoryReach::default();
         let at = |second| start + Duration::from_secs(second);
         // One revision a second, of which a day is kept.
         for second in 0..200_000_u64 {
             let compacted = Revision::new(second.saturating_sub(86_400));
             reach.note(at(second), Revision::new(second), compacted);
-            let (seconds, exact) = (reach.at(at(second), compacted).as_secs(), second.min(86_400));
+            let seconds = reach.at(at(second), compacted).as_secs();
+            let exact = second.min(86_400);
             assert!(seconds <= exact && seconds >= exact * 99 / 100, "{seconds} for {exact}");
             assert!(reach.0.len() < 2_000);
         }

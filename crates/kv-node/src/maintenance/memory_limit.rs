@@ -13,7 +13,7 @@ use super::running_members::RunningMembers;
 /// store and the network, which the allocator does not return.
 const OTHER_BYTES: u64 = 128 << 20;
 
-/// A limit enters the log when the state has reached this part of it.
+/// A limit enters the log when the state has reached 1/16 of it.
 const ANNOUNCED_PART: u64 = 16;
 
 #[derive(Clone, Copy, Debug)]

@@ -39,6 +39,15 @@ pub struct Policy {
     pub memory_bytes: Option<u64>,
 }
 
+/// When a due change of the alarms is reported to the event loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reporting {
+    /// Only if it differs from the last report.
+    OnChange,
+    /// Also if it was reported before, because a leader change may have lost the command.
+    Repeat,
+}
+
 /// Finds the commands that the state calls for. Every node does, so that a new leader can continue
 /// immediately; only the leader proposes them.
 #[derive(Debug)]
@@ -78,30 +87,40 @@ impl Upkeep {
     /// Returns the revision before which there is too much history, or history that is too old.
     /// Must be called once in every round.
     pub(crate) fn due_compaction(&mut self, now: Time, store: &Store) -> Option<Revision> {
-        let (current, compacted) = (store.revision(), store.compacted_revision());
+        let current = store.revision();
+        let compacted = store.compacted_revision();
         self.reach.note(now, current, compacted);
-        // Under an alarm, writes may be waiting for it.
+
+        // Under an alarm, writes may be waiting for the compaction, so the interval does not apply.
         let is_due = now.since(self.excess_reported_at) >= self.policy.compaction_interval
             || !store.alarms().is_empty();
         let excess = store.excess(self.settings.get(Setting::Quota)).filter(|_| is_due);
         if excess.is_some() {
             self.excess_reported_at = now;
         }
+
         let keep = Duration::from_millis(self.settings.get(Setting::KeepTime));
         let expired = self.ages.note(now, current, keep);
         excess.max(expired.filter(|oldest| *oldest > compacted.max(Revision::FRESH)))
     }
 
-    /// Returns a notice if the store has crossed a limit, in either direction. With `repeats`, it
-    /// does so again, because a leader change may have lost the command.
-    pub(crate) fn due_alarm(&mut self, store: &Store, own: u64, repeats: bool) -> Option<Notice> {
+    /// Returns a notice if the store has crossed a limit, in either direction.
+    pub(crate) fn due_alarm(
+        &mut self,
+        store: &Store,
+        own: u64,
+        reporting: Reporting,
+    ) -> Option<Notice> {
         if store.cluster().feature_level < AUTH_LEVEL {
             return None;
         }
+
         let quota_bytes = self.settings.get(Setting::Quota);
         let due = store.due_alarm(quota_bytes, own, !self.policy.keeps_alarms);
         let has_changed = std::mem::replace(&mut self.due_alarm, due) != due;
-        let (bytes, limit_bytes) = (store.memory_bytes(), store.memory_limit_bytes());
+
+        let bytes = store.memory_bytes();
+        let limit_bytes = store.memory_limit_bytes();
         if has_changed && matches!(due, Some(AlarmCommand::Raise { .. })) && bytes > limit_bytes {
             warn!(
                 "keys and history take all {} MiB of memory that node {} has for them, so writes \
@@ -110,7 +129,9 @@ impl Upkeep {
                 store.memory_limit_member()
             );
         }
-        (has_changed || repeats && due.is_some()).then_some(Notice::Alarm(due))
+
+        let repeats = reporting == Reporting::Repeat && due.is_some();
+        (has_changed || repeats).then_some(Notice::Alarm(due))
     }
 
     /// Returns how far back the history reaches, at least.

@@ -30,12 +30,15 @@ impl RevisionAges {
         if keep.is_zero() {
             return None;
         }
+
         if self.0.back().is_none_or(|(at, _)| now.since(*at) >= keep / PARTS) {
             self.0.push_back((now, current));
         }
+
         // The latest old sample stays: this node may not lead now, or its compaction may be lost.
-        let old = self.0.partition_point(|(at, _)| now.since(*at) >= keep);
-        self.0.drain(..old.checked_sub(1)?);
+        let old_samples = self.0.partition_point(|(at, _)| now.since(*at) >= keep);
+        let latest_old = old_samples.checked_sub(1)?;
+        self.0.drain(..latest_old);
         self.0.front().map(|(_, revision)| *revision)
     }
 }

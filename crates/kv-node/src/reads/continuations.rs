@@ -16,8 +16,8 @@ use raft_core::Time;
 /// writing megabytes to a slow pipe.
 const LONG_LIFETIME: Duration = Duration::from_mins(10);
 
-/// The same if the client's own limit has ended the page, after which most clients want no more;
-/// and for the retry of a page that was served.
+/// How long the rest stays readable if the client's own limit has ended the page, after which most
+/// clients want no more. A page that was served can be retried for as long.
 const SHORT_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The maximum number of remembered pages. Beyond it, the next one to expire is forgotten.
@@ -42,6 +42,7 @@ struct NextPage {
     range_end: Vec<u8>,
 }
 
+/// Whose limit has ended a page.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EndedBy {
     Node,
@@ -54,6 +55,7 @@ impl Continuations {
         self.0.get(&NextPage::of(range)?).map(|page| Arc::clone(&page.pin))
     }
 
+    /// Notes that a client has got its page. Once all have, the page stays only for retries.
     pub(super) fn served(&mut self, range: &Range, now: Time) {
         let Some(page) = NextPage::of(range).and_then(|page| self.0.get_mut(&page)) else { return };
         page.clients = page.clients.saturating_sub(1);
@@ -69,9 +71,11 @@ impl Continuations {
             EndedBy::Node => LONG_LIFETIME,
             EndedBy::Client => SHORT_LIFETIME,
         };
+
         let page = self.0.entry(page).or_insert(Expected { pin, expires_at: now, clients: 0 });
         page.expires_at = page.expires_at.max(now + lifetime);
         page.clients += 1;
+
         if self.0.len() > MAX_PAGES
             && let Some((first, _)) = self.0.iter().min_by_key(|(_, page)| page.expires_at)
         {
@@ -106,12 +110,14 @@ mod tests {
 
     #[test]
     fn a_long_list_outlasts_a_flood_of_short_ones_and_every_pin_expires() {
-        let (mut pages, now) = (Continuations::default(), Time::ZERO);
+        let mut pages = Continuations::default();
+        let now = Time::ZERO;
         let pin = Arc::new(Pins::default().pin());
         pages.expect(&page(0), Arc::clone(&pin), EndedBy::Node, now);
         for revision in 1..=2 * MAX_PAGES as u64 {
             pages.expect(&page(revision), Arc::clone(&pin), EndedBy::Client, now);
         }
+
         assert_eq!(pages.0.len(), MAX_PAGES);
         pages.expire(now + SHORT_LIFETIME);
         assert!(pages.0.len() == 1 && pages.pin_of(&page(0)).is_some());

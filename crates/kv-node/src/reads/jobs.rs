@@ -54,13 +54,14 @@ impl ReadJob {
         }
     }
 
-    /// Runs the job. `halt` must stop the node: none may respond from a store that has failed.
+    /// Runs the job. `halt` must stop the node, which must not respond from a failed store.
     pub fn run(self, clock: &dyn Clock, replies: &dyn ReplySink, halt: &dyn Fn(&StoreError)) {
         match self.0 {
             Job::Load(mut running, back) => {
-                if let Err(error) = running.1.scan.load() {
+                let (_, read) = &mut *running;
+                if let Err(error) = read.scan.load() {
                     halt(&error);
-                    running.1.error = Some(RpcError::ShuttingDown);
+                    read.error = Some(RpcError::ShuttingDown);
                 }
                 // The apply thread keeps the receiver until all jobs have run.
                 let _ = back.send(*running);

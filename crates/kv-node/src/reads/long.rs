@@ -20,7 +20,7 @@ use crate::replica::{Deadline, read_error};
 #[derive(Debug)]
 pub(super) struct LongRead {
     pub(super) scan: Box<Scan>,
-    /// The header of the state in which it began.
+    /// The header of the state in which the read began.
     pub(super) header: Header,
     pub(super) pin: Arc<Pin>,
     pub(super) error: Option<RpcError>,
@@ -31,10 +31,12 @@ pub(super) type Running = (ReadRequest, Box<LongRead>);
 
 #[derive(Debug)]
 pub(super) struct LongReads {
-    /// Those that are due for a slice, in their order.
+    /// The reads that are due for a slice, in their order.
     due: VecDeque<Running>,
-    /// The way back from the reader threads, and the number of reads that are there.
-    loaded: (Sender<Running>, Receiver<Running>),
+    /// The channel on which reads return from the reader threads.
+    loaded_sender: Sender<Running>,
+    loaded: Receiver<Running>,
+    /// The number of reads that have not returned yet.
     loading: usize,
     /// Each long read has a clone, also while its response waits for memory.
     permits: Arc<()>,
@@ -43,12 +45,19 @@ pub(super) struct LongReads {
 
 impl LongReads {
     pub(super) fn new(max_running: usize) -> Self {
-        let (due, permits) = Default::default();
-        Self { due, loaded: unbounded(), loading: 0, permits, max_running }
+        let (loaded_sender, loaded) = unbounded();
+        Self {
+            due: VecDeque::new(),
+            loaded_sender,
+            loaded,
+            loading: 0,
+            permits: Arc::default(),
+            max_running,
+        }
     }
 
     /// Returns whether another long read may begin.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_space(&self) -> bool {
         Arc::strong_count(&self.permits) <= self.max_running
     }
 
@@ -82,20 +91,23 @@ impl LongReads {
         now: Time,
     ) -> Option<ReadRequest> {
         while self.loading > 0
-            && let Ok(running) = self.loaded.1.try_recv()
+            && let Ok(running) = self.loaded.try_recv()
         {
             self.loading -= 1;
             self.due.push_back(running);
         }
+
         let (mut request, mut read) = self.due.pop_front()?;
         if read.error.is_none() && read.scan.next_step() == ScanStep::Advance {
             let in_time = request.deadline.check(now).map_err(|why| read_error(&why));
             read.error = in_time.and_then(|()| store.advance(&mut read.scan)).err();
         }
+
         match read.scan.next_step() {
             ScanStep::Advance if read.error.is_none() => {
                 let Deadline { asked_at, expires_at } = request.deadline;
-                // With strict turns, many reads would all run out of time together.
+                // With strict turns, many reads would all run out of time together. So a read
+                // keeps its turn once it has used a quarter of its timeout.
                 if now.since(asked_at) >= expires_at.since(asked_at) / 4 {
                     self.due.push_front((request, read));
                 } else {
@@ -104,7 +116,7 @@ impl LongReads {
             }
             ScanStep::Load if read.error.is_none() => {
                 self.loading += 1;
-                let back = self.loaded.0.clone();
+                let back = self.loaded_sender.clone();
                 readers.submit(ReadJob(Job::Load(Box::new((request, read)), back)));
             }
             _ => {
@@ -118,6 +130,6 @@ impl LongReads {
     /// Removes all requests. The readers must have finished.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = ReadRequest> {
         self.loading = 0;
-        self.due.drain(..).chain(self.loaded.1.try_iter()).map(|(request, _)| request)
+        self.due.drain(..).chain(self.loaded.try_iter()).map(|(request, _)| request)
     }
 }

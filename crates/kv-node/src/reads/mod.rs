@@ -49,7 +49,7 @@ const MAX_TRANSIT_BYTES: usize = 32 << 20;
 /// The time between two checks for free memory while reads wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The same while a long read waits for a reader thread.
+/// The time between two checks while a long read waits for a reader thread.
 const LOAD_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The time between two searches for reads that have waited too long, and for expired pins.
@@ -119,7 +119,15 @@ enum Size {
     Large,
 }
 
-/// The place in [`Reads::waiting`] of the long reads that have not begun.
+/// Whether a long read may begin, if fewer than the maximum are running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    Now,
+    /// Other long reads have been waiting, and go first.
+    Later,
+}
+
+/// The index in [`Reads::waiting`] of the long reads that have not begun.
 const LONG: usize = 2;
 
 #[derive(Debug)]
@@ -131,8 +139,8 @@ pub(crate) struct Reads {
     memory: ResponseMemory,
     readers: Box<dyn Readers>,
     /// Reads whose result is fixed, and whose values must still be read from disk.
-    unread: Vec<(PendingRead, Deadline)>,
-    unread_bytes: usize,
+    unloaded: Vec<(PendingRead, Deadline)>,
+    unloaded_bytes: usize,
     /// The size of the complete responses since the last [`send`](Self::send).
     batch_bytes: usize,
     /// By [`Size`], and then [`LONG`]. They need no bound: connections and their requests in flight
@@ -157,8 +165,8 @@ impl Reads {
             memory: shared.memory.clone(),
             readers,
             replies,
-            unread: Vec::new(),
-            unread_bytes: 0,
+            unloaded: Vec::new(),
+            unloaded_bytes: 0,
             batch_bytes: 0,
             waiting: Default::default(),
             long: LongReads::new(limits.long_reads),
@@ -178,23 +186,24 @@ impl Reads {
         state: &StateMachine,
         batch: &mut Vec<Reply>,
     ) -> Result<(), StoreError> {
-        let may_be_long = self.waiting[LONG].is_empty();
-        self.execute(request, may_be_long, state, batch)
+        let turn = if self.waiting[LONG].is_empty() { Turn::Now } else { Turn::Later };
+        self.execute(request, turn, state, batch)
     }
 
     #[inline]
     fn execute(
         &mut self,
         request: ReadRequest,
-        may_be_long: bool,
+        turn: Turn,
         state: &StateMachine,
         batch: &mut Vec<Reply>,
     ) -> Result<(), StoreError> {
-        let Some((request, read)) = self.begin(request, may_be_long, state) else { return Ok(()) };
+        let Some((request, read)) = self.begin(request, turn, state) else { return Ok(()) };
         let size = self.size_of(&read);
-        if self.waiting[size as usize].is_empty() && self.has_room(size) {
+        if self.waiting[size as usize].is_empty() && self.has_space(size) {
             return self.finish(&request, read, state, batch);
         }
+
         self.counts.waited_for_memory += 1;
         self.waiting[size as usize].push_back(request);
         Ok(())
@@ -209,21 +218,23 @@ impl Reads {
             self.continuations.expire(now);
             self.reject_waiting(&RpcError::Busy, |request| request.has_waited_enough(now));
         }
+
         if let Some(request) = self.long.advance(state.store(), &*self.readers, now) {
             self.add(request, state, &mut batch)?;
-        } else if self.long.has_room()
+        } else if self.long.has_space()
             && let Some(request) = self.next_waiting(LONG, state, &mut batch)
         {
-            self.execute(request, true, state, &mut batch)?;
+            self.execute(request, Turn::Now, state, &mut batch)?;
         }
+
         for size in [Size::Small, Size::Large] {
             while !self.waiting[size as usize].is_empty()
-                && self.has_room(size)
+                && self.has_space(size)
                 && let Some(request) = self.next_waiting(size as usize, state, &mut batch)
             {
-                let Some((request, read)) = self.begin(request, true, state) else { continue };
+                let Some((request, read)) = self.begin(request, Turn::Now, state) else { continue };
                 match (size, self.size_of(&read)) {
-                    // Its keys have grown in the meantime.
+                    // The response has grown while the read was waiting.
                     (Size::Small, Size::Large) => {
                         self.waiting[Size::Large as usize].push_back(request);
                     }
@@ -231,8 +242,9 @@ impl Reads {
                 }
             }
         }
+
         self.memory.set_waiting(!self.waiting[Size::Large as usize].is_empty());
-        self.send_unread();
+        self.submit_unloaded();
         if !batch.is_empty() {
             self.send(batch);
         }
@@ -259,7 +271,7 @@ impl Reads {
 
     /// Returns when [`resume`](Self::resume) is needed, if any read waits for it.
     pub(crate) fn due_in(&self) -> Option<Duration> {
-        if self.long.are_due() || self.long.has_room() && !self.waiting[LONG].is_empty() {
+        if self.long.are_due() || self.long.has_space() && !self.waiting[LONG].is_empty() {
             Some(Duration::ZERO)
         } else if self.long.are_loading() {
             Some(LOAD_INTERVAL)
@@ -277,13 +289,14 @@ impl Reads {
     pub(crate) fn send(&mut self, batch: Vec<Reply>) {
         self.replies.send(batch);
         self.batch_bytes = 0;
-        self.send_unread();
+        self.submit_unloaded();
     }
 
     /// Responds to every read, and waits for the readers.
     pub(crate) fn stop(&mut self) {
         self.reject_waiting(&RpcError::ShuttingDown, |_| true);
         self.readers.finish();
+
         let reject = |it: ReadRequest| Reply::failed(it.request_id, RpcError::ShuttingDown);
         self.replies.send(self.long.drain().map(reject).collect());
     }
@@ -296,12 +309,13 @@ impl Reads {
         if bytes <= self.limits.small_bytes { Size::Small } else { Size::Large }
     }
 
-    fn has_room(&self, size: Size) -> bool {
-        // A response counts as unread before it stops counting as in transit. So in this order,
-        // none is missed.
-        let transit_bytes = self.memory.transit_bytes() + self.batch_bytes + self.unread_bytes;
+    fn has_space(&self, size: Size) -> bool {
+        // A response counts as unread before it stops counting as in transit. Loading the bytes in
+        // transit first therefore misses no response.
+        let transit_bytes = self.memory.transit_bytes() + self.batch_bytes + self.unloaded_bytes;
         let limit_bytes = self.memory.limit_bytes();
         let max_transit_bytes = limit_bytes.min(MAX_TRANSIT_BYTES);
+
         match size {
             Size::Small => transit_bytes < max_transit_bytes + self.limits.small_headroom_bytes,
             Size::Large => {
@@ -313,32 +327,37 @@ impl Reads {
     }
 
     /// Fixes the result of a read, without waiting for the disk if it is a range. Returns `None`
-    /// for a long read, which comes again with its result. Unless it `may_be_long`, it waits first.
+    /// for a long read, which is queued and comes here again with its result.
     #[inline]
     fn begin(
         &mut self,
         mut request: ReadRequest,
-        may_be_long: bool,
+        turn: Turn,
         state: &StateMachine,
     ) -> Option<(ReadRequest, Read)> {
         let ReadRequest { request_id, keys, term, deadline, long } = &mut request;
-        let (store, header) = (state.store(), state.header(*term));
-        let may = deadline.check(self.clock.now()).map_err(|why| read_error(&why));
+        let store = state.store();
+        let header = state.header(*term);
+        let in_time = deadline.check(self.clock.now()).map_err(|why| read_error(&why));
+
         let read = match (keys, long) {
             (_, Some(long)) => {
-                let may = long.error.clone().map_or(may, Err);
-                Read::of(*request_id, long.header, may.and_then(|()| store.conclude(&long.scan)))
+                let found = match &long.error {
+                    Some(error) => Err(error.clone()),
+                    None => in_time.and_then(|()| store.conclude(&long.scan)),
+                };
+                Read::of(*request_id, long.header, found)
             }
             (Keys::Range(query), None) => {
                 if request_id.connection != RequestId::GATEWAY {
                     query.is_pinned = self.continuations.pin_of(&query.range).is_some();
                 }
                 let Query { range, filters, is_pinned, .. } = query;
-                match may.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
+                match in_time.and_then(|()| store.begin_read(range, filters, *is_pinned)) {
                     Ok(Begun::Found(found)) => Read::of(*request_id, header, Ok(found)),
                     Err(error) => Read::of(*request_id, header, Err(error)),
                     Ok(Begun::Scan(scan)) => {
-                        if may_be_long && self.long.has_room() {
+                        if turn == Turn::Now && self.long.has_space() {
                             let pin = self.pin_for(range, state);
                             self.counts.sliced += 1;
                             self.long.add(request, scan, header, pin);
@@ -351,7 +370,8 @@ impl Reads {
                 }
             }
             (Keys::Transaction(bytes), None) => {
-                let reply = may.and_then(|()| store.read_transaction(&Transaction::decode(bytes)?));
+                let reply =
+                    in_time.and_then(|()| store.read_transaction(&Transaction::decode(bytes)?));
                 let result = reply.map(|reply| (header, RpcReply::Transaction(reply)));
                 Read::Done(Reply { request_id: *request_id, result })
             }
@@ -365,6 +385,7 @@ impl Reads {
         self.continuations.pin_of(range).unwrap_or_else(|| Arc::new(state.store().pins().pin()))
     }
 
+    /// Adds the response to `batch`, or leaves the read to a job if values are missing.
     fn finish(
         &mut self,
         request: &ReadRequest,
@@ -379,6 +400,7 @@ impl Reads {
         {
             self.pin_next_page(&query.range, read, request.long.as_deref(), state);
         }
+
         let reply = match read {
             Read::Done(reply) => reply,
             Read::Pending(read) if read.found.is_complete() => read.complete()?,
@@ -386,16 +408,17 @@ impl Reads {
                 // A large read goes alone, so that no small one waits for it in a batch.
                 let is_large = read.size_bytes() > self.limits.small_bytes;
                 if is_large {
-                    self.send_unread();
+                    self.submit_unloaded();
                 }
-                self.unread_bytes += read.size_bytes();
-                self.unread.push((read, request.deadline));
-                if is_large || self.unread.len() >= READS_TOGETHER {
-                    self.send_unread();
+                self.unloaded_bytes += read.size_bytes();
+                self.unloaded.push((read, request.deadline));
+                if is_large || self.unloaded.len() >= READS_TOGETHER {
+                    self.submit_unloaded();
                 }
                 return Ok(());
             }
         };
+
         self.batch_bytes += reply_bytes(&reply.result);
         batch.push(reply);
         Ok(())
@@ -410,20 +433,26 @@ impl Reads {
     ) {
         let now = self.clock.now();
         self.continuations.served(range, now);
+
         let Some(next_key) = read.found.next_key() else { return };
-        let pin = long.map_or_else(|| self.pin_for(range, state), |long| Arc::clone(&long.pin));
+        let pin = match long {
+            Some(long) => Arc::clone(&long.pin),
+            None => self.pin_for(range, state),
+        };
         let mut rest = Range::new(next_key.to_vec(), range.range_end.clone());
         rest.options.revision = range.options.revision.or(Some(read.header.revision));
+
         let is_at_limit =
             range.options.limit.is_some_and(|limit| limit as usize == read.found.pairs());
         let ended_by = if is_at_limit { EndedBy::Client } else { EndedBy::Node };
         self.continuations.expect(&rest, pin, ended_by, now);
     }
 
-    fn send_unread(&mut self) {
-        if !self.unread.is_empty() {
-            let reserved = self.memory.reserve(std::mem::take(&mut self.unread_bytes));
-            self.readers.submit(ReadJob(Job::Complete(std::mem::take(&mut self.unread), reserved)));
+    fn submit_unloaded(&mut self) {
+        if !self.unloaded.is_empty() {
+            let reserved = self.memory.reserve(std::mem::take(&mut self.unloaded_bytes));
+            let reads = std::mem::take(&mut self.unloaded);
+            self.readers.submit(ReadJob(Job::Complete(reads, reserved)));
         }
     }
 
@@ -536,6 +565,7 @@ mod tests {
         let state = StateMachine::new(store, Header::default(), shared.audit.clone());
         let readers = Box::new(Fixture);
         let mut reads = Reads::new(&shared, fixture, readers, ReadLimits::default());
+
         let mut batch = Vec::new();
         for expires_at in [Time::ZERO, Time::ZERO + Duration::from_hours(1)] {
             let deadline = Deadline { asked_at: Time::ZERO, expires_at };
@@ -543,6 +573,7 @@ mod tests {
             let request = ReadRequest::new(RequestId::default(), keys, 1, deadline);
             reads.add(request, &state, &mut batch).unwrap();
         }
+
         let [late, in_time] = [0, 1].map(|at| &batch[at].result);
         assert!(matches!(late, Err(RpcError::Timeout { outcome: Outcome::NotApplied, .. })));
         assert!(in_time.is_ok(), "{in_time:?}");

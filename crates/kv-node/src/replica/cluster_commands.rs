@@ -6,7 +6,7 @@
 //!    members that are leaving. A member that has not connected since this node started counts as
 //!    level 0. A member that is down may return with an earlier release than it has announced, so
 //!    every member must also have responded since the last announcement of any of them.
-//! 2. A cluster that is being founded takes the lowest level of the founders that its leader has
+//! 2. At bootstrap, a cluster takes the lowest level of the initial members that its leader has
 //!    met. It must not wait for one that may never start; an older latecomer is told to upgrade.
 //! 3. The first leader of a restored or recovered cluster names its timeline before it proposes
 //!    anything else. Other clusters get theirs together with [`TIMELINE_LEVEL`]. Only the first
@@ -45,9 +45,9 @@ pub struct ClusterCommands {
     begin: Option<ClusterCommand>,
     /// The name that this node would give any other timeline, while that has none.
     name: Option<u64>,
-    /// This node is about to become a founding leader.
+    /// This node is about to become the leader that bootstraps the cluster.
     founds_next: bool,
-    /// This node leads a cluster that is being founded, and has proposed nothing yet.
+    /// This node leads a cluster that is bootstrapping, and has proposed nothing yet.
     is_founder: bool,
     /// The level that this node has proposed last, until the state shows it.
     rising_to: Option<u32>,
@@ -66,6 +66,7 @@ impl ClusterCommands {
             (Timeline::Original, ClusterCommand::BeginTimeline { id, .. }) => Some(*id),
             _ => None,
         };
+
         Self {
             own,
             own_level: FEATURE_LEVEL,
@@ -117,7 +118,8 @@ impl ClusterCommands {
         self.feature_level = cluster.feature_level;
         self.proposed_at = None;
         if cluster.timeline.is_some() {
-            (self.begin, self.name) = (None, None);
+            self.begin = None;
+            self.name = None;
         }
         self.rising_to = self.rising_to.filter(|level| *level > cluster.feature_level);
     }
@@ -128,10 +130,11 @@ impl ClusterCommands {
     }
 
     /// Notes that this node has become the leader. A command of an earlier leader may be lost, so
-    /// it is proposed again at once.
+    /// it is proposed again immediately.
     pub(crate) fn lead(&mut self) {
         self.is_founder = std::mem::take(&mut self.founds_next);
-        (self.proposed_at, self.rising_to) = (None, None);
+        self.proposed_at = None;
+        self.rising_to = None;
         self.confirmed.clear();
     }
 
@@ -158,6 +161,7 @@ impl ClusterCommands {
         if self.begin.is_none() && self.name.is_none() && self.feature_level >= self.wanted_level {
             return None;
         }
+
         if self.queued.is_empty() && self.proposed_at.is_none_or(|at| now >= at + PAUSE) {
             self.queue(members);
             if !self.queued.is_empty() {
@@ -170,27 +174,34 @@ impl ClusterCommands {
     /// Queues the commands that are due, in the order of the log.
     fn queue(&mut self, members: &ClusterConfig) {
         if let Some(begin) = &self.begin {
-            return self.queued.push(begin.clone());
+            self.queued.push(begin.clone());
+            return;
         }
-        // Only responses count that come after the rise has become possible, also by a removal.
+
+        // A confirmation counts only if it arrives after the rise has become possible, whether
+        // through an upgrade or through a removal.
         if self.common_level(members) <= self.feature_level {
             self.confirmed.clear();
         }
         let is_current = |id: NodeId| id == self.own || self.confirmed.contains(&id);
         let may_rise = self.is_founder || members.members().all(is_current);
-        let level = if may_rise { self.common_level(members) } else { 0 }.max(self.feature_level);
+        let supported = if may_rise { self.common_level(members) } else { 0 };
+        let level = supported.max(self.feature_level);
+
         let is_founding = std::mem::take(&mut self.is_founder);
         if level > self.feature_level {
             self.rising_to = Some(level);
             self.confirmed.clear();
             self.queued.push(ClusterCommand::RaiseFeatureLevel(level));
         }
-        if let Some(id) = self.name.filter(|_| level >= TIMELINE_LEVEL) {
+        if level >= TIMELINE_LEVEL
+            && let Some(id) = self.name
+        {
             self.queued.push(ClusterCommand::NameTimeline { id, is_founding });
         }
     }
 
-    /// Returns the highest level that all members support, as far as they count.
+    /// Returns the highest level that all members support; at bootstrap, all known ones (rule 2).
     fn common_level(&self, members: &ClusterConfig) -> u32 {
         let counts =
             |id: &NodeId| !self.is_founder || *id == self.own || self.levels.contains_key(id);
@@ -211,6 +222,7 @@ impl ClusterCommands {
         if id == self.own {
             return self.own_level.min(self.wanted_level);
         }
+
         // A later release may support a higher level, but the log must only hold commands that this
         // node can apply.
         self.levels.get(&id).map_or(0, |level| self.wanted_level.min(*level))

@@ -2,7 +2,7 @@
 //!
 //! The state of a node is corrupt if a majority agrees on another one. Such a node remains a
 //! member: it keeps its log, votes and acknowledges entries, because nothing is known against its
-//! log. But it answers no client from its state, and if it leads, it transfers its leadership until
+//! log. But it serves no client from its state, and if it leads, it transfers its leadership until
 //! that succeeds.
 
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Divergence {
                 | Query::Inspect(..)
                 | Query::Health(_),
             ) => Ok(()),
-            // All of those need a login.
+            // A client must be able to log in for the queries above.
             Call::Read(query) if query.is_login() => Ok(()),
             _ => Err(RpcError::Diverged { node: self.node, index }),
         }

@@ -1,4 +1,4 @@
-//! Which writes share a turn when a queue is long.
+//! Flows for fair queuing: when the queue of writes is long, the writes of a flow share one turn.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -17,9 +17,13 @@ pub fn flow(source: Source, connection: u64, is_renewal: bool) -> u64 {
 /// Returns the flow of a write. An operator's changes of members, settings and users have none.
 pub(super) fn of_write(waiter: &RequestId, command: &[u8]) -> Option<u64> {
     let is_plain = LogCommand::feature_level(command) == 0 || LogCommand::is_plain(command);
-    let is_renewal = match (!is_plain).then(|| LogCommand::decode(command)) {
-        Some(Ok(LogCommand::Cluster(_))) => return None,
-        Some(Ok(LogCommand::Write(write) | LogCommand::Identified(_, write))) => {
+    if is_plain {
+        return Some(flow(waiter.source, waiter.connection, false));
+    }
+
+    let is_renewal = match LogCommand::decode(command) {
+        Ok(LogCommand::Cluster(_)) => return None,
+        Ok(LogCommand::Write(write) | LogCommand::Identified(_, write)) => {
             matches!(write, Write::Lease(LeaseCommand::Renew { .. }))
         }
         _ => false,

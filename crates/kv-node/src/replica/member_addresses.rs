@@ -24,8 +24,9 @@ impl MemberAddresses {
         };
         let mut addresses =
             Self { members: members.iter().map(member).collect(), introduced: BTreeSet::new() };
+
         addresses.learn(own, client_address);
-        // Its own address may be a wildcard, which its record replaces.
+        // This node's address may be a wildcard, so its record must be able to replace it.
         addresses.introduced.clear();
         addresses
     }

@@ -118,21 +118,26 @@ impl MemberChanges {
         if !self.is_current() {
             return None;
         }
+
         if records.is_removed(own.get()) {
             self.leaving_since.get_or_insert(now);
         }
         self.next_step_at = now + PAUSE;
+
         let accepted = self.removal.map(|removal| removal.id);
         let steps = records.0.iter().filter_map(|(id, record)| {
             let member = NodeId::new(*id);
             let step = step(member, record.wanted, members)?;
             let may_step = match record.wanted {
                 Wanted::Removed => member != own || self.must_remove_itself(now),
-                // It was checked as a learner, so the quorum may not survive it as a voter.
+                // A learner whose removal was accepted must not be promoted: the quorum was
+                // checked for the removal of a learner, not of a voter.
                 _ => accepted != Some(member) && !is_given_up(*id, records, members),
             };
             may_step.then_some((*id, step))
         });
+
+        // The members take turns in the order of their IDs, starting after the last one.
         let (id, change) = steps.min_by_key(|(id, _)| (*id <= self.last_member, *id))?;
         self.last_member = id;
         Some(change)
@@ -143,7 +148,7 @@ impl MemberChanges {
         self.next_step_at = Time::ZERO;
     }
 
-    /// Lets a removal wait until the one before it is carried out. Each was checked as if it were
+    /// Lets a removal wait until the one before it has finished. Each was checked as if it were
     /// the only one, and together they could leave no majority.
     pub(super) fn admit(
         &mut self,
@@ -152,10 +157,12 @@ impl MemberChanges {
         status: &NodeStatus,
     ) -> Result<(), RpcError> {
         let MemberCommand::Remove { id } = *command else { return Ok(()) };
+
         // The leader before may have accepted a removal, and handed over because it was its own.
         if !self.has_applied(status.raft.term) {
             return Err(RpcError::Busy);
         }
+
         let id = NodeId::new(id);
         let accepted = self.removal.map(|removal| removal.id);
         let is_leaving = |other: NodeId| records.is_removed(other.get()) || accepted == Some(other);
@@ -164,6 +171,7 @@ impl MemberChanges {
             check_waiting_removal(other, status)?;
             return Err(RpcError::Busy);
         }
+
         // A leader hands its own removal over to its successor.
         if id != status.raft.id {
             self.removal = Some(Removal { id, log_end: None });
@@ -180,7 +188,7 @@ fn step(id: NodeId, wanted: Wanted, members: &ClusterConfig) -> Option<ConfigCha
         Wanted::Removed => is_member.then_some(ConfigChange::Remove(id)),
         Wanted::Member(_) if !is_member => Some(ConfigChange::AddLearner(id)),
         Wanted::Member(NewMember::Voter) if !is_voter => Some(ConfigChange::Promote(id)),
-        // If the old one is gone meanwhile, this only adds a vote.
+        // If the replaced voter has left meanwhile, this only adds a vote.
         Wanted::Member(NewMember::ReplacementOf(old)) if !is_voter => {
             Some(replacement(members, NodeId::new(old), id))
         }
@@ -194,6 +202,7 @@ fn is_given_up(id: u64, records: &MemberRecords, members: &ClusterConfig) -> boo
     let is_voter = |id: u64| members.is_voter(NodeId::new(id));
     let wanted = records.0.get(&id).map(|record| record.wanted);
     let Some(role @ Wanted::Member(NewMember::ReplacementOf(old))) = wanted else { return false };
+
     let has_filled = |(other, record): (&u64, &MemberRecord)| {
         let is_later_voter = *other > id && record.wanted == Wanted::Member(NewMember::Voter);
         is_voter(*other) && (record.wanted == role || is_later_voter)
@@ -209,6 +218,7 @@ pub(super) fn replaced(records: &MemberRecords, members: &ClusterConfig) -> Opti
         if is_given_up(*id, records, members) {
             return Some(ClusterCommand::Members(MemberCommand::Remove { id: *id }));
         }
+
         let is_done = members.voters.contains(&NodeId::new(*id))
             && members.outgoing.is_none()
             && !members.voters.contains(&NodeId::new(old))
@@ -227,6 +237,7 @@ pub(crate) fn peers(
 ) -> BTreeMap<NodeId, String> {
     let mut peers: BTreeMap<u64, String> =
         started_with.iter().map(|(id, address)| (id, address.to_string())).collect();
+
     for (id, record) in &records.0 {
         let is_member = members.members().any(|member| member.get() == *id);
         if record.wanted == Wanted::Removed && !is_member {
@@ -235,6 +246,7 @@ pub(crate) fn peers(
             peers.insert(*id, record.raft_address.clone());
         }
     }
+
     peers.remove(&own);
     peers.into_iter().map(|(id, address)| (NodeId::new(id), address)).collect()
 }
@@ -243,24 +255,25 @@ pub(crate) fn peers(
 ///
 /// # Errors
 ///
-/// If it is about a node that is none, or would leave no majority of running voters.
+/// If the change names an unsuitable node, or would leave no quorum of running voters.
 pub(super) fn check(
     command: &MemberCommand,
     records: &MemberRecords,
     status: &NodeStatus,
 ) -> Result<(), RpcError> {
     let members = &status.raft.cluster;
-    let refuse = |reason: String| Err(RpcError::invalid(reason));
+    let reject = |reason: String| Err(RpcError::invalid(reason));
     let is_member = |id: u64| members.members().any(|member| member.get() == id);
+
     match command {
         // A learner may have been announced. The records decide about it.
         MemberCommand::Add { id, .. } if members.voters.contains(&NodeId::new(*id)) => {
-            refuse(format!("node {id} is already a member: use a new ID"))
+            reject(format!("node {id} is already a member: use a new ID"))
         }
         MemberCommand::Add { role: NewMember::ReplacementOf(old), .. }
             if !members.voters.contains(&NodeId::new(*old)) =>
         {
-            refuse(format!("node {old} is not a voter, so it cannot be replaced"))
+            reject(format!("node {old} is not a voter, so it cannot be replaced"))
         }
         // A client takes "not a member" for a finished removal.
         MemberCommand::Remove { id } if !is_member(*id) && status.raft.change_under_way => {
@@ -271,11 +284,11 @@ pub(super) fn check(
         | MemberCommand::Remove { id }
             if !is_member(*id) =>
         {
-            refuse(format!("node {id} is not a member"))
+            reject(format!("node {id} is not a member"))
         }
         // The store would reject it too, but the node asks again for as long as its removal waits.
         MemberCommand::Move { id, .. } if records.is_removed(*id) => {
-            refuse(format!("node {id} was removed"))
+            reject(format!("node {id} was removed"))
         }
         MemberCommand::Remove { id } if records.is_removed(*id) => {
             check_waiting_removal(NodeId::new(*id), status)
@@ -341,7 +354,8 @@ mod tests {
 
     fn added(id: u64, role: NewMember) -> MemberRecords {
         let mut records = MemberRecords::default();
-        let (raft_address, client_address) = ("new:1".to_owned(), "new:2".to_owned());
+        let raft_address = "new:1".to_owned();
+        let client_address = "new:2".to_owned();
         let add = MemberCommand::Add { id, raft_address, client_address, role };
         records.apply(add).expect("it is new");
         records
@@ -353,7 +367,8 @@ mod tests {
 
     #[test]
     fn a_new_member_follows_first_and_votes_then() {
-        let (records, id) = (added(4, NewMember::Voter), NodeId::new(4));
+        let records = added(4, NewMember::Voter);
+        let id = NodeId::new(4);
         assert_eq!(due(&records, &config([1, 2, 3], [])), Some(ConfigChange::AddLearner(id)));
         assert_eq!(due(&records, &config([1, 2, 3], [4])), Some(ConfigChange::Promote(id)));
         assert_eq!(due(&records, &config([1, 2, 3, 4], [])), None);
@@ -393,7 +408,8 @@ mod tests {
 
     #[test]
     fn a_learner_is_not_promoted_while_the_log_may_hold_its_removal() {
-        let (records, members) = (added(4, NewMember::Voter), config([1, 2, 3], [4]));
+        let records = added(4, NewMember::Voter);
+        let members = config([1, 2, 3], [4]);
         let due = |mut it: MemberChanges| it.due(Time::ZERO, NodeId::new(1), &records, &members);
         let removal = Some(Removal { id: NodeId::new(4), log_end: None });
         assert_eq!(due(MemberChanges { removal, ..MemberChanges::default() }), None);
@@ -402,9 +418,11 @@ mod tests {
 
     #[test]
     fn a_removed_leader_without_a_successor_removes_itself_in_the_end() {
-        let (mut records, mut changes) = (MemberRecords::default(), MemberChanges::default());
+        let mut records = MemberRecords::default();
+        let mut changes = MemberChanges::default();
         records.apply(MemberCommand::Remove { id: 1 }).expect("it is a member");
-        let (own, members) = (NodeId::new(1), config([1, 2], []));
+        let own = NodeId::new(1);
+        let members = config([1, 2], []);
         assert_eq!(changes.due(Time::ZERO, own, &records, &members), None);
         let later = changes.due(Time::ZERO + HANDOVER_TIMEOUT, own, &records, &members);
         assert_eq!(later, Some(ConfigChange::Remove(own)));

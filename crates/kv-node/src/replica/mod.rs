@@ -4,14 +4,13 @@
 //! [`raft_node::replica`] has the replica, its events and its effects. A simulator runs all of it
 //! on simulated clocks, disks and networks.
 //!
-//! Reading order: this file connects the parts; `request` has the requests; `answers` has the
+//! Reading order: this file connects the parts; `request` has the requests; `responses` has the
 //! responses that are not results; `divergence` restricts a node with a corrupt state;
 //! `cluster_commands` raises the feature level; `members` changes the members, and
 //! `member_addresses` knows where they are; `ticks` counts the time that ends leases,
 //! `pending_renewals` limits it, and `lease_commands` completes their grants; `full_disk` says
 //! which commands a full disk accepts, and `flows` which writes share a turn.
 
-mod answers;
 mod cluster_commands;
 mod divergence;
 mod flows;
@@ -21,6 +20,7 @@ mod member_addresses;
 mod members;
 mod pending_renewals;
 mod request;
+mod responses;
 mod ticks;
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use kv_proto::write_id::WRITE_ID_LEVEL;
 use kv_proto::{
     AlarmCommand, ClusterCommand, ClusterSettings, Compact, Difference, Feature, LeaseCommand,
     LeaseQuery, LogCommand, MemberCommand, MemberRecords, Origin, Principal, Revision, RpcError,
-    SettingsChange, Write,
+    SettingsChange, Write, WriteId,
 };
 use kv_store::Clock;
 use raft_core::{
@@ -43,7 +43,6 @@ use raft_core::{
 use raft_node::replica::{LogRetention, NodeStatus, Stage};
 use raft_node::{Application, ClusterVersion, CommandClass, RequestError};
 
-pub use answers::read_error;
 pub use cluster_commands::ClusterCommands;
 use divergence::Divergence;
 pub use flows::flow;
@@ -53,13 +52,14 @@ use members::MemberChanges;
 pub(crate) use members::peers;
 pub use raft_node::replica::Deadline;
 pub use request::{BackupHealth, Denied, Inspection, Inspector, Query, ReplicaState, RequestId};
+pub use responses::read_error;
 use ticks::Ticks;
 
 pub type Replica = raft_node::replica::Replica<KvApplication>;
 pub type Event = raft_node::replica::Event<KvApplication>;
 pub type Effect = raft_node::replica::Effect<KvApplication>;
 pub type ApplyWork = raft_node::replica::ApplyWork<KvApplication>;
-/// A query that may now be answered from the store.
+/// A query that may now be executed on the store.
 pub type PendingQuery = raft_node::replica::PendingQuery<KvApplication>;
 /// A request of a client, checked against the limits.
 pub type Request = raft_node::replica::Request<KvApplication>;
@@ -163,7 +163,8 @@ impl KvApplication {
     #[must_use]
     pub fn with_state(mut self, records: Arc<MemberRecords>, feature_level: u32) -> Self {
         self.addresses.follow(&records);
-        (self.records, self.feature_level) = (records, feature_level);
+        self.records = records;
+        self.feature_level = feature_level;
         self
     }
 
@@ -195,28 +196,24 @@ impl KvApplication {
         self.commands = Some(commands);
         self
     }
-}
 
-impl KvApplication {
     /// Rejects a request for the moment, unless this node knows that the feature level stays below
     /// `needed`. If no member runs an earlier release, only a leader knows that, and only after it
     /// has applied what earlier leaders proposed.
     #[cold]
     fn await_level(&self, needed: u32, status: &NodeStatus) -> Result<(), RpcError> {
         let raft = &status.raft;
-        // That member may be the leader, which could not even read the request.
+        // The member with the earlier release may be the leader, which could not read the request.
         if self.commands.as_ref().is_some_and(|it| it.is_held_below(needed, &raft.cluster)) {
             return Ok(());
         }
-        if raft.role != RoleKind::Leader {
-            let why = Rejection::NotLeader { leader: raft.leader };
-            return Err(self.explain(RequestError::Rejected(why)));
-        }
+        self.require_leadership(status)?;
+
         let all_respond = raft.cluster.members().all(|id| !is_silent(id, raft));
         let may_rise = |commands: &ClusterCommands| {
             !self.changes.has_applied(raft.term) || commands.is_rising(&raft.cluster, all_respond)
         };
-        // Every client retries this one.
+        // Every client retries `NoLeader`.
         if self.commands.as_ref().is_some_and(may_rise) { Err(RpcError::NoLeader) } else { Ok(()) }
     }
 
@@ -236,7 +233,9 @@ impl KvApplication {
         }
 
         self.require_leadership(status)?;
-        self.commands.iter_mut().for_each(|it| it.want_level(needed));
+        if let Some(commands) = &mut self.commands {
+            commands.want_level(needed);
+        }
         self.await_level(needed, status)
     }
 
@@ -253,18 +252,18 @@ impl KvApplication {
             let command = members::replaced(&self.records, members)?;
             commands.may_repeat(now).then_some(command)
         });
+
         // What the state calls for may have been overruled by an entry that is not applied yet.
         if command.is_none() && !self.changes.is_current() {
             return None;
         }
-        let key =
-            || Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(self.token_key.take()?)));
-        let alarm = || self.alarm.take().map(ClusterCommand::Alarm);
-        let mut bytes = Vec::new();
-        // A client could request some of the same commands.
+        let command = command.or_else(|| self.take_requested_command());
+
+        // A client could request some of the same commands, so those name the node as their origin.
         let node =
             if self.feature_level >= AUTH_LEVEL { Principal::Node } else { Principal::Anonymous };
-        if let Some(command) = command.or_else(key).or_else(alarm) {
+        let mut bytes = Vec::new();
+        if let Some(command) = command {
             if matches!(
                 command,
                 ClusterCommand::Members(_) | ClusterCommand::Auth(_) | ClusterCommand::Alarm(_)
@@ -279,6 +278,15 @@ impl KvApplication {
             kv_proto::Command::Compact(compact).encode(&mut bytes).ok()?;
         }
         Some(bytes.into())
+    }
+
+    /// Takes the next cluster command that the apply thread has asked for.
+    #[inline]
+    fn take_requested_command(&mut self) -> Option<ClusterCommand> {
+        match self.token_key.take() {
+            Some(key) => Some(ClusterCommand::Auth(AuthCommand::ProvideTokenKey(key))),
+            None => self.alarm.take().map(ClusterCommand::Alarm),
+        }
     }
 
     /// Sends the client to the leader, unless this node is the leader.
@@ -300,6 +308,7 @@ impl KvApplication {
         let (mut origin, rest) = Origin::split(command);
         if self.feature_level < PROOF_LEVEL && origin.principal.proof().is_some() {
             self.await_level(PROOF_LEVEL, &status())?;
+
             origin.principal = origin.principal.with_proof(None);
             let mut enclosed = Vec::with_capacity(command.len());
             origin.enclose(&mut enclosed);
@@ -318,7 +327,11 @@ impl KvApplication {
         status: &dyn Fn() -> NodeStatus,
     ) -> Result<Option<Call>, RpcError> {
         self.remove_early_proof(command, status)?;
-        let (mut members, mut lease, mut write_id) = (None, None, None);
+
+        // Find the feature to name if the level is too low, and what needs further steps.
+        let mut members = None;
+        let mut lease = None;
+        let mut write_id = None;
         let feature = match LogCommand::decode(command) {
             Ok(LogCommand::Cluster(ClusterCommand::Members(change))) => {
                 members = Some(change);
@@ -336,7 +349,8 @@ impl KvApplication {
                 Feature::Leases
             }
             Ok(LogCommand::Identified(id, Write::Lease(change))) => {
-                (lease, write_id) = (Some(change), Some(id));
+                lease = Some(change);
+                write_id = Some(id);
                 Feature::Leases
             }
             // The envelope of a write with an ID does not tell how deep its transaction is.
@@ -350,7 +364,8 @@ impl KvApplication {
             }
             Ok(LogCommand::Identified(..) | LogCommand::Outcome(_)) => Feature::WriteIds,
             Ok(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
-                // Not when it is applied: entries that are in the log must keep their effect.
+                // Values are checked here and not when they are applied, because entries that are
+                // in the log must keep their effect.
                 change.check().map_err(|reason| RpcError::InvalidArgument { reason })?;
                 self.raise_level_for(&change, &status())?;
                 Feature::Settings
@@ -367,41 +382,69 @@ impl KvApplication {
             Ok(LogCommand::Write(Write::Import(_))) => Feature::Imports,
             _ => Feature::Transactions,
         };
+
         if self.feature_level < LogCommand::feature_level(command) {
             self.await_level(LogCommand::feature_level(command), &status())?;
             return Err(RpcError::LevelMissing(feature));
         }
+
         if let Some(change) = members {
-            let status = status();
-            // The core rejects a follower's proposal too, but only at the end of the iteration. By
-            // then this node may have been elected, and would propose the change unchecked.
-            self.require_leadership(&status)?;
-            members::check(&change, &self.records, &status)?;
-            self.changes.admit(&change, &self.records, &status)?;
-            if change == (MemberCommand::Remove { id: self.own.get() }) {
-                self.transfers_to_leave = true;
-                let redirect = Query::Redirect(RpcError::NoLeader);
-                return Ok(Some(Call::TransferLeadership(None, redirect)));
-            }
+            return self.admit_member_change(&change, &status());
         }
-        if let Some(mut lease) = lease {
-            self.leases.complete(&mut lease);
-            if !matches!(lease, LeaseCommand::Revoke { .. }) {
-                self.ticks.note_lease();
-            }
-            if let LeaseCommand::Grant { ttl_millis, .. } = lease {
-                self.ticks.note_grant(ttl_millis);
-            }
-            let (write, mut bytes, mut enclosed) = (Write::Lease(lease), Vec::new(), Vec::new());
-            write.encode(&mut bytes)?;
-            Origin::split(command).0.enclose(&mut enclosed);
-            match write_id {
-                Some(id) => id.enclose(&bytes, &mut enclosed)?,
-                None => write.enclose(&bytes, &mut enclosed)?,
-            }
-            *command = enclosed.into();
+        if let Some(lease) = lease {
+            let (origin, _) = Origin::split(command);
+            *command = self.complete_lease_command(lease, origin, write_id)?;
         }
         Ok(None)
+    }
+
+    /// Checks a membership change. Returns a leadership transfer in its place if the change would
+    /// remove this leader.
+    fn admit_member_change(
+        &mut self,
+        change: &MemberCommand,
+        status: &NodeStatus,
+    ) -> Result<Option<Call>, RpcError> {
+        // The core rejects a follower's proposal too, but only at the end of the iteration. By
+        // then this node may have been elected, and would propose the change unchecked.
+        self.require_leadership(status)?;
+        members::check(change, &self.records, status)?;
+        self.changes.admit(change, &self.records, status)?;
+
+        if *change == (MemberCommand::Remove { id: self.own.get() }) {
+            self.transfers_to_leave = true;
+            let redirect = Query::Redirect(RpcError::NoLeader);
+            return Ok(Some(Call::TransferLeadership(None, redirect)));
+        }
+        Ok(None)
+    }
+
+    /// Fills in what the leader decides about a lease, and returns the new log command.
+    fn complete_lease_command(
+        &mut self,
+        mut lease: LeaseCommand,
+        origin: Origin,
+        write_id: Option<WriteId>,
+    ) -> Result<Command, RpcError> {
+        self.leases.complete(&mut lease);
+        if !matches!(lease, LeaseCommand::Revoke { .. }) {
+            self.ticks.note_lease();
+        }
+        if let LeaseCommand::Grant { ttl_millis, .. } = lease {
+            self.ticks.note_grant(ttl_millis);
+        }
+
+        let write = Write::Lease(lease);
+        let mut bytes = Vec::new();
+        write.encode(&mut bytes)?;
+
+        let mut enclosed = Vec::new();
+        origin.enclose(&mut enclosed);
+        match write_id {
+            Some(id) => id.enclose(&bytes, &mut enclosed)?,
+            None => write.enclose(&bytes, &mut enclosed)?,
+        }
+        Ok(enclosed.into())
     }
 }
 
@@ -421,17 +464,18 @@ impl Application for KvApplication {
             RequestError::Rejected(Rejection::TransferFailed { .. }) if self.transfers_to_leave => {
                 RpcError::invalid(NO_SUCCESSOR)
             }
-            why => answers::explain(self.own, &self.addresses, why),
+            why => responses::explain(self.own, &self.addresses, why),
         }
     }
 
     fn check(&mut self, call: &mut Call, status: &dyn Fn() -> NodeStatus) -> Result<(), RpcError> {
         self.divergence.check(call)?;
+
         match call {
             Call::Write(command) => {
                 self.ticks.note_write();
                 let needed_level = LogCommand::feature_level(command);
-                // Nearly all writes are puts and deletes, with an identity or without.
+                // Nearly all writes are puts and deletes, with or without a write ID.
                 if needed_level == 0
                     || needed_level <= self.feature_level && LogCommand::is_plain(command)
                 {
@@ -446,13 +490,14 @@ impl Application for KvApplication {
                 self.transfers_to_leave = false;
                 Ok(())
             }
-            // A new cluster gets identities of writes in a moment, and clients must not do without.
+            // A new cluster supports write IDs in a moment, and clients must not write without one.
             Call::Local(Query::Time) if self.feature_level < WRITE_ID_LEVEL => {
                 let status = status();
                 let is_led = status.raft.leader.is_some_and(|leader| leader != self.own);
                 if is_led { Ok(()) } else { self.await_level(WRITE_ID_LEVEL, &status) }
             }
-            // As a linearizable read, it waits until the node has caught up, or goes to the leader.
+            // An incomplete state serves no stale read. As a linearizable read, the query waits
+            // until the node has caught up, or goes to the leader.
             Call::Local(query) if !self.has_complete_state && !query.is_about_the_node() => {
                 *call = Call::Read(query.clone());
                 Ok(())
@@ -465,7 +510,8 @@ impl Application for KvApplication {
                 }
                 Ok(())
             }
-            // A client that read the old revision would watch from one that is compacted next.
+            // After a restore, a client that read the backup's revision would watch from one that
+            // is about to be compacted.
             Call::Read(_)
                 if self.commands.as_ref().is_some_and(ClusterCommands::awaits_timeline) =>
             {
@@ -501,15 +547,15 @@ impl Application for KvApplication {
             | Query::Auth(..)
             | Query::Denied(_) => {}
             Query::Status(known) => {
-                *known = Some(Box::new(answers::status(&status(), &self.addresses)));
+                *known = Some(Box::new(responses::status(&status(), &self.addresses)));
             }
             Query::Redirect(error) => {
                 *error = self.require_leadership(&status()).err().unwrap_or(RpcError::NoLeader);
             }
             Query::Digests(difference) => *difference = self.divergence.difference(),
             Query::Inspect(_, state) => {
-                let (members, is_corrupt) =
-                    (Arc::clone(&self.records), self.divergence.corrupt_at().is_some());
+                let members = Arc::clone(&self.records);
+                let is_corrupt = self.divergence.corrupt_at().is_some();
                 *state = Some(Box::new(ReplicaState { status: status(), members, is_corrupt }));
             }
             Query::Health(health) => {
@@ -550,7 +596,9 @@ impl Application for KvApplication {
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
             Notice::Archived(index) => self.archived = index,
             Notice::WantedLevel(level) => {
-                self.commands.iter_mut().for_each(|it| it.want_level(level));
+                if let Some(commands) = &mut self.commands {
+                    commands.want_level(level);
+                }
             }
         }
     }
@@ -563,21 +611,29 @@ impl Application for KvApplication {
 
     fn introduced(&mut self, peer: NodeId, feature_level: u32) {
         self.peer_levels.insert(peer, feature_level);
-        self.commands.iter_mut().for_each(|it| it.learn_level(peer, feature_level));
+        if let Some(commands) = &mut self.commands {
+            commands.learn_level(peer, feature_level);
+        }
     }
 
     #[inline]
     fn heard_from(&mut self, peer: NodeId) {
-        self.commands.iter_mut().for_each(|it| it.confirm(peer));
+        if let Some(commands) = &mut self.commands {
+            commands.confirm(peer);
+        }
     }
 
     fn cluster_changed(&mut self, cluster: ClusterVersion) {
         self.feature_level = cluster.feature_level;
-        self.commands.iter_mut().for_each(|it| it.learn_version(cluster));
+        if let Some(commands) = &mut self.commands {
+            commands.learn_version(cluster);
+        }
     }
 
     fn founds(&mut self) {
-        self.commands.iter_mut().for_each(ClusterCommands::found);
+        if let Some(commands) = &mut self.commands {
+            commands.found();
+        }
     }
 
     fn role_changed(&mut self, change: RoleChange) {
@@ -587,19 +643,24 @@ impl Application for KvApplication {
     fn leads(&mut self) {
         self.ticks.lead();
         self.changes.lead();
-        self.commands.iter_mut().for_each(ClusterCommands::lead);
+        if let Some(commands) = &mut self.commands {
+            commands.lead();
+        }
     }
 
     fn due_command(&mut self, now: Time, members: &ClusterConfig) -> Option<Command> {
         self.commands.as_ref()?;
-        let tick = self.ticks.due(now);
-        // On an outdated state, a later freeze could pass for thawed.
-        let tick = tick.or_else(|| self.changes.is_current().then(|| self.ticks.thaw(now))?);
+
+        let mut tick = self.ticks.due(now);
+        // A thaw needs a current state: on an outdated one, a later freeze could pass for thawed.
+        if tick.is_none() && self.changes.is_current() {
+            tick = self.ticks.thaw(now);
+        }
         self.own_command(now, members, tick)
     }
 
     fn lags(&mut self) {
-        // Holders wait for the responses to their renewals, and send the next only then.
+        // Lease holders send their next renewal only after the response, which is delayed now.
         self.ticks.pause();
     }
 
@@ -607,7 +668,7 @@ impl Application for KvApplication {
         // Until the freeze, renewals are rejected, so no time may pass for the leases.
         self.ticks.pause();
         let may_freeze = self.feature_level >= FREEZE_LEVEL;
-        let freeze = may_freeze.then(|| self.ticks.freeze(now)).flatten();
+        let freeze = if may_freeze { self.ticks.freeze(now) } else { None };
         self.own_command(now, members, freeze)
     }
 
@@ -616,8 +677,9 @@ impl Application for KvApplication {
     }
 
     fn command_before_transfer(&mut self, now: Time) -> Option<Command> {
+        let tick = self.ticks.flush(now)?;
         let mut bytes = Vec::new();
-        self.ticks.flush(now)?.encode(&mut bytes).ok()?;
+        tick.encode(&mut bytes).ok()?;
         Some(bytes.into())
     }
 
@@ -648,6 +710,7 @@ impl Application for KvApplication {
         if self.changes.must_remove_itself(now) {
             return false;
         }
+
         if self.records.is_removed(self.own.get()) && now >= self.next_transfer_at {
             self.next_transfer_at = now + TRANSFER_PAUSE;
             return true;

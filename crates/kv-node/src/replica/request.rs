@@ -18,16 +18,17 @@ use raft_node::replica::{NodeStatus, Stage};
 
 use super::Call;
 
+/// Identifies a request and its sender. It travels with the request, and routes the response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RequestId {
     /// The number of the connection. It is never reused.
     pub connection: u64,
     pub request: u64,
-    /// The most memory that the response can take, in bytes. It stays reserved until it is sent.
+    /// The maximum memory of the response, in bytes. It stays reserved until the response is sent.
     pub most_reply_bytes: usize,
     /// The maximum size of existing values that its puts without a value can store again.
     pub most_copied_bytes: u32,
-    /// When it arrived, in nanoseconds since the start of the thread that serves clients.
+    /// When the request arrived, in nanoseconds since the start of the thread that serves clients.
     pub arrived_nanos: u64,
     /// Whose rights it runs with.
     pub principal: Principal,
@@ -43,12 +44,13 @@ impl RequestId {
     pub const RENEWALS: u64 = u64::MAX - 1;
 }
 
+/// Work for the apply thread that needs no log entry.
 #[derive(Clone, Debug)]
 pub enum Query {
     Range(kv_proto::Query),
-    /// Answer a transaction that changes nothing. These are its bytes.
+    /// Execute a read-only transaction. These are its bytes.
     Transaction(kv_proto::Bytes),
-    /// Answer a question about leases. The event loop adds the time of the leader.
+    /// Read leases. The event loop adds the time of the leader.
     Lease(LeaseQuery, u64),
     /// Renew leases that are frozen, which changes nothing.
     Renewal(Vec<LeaseId>),
@@ -68,7 +70,7 @@ pub enum Query {
     /// Return the health of this node. The event loop and the apply thread add what they know.
     Health(Box<Health>),
     Admin(AdminCall),
-    /// Answer with the index and the stages of a write, which the event loop adds.
+    /// Return the index and the stages of a write, which the event loop adds.
     Trace(Index, Vec<Stage>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
@@ -80,6 +82,7 @@ pub enum Query {
     Redirect(kv_proto::RpcError),
 }
 
+/// The right that a request lacked at admission.
 #[derive(Clone, Debug)]
 pub enum Denied {
     /// The right to this log command.
@@ -114,7 +117,7 @@ impl Query {
         matches!(self, Self::Auth(call) if matches!(**call, AuthCall::Login(_)))
     }
 
-    /// Returns the operation that answers this query with the consistency that it asks for.
+    /// Returns the operation that executes this query with the consistency that it asks for.
     pub fn into_call(self) -> Call {
         let is_local = match &self {
             Self::Range(query) => query.range.options.consistency == Consistency::Stale,

@@ -52,7 +52,7 @@ const THAW_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Ticks {
-    /// The most time that counts between two iterations of the event loop.
+    /// The maximum time that counts between two iterations of the event loop.
     longest_gap: Duration,
     /// The clock of the store, as the apply thread has reported it last.
     clock: Clock,
@@ -67,8 +67,9 @@ pub(super) struct Ticks {
     has_write: bool,
     /// This iteration grants or renews a lease.
     starts_lease: bool,
-    /// No freeze is repeated before this time, and no thaw is proposed.
+    /// No freeze is repeated before this time.
     next_freeze_at: Time,
+    /// No thaw is proposed before this time.
     next_thaw_at: Time,
 }
 
@@ -107,10 +108,12 @@ impl Ticks {
         }
 
         if clock.is_frozen || self.clock.is_frozen {
-            (self.last_iteration, self.counted) = (None, Duration::ZERO);
+            self.last_iteration = None;
+            self.counted = Duration::ZERO;
             self.next_freeze_at = Time::ZERO;
         }
-        (self.clock, self.in_flight) = (clock, None);
+        self.clock = clock;
+        self.in_flight = None;
     }
 
     pub(super) fn is_frozen(&self) -> bool {
@@ -139,7 +142,9 @@ impl Ticks {
 
     /// Notes that this node has become the leader, and counts from now on.
     pub(super) fn lead(&mut self) {
-        (self.last_iteration, self.counted, self.in_flight) = (None, Duration::ZERO, None);
+        self.last_iteration = None;
+        self.counted = Duration::ZERO;
+        self.in_flight = None;
         self.commit_time = Duration::ZERO;
         self.renewals = PendingRenewals::default();
     }
@@ -186,6 +191,7 @@ impl Ticks {
         let starts_lease = std::mem::take(&mut self.starts_lease);
         let has_write = std::mem::take(&mut self.has_write);
         let gap = self.last_iteration.replace(now).map_or(Duration::ZERO, |last| now.since(last));
+
         // This runs in every iteration, in most clusters with nothing that waits for time.
         if !self.clock.is_awaited || self.clock.is_frozen {
             self.counted = Duration::ZERO;
@@ -198,18 +204,21 @@ impl Ticks {
         }
 
         let millis = self.counted_millis();
-        let is_due = || {
-            let time = self.clock.now.saturating_add(millis);
-            self.clock.next_end.is_some_and(|end| end <= time)
-                || (has_write && self.counted >= BATCH_INTERVAL)
-                || self.regular_interval().is_some_and(|interval| self.counted >= interval)
-                || self.counted >= IDLE_INTERVAL
-        };
+        let precedes_lease = starts_lease && millis > 0;
         let is_in_flight = self.in_flight.is_some_and(|tick| now < tick.proposed_at + PAUSE);
-        if !(starts_lease && millis > 0 || !is_in_flight && is_due()) {
-            return None;
+        let precedes_batch = has_write && self.counted >= BATCH_INTERVAL;
+        if precedes_lease || !is_in_flight && (precedes_batch || self.is_due_by_time(millis)) {
+            return Some(self.take(now));
         }
-        Some(self.take(now))
+        None
+    }
+
+    /// Returns whether a tick of `millis` is due even without a write (rules 2 to 4).
+    fn is_due_by_time(&self, millis: u64) -> bool {
+        let time = self.clock.now.saturating_add(millis);
+        self.clock.next_end.is_some_and(|end| end <= time)
+            || self.regular_interval().is_some_and(|interval| self.counted >= interval)
+            || self.counted >= IDLE_INTERVAL
     }
 
     /// Returns the time between the ticks that only inform the next leader (rule 4).
@@ -229,10 +238,12 @@ impl Ticks {
         (self.clock.next_end.is_some() && self.counted_millis() > 0).then(|| self.take(now))
     }
 
+    /// Moves the counted time into a tick.
     fn take(&mut self, now: Time) -> ClusterCommand {
         let millis = self.counted_millis();
         // The rest of a millisecond belongs to the next tick.
         self.counted -= Duration::from_millis(millis);
+
         let earlier = self.in_flight.map_or(0, |tick| tick.millis);
         self.in_flight =
             Some(InFlight { proposed_at: now, millis: earlier.saturating_add(millis) });

@@ -9,11 +9,11 @@ use kv_proto::{
 /// The size of a response without its keys and values: an estimate, rather too high.
 const REPLY_BYTES: usize = 256;
 
-/// The same for each pair in it.
+/// The size of each pair in a response, without its key and value.
 const PAIR_BYTES: usize = 128;
 
-/// The largest response that the store keeps for copies of a write, with its pairs.
-const KEPT_ANSWER_BYTES: usize = 8 << 10;
+/// The largest response that the store keeps for duplicates of a write, with its pairs.
+const KEPT_REPLY_BYTES: usize = 8 << 10;
 
 /// Returns the memory of a response that is not encoded, as if it shared no value with others.
 pub fn reply_bytes(result: &RpcResult) -> usize {
@@ -57,7 +57,7 @@ fn transaction_bytes(transaction: &TransactionReply) -> usize {
     replies.map(|bytes| REPLY_BYTES + bytes).sum()
 }
 
-/// Returns the same for a read with this number of pairs and this size of keys and values.
+/// Returns the [`reply_bytes`] of a read with this number of pairs and size of keys and values.
 pub(crate) fn range_reply_bytes(pairs: usize, keys_and_values_bytes: usize) -> usize {
     REPLY_BYTES + pairs * PAIR_BYTES + keys_and_values_bytes
 }
@@ -68,43 +68,43 @@ fn pair_bytes(pair: &KeyValue) -> usize {
 
 /// Returns the maximum [`reply_bytes`] of the response to a write.
 pub(crate) fn of_write(write: &Write<'_>, limits: &Limits) -> usize {
-    let most = Most(limits);
-    REPLY_BYTES
-        + match write {
-            Write::Command(Command::Put(put)) => most.put(put),
-            Write::Command(Command::Delete(delete)) => most.delete(delete),
-            // All replies of a transaction together have the limits of one.
-            Write::Transaction(transaction) => {
-                let steps_bytes = limits.max_txn_steps() * REPLY_BYTES;
-                most.transaction(transaction).min(steps_bytes + most.whole_page())
-            }
-            Write::Lease(LeaseCommand::Renew { ids }) => size_of_val(ids.as_slice()),
-            _ => 0,
+    let max = MaxSize(limits);
+    let content = match write {
+        Write::Command(Command::Put(put)) => max.put(put),
+        Write::Command(Command::Delete(delete)) => max.delete(delete),
+        // All replies of a transaction together have the limits of one.
+        Write::Transaction(transaction) => {
+            let steps_bytes = limits.max_txn_steps() * REPLY_BYTES;
+            max.transaction(transaction).min(steps_bytes + max.whole_page())
         }
+        Write::Lease(LeaseCommand::Renew { ids }) => size_of_val(ids.as_slice()),
+        _ => 0,
+    };
+    REPLY_BYTES + content
 }
 
-/// Returns the same for any other request.
+/// Returns the maximum [`reply_bytes`] of the response to any other request.
 pub(crate) fn of_call(call: &Rpc<'_>, limits: &Limits) -> usize {
-    let most = Most(limits);
-    REPLY_BYTES
-        + match call {
-            Rpc::Range(range) => most.range(range),
-            Rpc::Query(query) => most.range(&query.range),
-            Rpc::Auth(call) if !matches!(**call, AuthCall::Login(_)) => most.whole_page(),
-            Rpc::Log(call) if call.after.is_some() => most.whole_page(),
-            Rpc::Outcome(_) => KEPT_ANSWER_BYTES,
-            // A piece is much smaller than the largest page: see `kv_store::snapshot`.
-            Rpc::Backup(_) | Rpc::Lease(_) | Rpc::Admin(kv_proto::AdminCall::Report(_)) => {
-                most.whole_page()
-            }
-            _ => 0,
+    let max = MaxSize(limits);
+    let content = match call {
+        Rpc::Range(range) => max.range(range),
+        Rpc::Query(query) => max.range(&query.range),
+        Rpc::Auth(call) if !matches!(**call, AuthCall::Login(_)) => max.whole_page(),
+        Rpc::Log(call) if call.after.is_some() => max.whole_page(),
+        Rpc::Outcome(_) => KEPT_REPLY_BYTES,
+        // A piece is much smaller than the largest page: see `kv_store::snapshot`.
+        Rpc::Backup(_) | Rpc::Lease(_) | Rpc::Admin(kv_proto::AdminCall::Report(_)) => {
+            max.whole_page()
         }
+        _ => 0,
+    };
+    REPLY_BYTES + content
 }
 
 /// The largest possible memory of the pairs in a response.
-struct Most<'a>(&'a Limits);
+struct MaxSize<'a>(&'a Limits);
 
-impl Most<'_> {
+impl MaxSize<'_> {
     fn put(&self, put: &Put<'_>) -> usize {
         if put.prev { self.pair() } else { 0 }
     }
@@ -158,38 +158,40 @@ impl Most<'_> {
 mod tests {
     use super::*;
 
-    fn most_of_range(change: impl Fn(&mut Range)) -> usize {
+    fn max_of_range(change: impl Fn(&mut Range)) -> usize {
         let mut range = Range::prefix(b"key");
         change(&mut range);
         of_call(&Rpc::Range(range), &Limits::default())
     }
 
-    fn most_of(write: &Write<'_>) -> usize {
+    fn max_of(write: &Write<'_>) -> usize {
         of_write(write, &Limits::default())
     }
 
-    fn most_of_write(command: Command<'_>) -> usize {
-        most_of(&Write::Command(command))
+    fn max_of_write(command: Command<'_>) -> usize {
+        max_of(&Write::Command(command))
     }
 
-    fn most_of_transaction(operations: Vec<Operation<'_>>) -> usize {
-        most_of(&Write::Transaction(Transaction::new([], operations)))
+    fn max_of_transaction(operations: Vec<Operation<'_>>) -> usize {
+        max_of(&Write::Transaction(Transaction::new([], operations)))
     }
 
     #[test]
     fn smaller_requests_reserve_less_memory() {
-        let page = most_of_range(|_| {});
+        let page = max_of_range(|_| {});
         assert!(page > 4 << 20);
-        assert!(most_of_range(|range| range.range_end.clear()) < 2 << 20);
-        assert!(most_of_range(|range| range.options.limit = Some(10)) < page);
-        assert_eq!(most_of_range(|range| range.options.count_only = true), REPLY_BYTES);
-        assert_eq!(most_of_write(Command::Put(Put::new(b"key", b"value"))), REPLY_BYTES);
+        assert!(max_of_range(|range| range.range_end.clear()) < 2 << 20);
+        assert!(max_of_range(|range| range.options.limit = Some(10)) < page);
+        assert_eq!(max_of_range(|range| range.options.count_only = true), REPLY_BYTES);
+
+        assert_eq!(max_of_write(Command::Put(Put::new(b"key", b"value"))), REPLY_BYTES);
         let put = Put { prev: true, ..Put::new(b"key", b"value") };
-        assert!(most_of_write(Command::Put(put)) > 1 << 20);
+        assert!(max_of_write(Command::Put(put)) > 1 << 20);
         let delete = Delete { key: b"a", range_end: b"b", prev: true };
-        assert_eq!(most_of_write(Command::Delete(delete)), page);
-        assert!(most_of_transaction(vec![Put::new(b"key", b"value").into()]) < 1 << 10);
+        assert_eq!(max_of_write(Command::Delete(delete)), page);
+
+        assert!(max_of_transaction(vec![Put::new(b"key", b"value").into()]) < 1 << 10);
         let deletes = vec![delete.into(); 100];
-        assert!((page..page + (2 << 20)).contains(&most_of_transaction(deletes)));
+        assert!((page..page + (2 << 20)).contains(&max_of_transaction(deletes)));
     }
 }

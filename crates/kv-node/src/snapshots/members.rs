@@ -13,6 +13,7 @@ pub fn write_members(cluster: &ClusterConfig) -> Vec<u8> {
     let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.get()).collect::<Vec<_>>();
     let outgoing = cluster.outgoing.as_ref().map(ids);
     let row: Row = (ids(&cluster.voters), outgoing, ids(&cluster.learners));
+
     let mut bytes = Vec::new();
     // Encoding fails only for a cluster of a hundred thousand nodes.
     if codec::encode(&mut bytes, &row).is_err() {
@@ -25,7 +26,7 @@ pub fn write_members(cluster: &ClusterConfig) -> Vec<u8> {
 ///
 /// # Errors
 ///
-/// A sentence, if the bytes are malformed.
+/// A message, if the bytes are malformed.
 pub fn read_members(
     bytes: &[u8],
     bootstrap_members: &ClusterConfig,
@@ -33,6 +34,7 @@ pub fn read_members(
     if bytes.is_empty() {
         return Ok(bootstrap_members.clone());
     }
+
     let (voters, outgoing, learners): Row = codec::decode_all(bytes)
         .map_err(|error| format!("the members in the state cannot be decoded: {error}"))?;
     let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();

@@ -30,11 +30,13 @@ pub(crate) fn offer(
 ) -> Result<(Snapshot, snapshot::Snapshot), String> {
     let mut content = store.snapshot().ok_or("the state is in memory only")?;
     content.announce_size();
+
     let at = position(content.position());
     if at.index < request.at_least {
         let needed = request.at_least;
         return Err(format!("the state file ends at {at}, but the log starts after {needed}"));
     }
+
     let cluster = read_members(content.members(), bootstrap_members)?;
     Ok((Snapshot { at, cluster: cluster.into() }, content))
 }
@@ -58,10 +60,12 @@ impl Received {
         let at = position(restored.position());
         let lacks_members = restored.members().is_empty() && bootstrap_members.voters.is_empty();
         let members = read_members(restored.members(), bootstrap_members)?;
-        if at != announced.at || members != *announced.cluster && !lacks_members {
+        let has_other_members = !lacks_members && members != *announced.cluster;
+        if at != announced.at || has_other_members {
             let end = announced.at;
             return Err(format!("the received snapshot ends at {at}, but was announced as {end}"));
         }
+
         let missing_members = lacks_members.then(|| write_members(&announced.cluster));
         Ok(Self { restored, missing_members })
     }

@@ -44,13 +44,16 @@ impl Found {
             && let Previous::Known(pair) = pairs.get(self.number)?
         {
             signal.count_previous_pairs(pair.is_some().into());
-            let event = pair.map_or_else(|| self.event.clone(), |it| self.event.with_previous(it));
+            let event = match pair {
+                Some(pair) => self.event.with_previous(pair),
+                None => self.event.clone(),
+            };
             self.with_previous.get_or_init(|| event);
         }
         Ok(self.with_previous().map(|event| event.size_bytes() - self.event.size_bytes()))
     }
 
-    /// Does the same, but waits for another thread that reads this pair.
+    /// Like [`load_previous`](Self::load_previous), but waits if another thread reads this pair.
     pub(super) fn read_previous(
         &self,
         pairs: &mut PreviousPairs,
@@ -60,7 +63,7 @@ impl Found {
         self.load_previous(pairs, signal)
     }
 
-    /// Returns its memory, with room for one encoding. The event without its previous value stays
+    /// Returns its memory, with space for one encoding. The event without its previous value stays
     /// beside the one with it.
     fn memory_bytes(&self) -> usize {
         let plain = self.event.size_bytes();
@@ -89,6 +92,7 @@ impl EventCache {
         if let Some((found, _)) = self.changes.get(&change.number) {
             return Arc::clone(found);
         }
+
         let found = Arc::new(Found {
             number: change.number,
             revision: change.revision(),
@@ -96,6 +100,7 @@ impl EventCache {
             with_previous: OnceLock::new(),
             reading: Mutex::new(()),
         });
+
         let bytes = found.memory_bytes();
         self.changes.insert(found.number, (Arc::clone(&found), bytes));
         self.order.push_back(found.number);
@@ -108,7 +113,8 @@ impl EventCache {
     pub(super) fn recount(&mut self, number: u64) {
         if let Some((found, counted)) = self.changes.get_mut(&number) {
             let bytes = found.memory_bytes();
-            self.bytes += bytes - std::mem::replace(counted, bytes);
+            self.bytes += bytes - *counted;
+            *counted = bytes;
             self.evict();
         }
     }

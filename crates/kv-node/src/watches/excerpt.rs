@@ -1,7 +1,7 @@
 //! [`Excerpt`]: reads the events of one revision for one watch again.
 //!
 //! etcd's protocol has all events of a revision in one message, which begins with its length. So
-//! the gateway measures a large revision while the hub reports it, and keeps only this.
+//! the gateway measures a large revision while the hub reports it, and keeps only an excerpt.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
@@ -40,14 +40,17 @@ impl Excerpt {
     /// search for the end may be long, so stop when all have been read. Waits for the disk.
     pub fn read(&mut self, max_bytes: usize) -> Result<Vec<SharedEvent>, FeedError> {
         self.renew();
-        let (mut events, mut bytes) = (Vec::new(), 0);
         let feed = self.feed.upgrade().ok_or(FeedError::Compacted(self.revision.next()))?;
         let mut pairs = feed.previous_pairs(true);
+
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while events.is_empty() && self.at.revision < self.revision {
             let changes = feed.read(self.at, max_bytes)?;
             if changes.is_empty() {
                 break;
             }
+
             for change in changes.iter().take_while(|it| it.revision() <= self.revision) {
                 if bytes >= max_bytes {
                     self.at.next = change.number;
@@ -58,6 +61,7 @@ impl Excerpt {
                 {
                     continue;
                 }
+
                 let previous = self.with_previous.then(|| pairs.get(change.number)).transpose()?;
                 let previous = match previous {
                     Some(Previous::Known(pair)) => pair,

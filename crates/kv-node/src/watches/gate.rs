@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_proto::{Outcome, RpcError};
 use raft_core::Time;
 
-use super::handle::{Message, refuse};
+use super::handle::{Message, reject};
 use super::hub::Hub;
 
 /// The maximum time that a call waits.
@@ -32,7 +32,8 @@ impl Gate {
     pub(super) fn pass(&mut self, now: Time, message: Message, hub: &mut Hub) {
         match message {
             Message::Open => {
-                (self.is_open, self.deadline) = (true, None);
+                self.is_open = true;
+                self.deadline = None;
                 for message in std::mem::take(&mut self.waiting) {
                     hub.handle(message);
                 }
@@ -63,7 +64,7 @@ impl Gate {
 
     pub(super) fn fail_all(&mut self, why: &RpcError) {
         self.deadline = None;
-        self.waiting.drain(..).for_each(|message| refuse(message, why));
+        self.waiting.drain(..).for_each(|message| reject(message, why));
     }
 }
 

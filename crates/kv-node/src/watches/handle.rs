@@ -14,6 +14,7 @@ use super::scan::{Batch, ScanId};
 use super::shared_event::SharedReply;
 use super::window::Unfetched;
 
+/// The owner of watches: a native connection, or a stream of etcd's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ClientId {
     Connection(u64),
@@ -30,6 +31,7 @@ pub enum WatchCall {
     Cancel,
 }
 
+/// A response of a watch, on its way to the client.
 #[derive(Debug)]
 pub struct Answer {
     /// The client's number for the watch.
@@ -61,6 +63,7 @@ pub struct WatchReport {
     pub previous_pairs: u64,
 }
 
+/// A handle that sends messages to the hub.
 #[derive(Clone, Debug)]
 pub struct Watches {
     pub(super) messages: Sender<Message>,
@@ -75,9 +78,9 @@ pub(super) struct Signal {
     is_woken: AtomicBool,
     /// The term of the last applied entry.
     term: AtomicU64,
-    /// The numbers of the hub after its last step.
+    /// The statistics of the hub after its last step.
     report: Mutex<WatchReport>,
-    /// The numbers that other threads count.
+    /// The statistics that other threads count.
     encodings: Arc<AtomicU64>,
     previous_pairs: AtomicU64,
 }
@@ -90,8 +93,8 @@ pub(super) enum Message {
         outlet: Outlet,
     },
     Close(ClientId),
-    /// The client has fetched replies and has room for more.
-    HasRoom(ClientId),
+    /// The client has fetched replies and has space for more.
+    HasSpace(ClientId),
     /// The state is complete, so watches may begin.
     Open,
     Applied,
@@ -103,8 +106,8 @@ pub(super) enum Message {
     Read(ScanId, Result<Changes, FeedError>),
     /// The history readers have loaded the previous pairs.
     Completed(ScanId, Batch),
-    /// The node may not answer from its state, or may do so again.
-    RefuseAll(Option<RpcError>),
+    /// The node must not respond from its state, or with `None` may do so again.
+    RejectAll(Option<RpcError>),
     Settings(ClusterSettings),
     /// Asks who watches what.
     Census(Sender<Report>),
@@ -117,12 +120,12 @@ impl Watches {
         Self { messages: unbounded().0, signal: Arc::default() }
     }
 
-    /// Carries out a call about the watch that has the number `id` at this client. Replies go to
+    /// Executes a call about the watch that has the number `id` at this client. Replies go to
     /// `outlet`, or to that of an earlier call of the same client.
     pub fn call(&self, client: ClientId, id: u64, call: WatchCall, outlet: Outlet) {
         let message = Message::Call { client, id, call, outlet };
         if let Err(SendError(message)) = self.messages.send(message) {
-            refuse(message, &RpcError::ShuttingDown);
+            reject(message, &RpcError::ShuttingDown);
         }
     }
 
@@ -172,7 +175,7 @@ impl Watches {
 
     /// Ends all watches with this error, and rejects new ones. `None` allows them again.
     pub fn refuse_all(&self, why: Option<RpcError>) {
-        self.send(Message::RefuseAll(why));
+        self.send(Message::RejectAll(why));
     }
 
     /// Ends all watches because the server is stopping, so that their clients go to other nodes.
@@ -187,7 +190,7 @@ impl Watches {
 }
 
 /// Rejects a message that does not reach the hub.
-pub(super) fn refuse(message: Message, why: &RpcError) {
+pub(super) fn reject(message: Message, why: &RpcError) {
     if let Message::Call { id, call: WatchCall::Create(..), outlet, .. } = message {
         let reply = SharedReply::Ended(WatchEnd::Failed(why.clone().into()));
         outlet(Answer {
@@ -238,14 +241,14 @@ impl fmt::Debug for Message {
         f.write_str(match self {
             Self::Call { .. } => "Call",
             Self::Close(_) => "Close",
-            Self::HasRoom(_) => "HasRoom",
+            Self::HasSpace(_) => "HasSpace",
             Self::Open => "Open",
             Self::Applied => "Applied",
             Self::Replaced(_) => "Replaced",
             Self::Searched(..) => "Searched",
             Self::Read(..) => "Read",
             Self::Completed(..) => "Completed",
-            Self::RefuseAll(_) => "RefuseAll",
+            Self::RejectAll(_) => "RejectAll",
             Self::Settings(_) => "Settings",
             Self::Census(_) => "Census",
             Self::Stop => "Stop",

@@ -58,15 +58,24 @@ impl HistoryJobs {
         let _ = self.jobs.send(job);
     }
 
-    /// Has the previous pairs of a batch loaded, as far as they fit into it.
+    /// Asks the readers to load the previous pairs of a batch, as far as they fit into it.
     pub(super) fn complete(&self, scan: ScanId, feed: Feed, batch: Batch, signal: Arc<Signal>) {
         let missing = batch.needing_previous().filter(|it| it.with_previous().is_none()).count();
         let helpers = (missing / PAIRS_PER_THREAD).clamp(1, self.readers);
-        let (next, loaded_bytes, failure) = Default::default();
-        let completion = Completion { scan, feed, batch, signal, next, loaded_bytes, failure };
-        // No reference may stay here, or no thread would find itself to be the last.
-        std::iter::repeat_n(Arc::new(completion), helpers)
-            .for_each(|completion| self.submit(Job::Complete(completion)));
+        let completion = Completion {
+            scan,
+            feed,
+            batch,
+            signal,
+            next: AtomicUsize::new(0),
+            loaded_bytes: AtomicUsize::new(0),
+            failure: OnceLock::new(),
+        };
+
+        // The thread with the last reference returns the batch, so no reference may stay here.
+        for completion in std::iter::repeat_n(Arc::new(completion), helpers) {
+            self.submit(Job::Complete(completion));
+        }
     }
 }
 
@@ -82,7 +91,9 @@ impl HistoryReader {
 
     /// Runs the next job, if there is one.
     pub fn step(&self) {
-        self.jobs.try_recv().into_iter().for_each(|job| self.run(job));
+        if let Ok(job) = self.jobs.try_recv() {
+            self.run(job);
+        }
     }
 
     fn run(&self, job: Job) {
@@ -104,6 +115,7 @@ impl Job {
                 if let Err(error) = completion.load() {
                     completion.failure.get_or_init(|| error);
                 }
+
                 let Completion { scan, batch, failure, .. } = Arc::into_inner(completion)?;
                 Some(match failure.into_inner() {
                     None => Message::Completed(scan, batch),

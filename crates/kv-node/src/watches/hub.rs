@@ -1,4 +1,14 @@
 //! [`Hub`]: all watches of a node.
+//!
+//! A watch is always in one of three states:
+//!
+//! * *unplaced*: it has a position in the store's changes, and joins a scan in the next step;
+//! * in a [`Scan`], which reads the changes once for all of its watches;
+//! * *stalled*: its client's [`Window`] is full. It becomes unplaced when the client has read.
+//!
+//! A scan that catches up is dissolved, and its watches join a *live* scan, which follows the end
+//! of the changes. Work that needs the disk or the store's index goes to another thread, and its
+//! result returns as a [`Message`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::iter::Peekable;
@@ -35,11 +45,14 @@ pub(super) const STEP_BYTES: usize = 256 << 10;
 const SHARED_CHANGES: u64 = 50_000;
 
 /// A reply has no further revision beyond this size.
-const ANSWER_BYTES: usize = 64 << 10;
+const REPLY_BYTES: usize = 64 << 10;
 
 /// A reply has no further event beyond this size. For a stream, whose gateway joins the parts of a
 /// revision, the size of the window counts instead.
 const MAX_REVISION_BYTES: usize = 1 << 20;
+
+/// The size of a reply without events.
+const PROGRESS_BYTES: usize = 64;
 
 /// A census of more watches is a sample.
 const CENSUS_WATCHES: usize = 4096;
@@ -74,7 +87,7 @@ pub(super) struct Hub {
     unfetched_bytes: Arc<AtomicUsize>,
     messages: Sender<Message>,
     /// Why no watch is allowed now.
-    refusal: Option<RpcError>,
+    rejection: Option<RpcError>,
     /// How far the store was with an import when that was last checked.
     import: ImportState,
     /// The users and roles that permit all watches.
@@ -95,7 +108,7 @@ struct Client {
     window: Arc<Window>,
     /// By the client's numbers.
     watches: HashMap<u64, WatchId>,
-    /// Watches that have events, and wait until the client has room for them.
+    /// Watches that have events, and wait until the client has space for them.
     stalled: Vec<WatchId>,
 }
 
@@ -105,7 +118,7 @@ struct ActiveWatch {
     id: u64,
     keys: Keys,
     selection: Selection,
-    /// The changes before it were reported, and those that its scan has reported.
+    /// The changes before this position were reported. The watch's scan may be further.
     at: FeedPosition,
     /// Its scan. `None` while it is unplaced or stalled.
     scan: Option<ScanId>,
@@ -120,7 +133,7 @@ struct ActiveWatch {
     asked: Option<Revision>,
     principal: Principal,
     source: Source,
-    /// The key and the range end, to decide on the watch again.
+    /// The key and the range end, to authorize the watch again.
     span: (Vec<u8>, Vec<u8>),
 }
 
@@ -165,7 +178,7 @@ impl Hub {
             routed_changes: Arc::default(),
             unfetched_bytes: Arc::default(),
             messages,
-            refusal: None,
+            rejection: None,
             import: ImportState::NotBegun,
             settings,
             stalled: 0,
@@ -192,7 +205,7 @@ impl Hub {
                 self.end(client, id, WatchEnd::Cancelled);
             }
             Message::Close(client) => self.close(client),
-            Message::HasRoom(client) => {
+            Message::HasSpace(client) => {
                 if let Some(client) = self.clients.get_mut(&client) {
                     self.stalled -= client.stalled.len();
                     self.unplaced.append(&mut client.stalled);
@@ -212,11 +225,11 @@ impl Hub {
             }
             Message::Read(id, result) => self.take_read(id, result),
             Message::Completed(id, batch) => _ = self.complete(id, batch),
-            Message::RefuseAll(why) => {
+            Message::RejectAll(why) => {
                 if let Some(why) = &why {
                     self.end_all(why);
                 }
-                self.refusal = why;
+                self.rejection = why;
             }
             Message::Settings(settings) => {
                 self.cache.resize(CacheSizes::of(&settings).events);
@@ -234,10 +247,12 @@ impl Hub {
         self.follow_import();
         self.follow_auth();
         self.place();
+
         let mut has_more = false;
         for id in self.scans.keys().copied().collect::<Vec<_>>() {
             has_more |= self.advance_scan(id);
         }
+
         self.report_asked();
         self.keep_history();
         self.signal.publish(WatchReport {
@@ -262,6 +277,7 @@ impl Hub {
     /// Keeps the changes that some watch has not reported.
     fn keep_history(&mut self) {
         self.stalled_at.take_if(|_| self.stalled == 0);
+
         let scans = self.scans.values().filter(|scan| !scan.keys.is_empty());
         let unplaced = self.unplaced.iter().filter_map(|id| self.watches.get(id));
         let reported = scans.map(|it| it.reported).chain(unplaced.map(|it| it.at));
@@ -301,9 +317,11 @@ impl Hub {
         if Arc::ptr_eq(&before, &self.auth) {
             return;
         }
+
         let denied = self.watches.values().filter_map(|watch| {
             let need = Need::Read(&watch.span.0, &watch.span.1);
-            Some((watch.client, watch.id, self.auth.authorize(watch.principal, need).err()?))
+            let denial = self.auth.authorize(watch.principal, need).err()?;
+            Some((watch.client, watch.id, denial))
         });
         for (client, id, why) in denied.collect::<Vec<_>>() {
             self.end(client, id, WatchEnd::Failed(why.into()));
@@ -324,6 +342,7 @@ impl Hub {
     ) {
         self.follow_import();
         self.follow_auth();
+
         // From now on the apply thread reports every entry. So none is missed after the end of the
         // feed, which is read below.
         self.signal.set_watched(true);
@@ -332,25 +351,32 @@ impl Hub {
         // The client may know of entries that the feed holds back behind a large deletion.
         let current = self.feed.revision();
         let header = self.header(current);
-        let (all_bytes, messages) = (&self.unfetched_bytes, &self.messages);
+
+        let all_bytes = &self.unfetched_bytes;
+        let messages = &self.messages;
         let client = self.clients.entry(client_id).or_insert_with(|| Client {
             outlet,
             window: Arc::new(Window::new(client_id, Arc::clone(all_bytes), messages.clone())),
             watches: HashMap::new(),
             stalled: Vec::new(),
         });
-        let of_import = || (self.import == ImportState::UnderWay).then_some(RpcError::Importing);
-        let may = self.refusal.clone().or_else(of_import).map_or(Ok(()), Err);
-        let may = may.and_then(|()| may_create(client, id, self.watches.len(), &self.settings));
+
+        let admitted = match &self.rejection {
+            Some(error) => Err(error.clone()),
+            None if self.import == ImportState::UnderWay => Err(RpcError::Importing),
+            None => may_create(client, id, self.watches.len(), &self.settings),
+        };
+        // A denial takes precedence over the other errors.
         let need = Need::Read(&watch.key, &watch.range_end);
-        let may = self.auth.authorize(principal, need).and(may);
-        let span = match may.and_then(|()| Ok(watch.span()?)) {
+        let admitted = self.auth.authorize(principal, need).and(admitted);
+        let span = match admitted.and_then(|()| Ok(watch.span()?)) {
             Ok(span) => span,
             Err(error) => {
                 let ended = SharedReply::Ended(WatchEnd::Failed(error.into()));
                 return client.send(id, header, ended, 0);
             }
         };
+
         // As in etcd, a watch of a compacted revision is created first, and then cancelled.
         client.send(id, header, SharedReply::Created, 0);
         let from = watch.options.from.unwrap_or(current.next());
@@ -366,14 +392,19 @@ impl Hub {
             }
             Err(FeedError::Failed(error)) => return self.fail(error),
         };
+
         let previous_after = match client_id {
             // etcd reads the previous pair at the revision before, which fails once that is
             // compacted. Kubernetes' storage tests rely on it.
             ClientId::Stream(_) => self.feed.compacted(),
             ClientId::Connection(_) => Revision::ZERO,
         };
-        let (only, with_previous) = (watch.options.only, watch.options.prev);
-        let selection = Selection { from, only, with_previous, previous_after };
+        let selection = Selection {
+            from,
+            only: watch.options.only,
+            with_previous: watch.options.prev,
+            previous_after,
+        };
         let active = ActiveWatch {
             client: client_id,
             id,
@@ -390,6 +421,7 @@ impl Hub {
             source,
             span: (watch.key, watch.range_end),
         };
+
         client.watches.insert(id, self.next_watch);
         self.watches.insert(self.next_watch, active);
         self.unplaced.push(self.next_watch);
@@ -402,29 +434,32 @@ impl Hub {
         let watch = self.clients.get(&client).and_then(|client| client.watches.get(&id));
         let Some(id) = watch else { return };
         let Some(watch) = self.watches.get_mut(id) else { return };
+
         // A client that asks again before the reply gets one reply.
         if watch.asked.replace(current).is_none() {
             self.asked.push(*id);
         }
     }
 
-    /// Answers those who have asked for progress, if their watches have reported everything.
+    /// Responds to the requests for progress whose watches have reported everything.
     fn report_asked(&mut self) {
         for id in std::mem::take(&mut self.asked) {
             let Some(watch) = self.watches.get_mut(&id) else { continue };
             let (Some(asked), Some(client)) = (watch.asked, self.clients.get(&watch.client)) else {
                 continue;
             };
+
             let scan = watch.scan.and_then(|scan| self.scans.get(&scan));
             let reported = scan.map(|scan| watch.reported(Some(scan)));
-            let Some(revision) = reported.filter(|it| *it >= asked && client.window.has_room())
+            let Some(revision) = reported.filter(|it| *it >= asked && client.window.has_space())
             else {
                 self.asked.push(id);
                 continue;
             };
+
             watch.asked = None;
             let header = Header { revision, term: self.signal.term(), ..self.identity };
-            // Counts, so that a client that only asks is slowed down as well.
+            // The reply counts against the window, so a client that only asks gets backpressure.
             client.send(watch.id, header, SharedReply::Progress, PROGRESS_BYTES);
         }
     }
@@ -441,6 +476,7 @@ impl Hub {
             }
             watch.is_quiet = true;
         }
+
         // The order of the map differs from run to run, and a simulation must not.
         self.asked.sort_unstable();
     }
@@ -463,10 +499,10 @@ impl Hub {
         }
     }
 
-    /// Has the node halted, and reports nothing more while it stops.
+    /// Records a failure that halts the node, and reports nothing more while the node stops.
     fn fail(&mut self, error: StoreError) {
         self.failure = Some(error);
-        self.handle(Message::RefuseAll(Some(RpcError::ShuttingDown)));
+        self.handle(Message::RejectAll(Some(RpcError::ShuttingDown)));
     }
 
     pub(super) fn end_all(&mut self, why: &RpcError) {
@@ -483,6 +519,7 @@ impl Hub {
         if self.watches.is_empty() {
             self.signal.set_watched(false);
         }
+
         let Some(scan) = watch.scan.and_then(|scan| self.scans.get_mut(&scan)) else {
             return watch.reported(None);
         };
@@ -490,25 +527,32 @@ impl Hub {
         watch.reported(Some(scan))
     }
 
+    /// Adds every unplaced watch to a scan.
     fn place(&mut self) {
         if self.unplaced.is_empty() {
             return;
         }
+
         // The oldest first: the others can join its scan.
         let mut unplaced: Vec<_> = std::mem::take(&mut self.unplaced)
             .into_iter()
             .filter_map(|id| Some((self.watches.get(&id)?.at.next, id)))
             .collect();
         unplaced.sort_unstable();
+
         for (_, id) in unplaced {
             let Some(watch) = self.watches.get_mut(&id) else { continue };
-            let (at, live) = (watch.at, usize::from(watch.selection.with_previous));
+            let at = watch.at;
+            let live = usize::from(watch.selection.with_previous);
             let route = watch.route.take().filter(|route| at.next < route.until.next);
             let scan_id = self.scan_for(at, route, live);
+
             let Some(scan) = self.scans.get_mut(&scan_id) else { continue };
             let Some(watch) = self.watches.get_mut(&id) else { continue };
             scan.keys.insert(&watch.keys, id);
-            scan.incomplete.extend(watch.incomplete.map(|_| id));
+            if watch.incomplete.is_some() {
+                scan.incomplete.push(id);
+            }
             watch.scan = Some(scan_id);
         }
     }
@@ -520,10 +564,12 @@ impl Hub {
         if is_recent && !self.scans.contains_key(&self.live[live]) {
             self.live[live] = self.begin_scan(at, route.clone());
         }
+
         let covers = |scan: &Scan| scan.covers(at, route.as_ref());
         if self.scans.get(&self.live[live]).is_some_and(covers) {
             return self.live[live];
         }
+
         let is_near = |scan: &Scan| covers(scan) && at.next - scan.matched.next <= SHARED_CHANGES;
         let mut others = self.scans.iter().filter(|(id, _)| !self.live.contains(id));
         match others.find(|(_, scan)| is_near(scan) && scan.suits(route.as_ref())) {
@@ -547,12 +593,13 @@ impl Hub {
             if watch.at.next < scan.reported.next {
                 watch.at = scan.reported;
             }
-            (watch.scan, watch.route) = (None, scan.route.clone());
+            watch.scan = None;
+            watch.route.clone_from(&scan.route);
             self.unplaced.push(id);
         }
     }
 
-    /// Reports the next changes of a scan. Returns whether it can go on at once.
+    /// Reports the next changes of a scan. Returns whether it can continue immediately.
     fn advance_scan(&mut self, id: ScanId) -> bool {
         let Some(scan) = self.scans.get_mut(&id).filter(|scan| !scan.is_waiting) else {
             return false;
@@ -561,16 +608,21 @@ impl Hub {
             self.scans.remove(&id);
             return false;
         }
+
         let end = self.feed.end();
         if scan.matched.next >= end.next {
-            (scan.matched, scan.reported) = (end, end);
+            scan.matched = end;
+            scan.reported = end;
             if self.live.contains(&id) {
                 return false;
             }
-            // It has caught up, and no live scan is further.
-            self.scans.remove(&id).iter().for_each(|scan| self.dissolve(scan));
+            // The scan has caught up, so its watches can join a live scan.
+            if let Some(scan) = self.scans.remove(&id) {
+                self.dissolve(&scan);
+            }
             return true;
         }
+
         let route = scan.route.clone();
         let reads_all = match &route {
             Some(route) => !route.skips(),
@@ -580,17 +632,20 @@ impl Hub {
         if reads_all && let Some(changes) = self.feed.read_memory(scan.matched, STEP_BYTES) {
             return self.take_changes(id, &changes);
         }
+
         // The other scans continue while another thread works for this one.
         if let Some(route) = route {
             scan.is_waiting = true;
             self.history.submit(Job::Read(id, Feed::clone(&self.feed), scan.matched, route));
             return false;
         }
-        // The end of another search wakes the hub.
+
+        // The scan needs a route. If it must wait, the end of another search wakes the hub.
         if self.searches >= MAX_SEARCHES {
             return false;
         }
-        (scan.is_waiting, scan.searched_until) = (true, Some(end));
+        scan.is_waiting = true;
+        scan.searched_until = Some(end);
         // Compacted changes cannot be found, but memory may still have them.
         let is_intact = scan.matched.revision.next() >= self.feed.oldest_changes();
         let search = || ChangeSearch::new(scan.keys.ranges(), scan.matched.next..end.next);
@@ -598,10 +653,11 @@ impl Hub {
         self.search(id, search)
     }
 
-    /// Has the next slice of a search run, or gives the scan its route. Returns whether it has one.
+    /// Submits the next slice of a search, or gives the scan its route. Returns whether it has one.
     fn search(&mut self, id: ScanId, search: Option<ChangeSearch>) -> bool {
         let Some(scan) = self.scans.get_mut(&id) else { return false };
         let Some(until) = scan.searched_until else { return false };
+
         let changes = until.next - scan.matched.next;
         match search.filter(|search| is_worthwhile(search, changes) && !scan.keys.is_empty()) {
             Some(search) if !search.is_complete() => {
@@ -611,7 +667,8 @@ impl Hub {
             }
             search => {
                 scan.route = Some(Route::new(until, search, &self.routed_changes));
-                (scan.is_waiting, scan.searched_until) = (false, None);
+                scan.is_waiting = false;
+                scan.searched_until = None;
                 true
             }
         }
@@ -621,36 +678,43 @@ impl Hub {
     fn take_read(&mut self, id: ScanId, result: Result<Changes, FeedError>) {
         match result {
             Ok(changes) => _ = self.take_changes(id, &changes),
-            Err(FeedError::Compacted(oldest)) => {
-                // Some of its watches may be further than the scan.
-                let Some(scan) = self.scans.remove(&id) else { return };
-                let first = self.unplaced.len();
-                self.dissolve(&scan);
-                for id in self.unplaced.split_off(first) {
-                    let Some(watch) = self.watches.get_mut(&id) else { continue };
-                    // A watch that began ahead of this node needs nothing before its start.
-                    let start = before(watch.selection.from);
-                    let mut oldest = oldest;
-                    if watch.at.revision < start {
-                        match self.feed.after(start) {
-                            Ok(at) => watch.at = at,
-                            // A later compaction waits behind a sweep.
-                            Err(FeedError::Compacted(later)) => oldest = later,
-                            Err(FeedError::Failed(_)) => {}
-                        }
-                    }
-                    if watch.at.revision.next() >= oldest {
-                        self.unplaced.push(id);
-                    } else {
-                        // What is only kept for other watches is of no use to a new one.
-                        let compacted = oldest.max(self.feed.oldest_start());
-                        let ended = WatchEnd::Compacted { compacted };
-                        let (client, id) = (watch.client, watch.id);
-                        self.end(client, id, ended);
-                    }
+            Err(FeedError::Compacted(oldest)) => self.end_compacted(id, oldest),
+            Err(FeedError::Failed(error)) => self.fail(error),
+        }
+    }
+
+    /// Dissolves a scan that needs changes before `oldest`, and ends the watches that need them
+    /// too. Other watches of the scan may be further, and continue.
+    fn end_compacted(&mut self, scan_id: ScanId, oldest: Revision) {
+        let Some(scan) = self.scans.remove(&scan_id) else { return };
+        let first = self.unplaced.len();
+        self.dissolve(&scan);
+
+        for id in self.unplaced.split_off(first) {
+            let Some(watch) = self.watches.get_mut(&id) else { continue };
+
+            // A watch that began ahead of this node needs nothing before its start.
+            let start = before(watch.selection.from);
+            let mut oldest = oldest;
+            if watch.at.revision < start {
+                match self.feed.after(start) {
+                    Ok(at) => watch.at = at,
+                    // A later compaction waits behind a sweep.
+                    Err(FeedError::Compacted(later)) => oldest = later,
+                    Err(FeedError::Failed(_)) => {}
                 }
             }
-            Err(FeedError::Failed(error)) => self.fail(error),
+
+            if watch.at.revision.next() >= oldest {
+                self.unplaced.push(id);
+            } else {
+                // What is only kept for other watches is of no use to a new one.
+                let compacted = oldest.max(self.feed.oldest_start());
+                let ended = WatchEnd::Compacted { compacted };
+                let client = watch.client;
+                let id = watch.id;
+                self.end(client, id, ended);
+            }
         }
     }
 
@@ -662,6 +726,7 @@ impl Hub {
         let wants_previous =
             |id| watches.get(&id).is_some_and(|watch| watch.selection.with_previous);
         let batch = scan.matches(changes, &mut self.cache, wants_previous);
+
         scan.matched = batch.end;
         self.scanned_changes += batch.scanned;
         self.complete(id, batch)
@@ -691,30 +756,39 @@ impl Hub {
     fn report(&mut self, id: ScanId, batch: &Batch) {
         // After the changes were read: they may have been applied after a right was revoked.
         self.follow_auth();
+
         for matches in batch.matches.chunk_by(|(left, _), (right, _)| left == right) {
-            let found =
-                matches.iter().filter_map(|(_, place)| batch.found.get(*place).map(|it| &**it));
-            self.report_to(matches[0].0, id, found, batch.end);
+            let (watch, _) = matches[0];
+            let found = matches.iter().filter_map(|(_, index)| batch.found.get(*index));
+            self.report_to(watch, id, found.map(Arc::as_ref), batch.end);
         }
+
         let Some(scan) = self.scans.get_mut(&id) else { return };
         scan.is_waiting = false;
         // The previous pairs may have shortened the batch.
-        (scan.matched, scan.reported) = (batch.end, batch.end);
+        scan.matched = batch.end;
+        scan.reported = batch.end;
         scan.route.take_if(|route| route.until.next <= batch.end.next);
+
         let incomplete = std::mem::take(&mut scan.incomplete);
-        let header = self.header(batch.end.revision);
+        self.finish_revisions(id, incomplete, batch.end.revision);
+    }
+
+    /// Tells the watches that have reported part of a revision that it is complete, if their scan
+    /// has `reported` that revision by now.
+    fn finish_revisions(&mut self, id: ScanId, incomplete: Vec<WatchId>, reported: Revision) {
+        let header = self.header(reported);
         for watch_id in incomplete {
             let watch = self.watches.get_mut(&watch_id).filter(|watch| watch.scan == Some(id));
-            let Some((watch, revision)) = watch.and_then(|watch| {
-                let revision = watch.incomplete?;
-                Some((watch, revision))
-            }) else {
-                continue;
-            };
-            if revision > batch.end.revision {
-                self.scans.get_mut(&id).into_iter().for_each(|it| it.incomplete.push(watch_id));
+            let Some(watch) = watch else { continue };
+            let Some(revision) = watch.incomplete else { continue };
+            if revision > reported {
+                if let Some(scan) = self.scans.get_mut(&id) {
+                    scan.incomplete.push(watch_id);
+                }
                 continue;
             }
+
             // The rest of that revision has no event for this watch.
             watch.incomplete = None;
             let reply = SharedReply::Events { events: Vec::new(), continues: false };
@@ -724,7 +798,7 @@ impl Hub {
         }
     }
 
-    /// Reports changes to one watch, as far as its client has room.
+    /// Reports changes to one watch, as far as its client has space.
     fn report_to<'a>(
         &mut self,
         id: WatchId,
@@ -733,31 +807,38 @@ impl Hub {
         end: FeedPosition,
     ) {
         let header = self.header(end.revision);
-        // It may have been cancelled meanwhile.
+        // The watch may have been cancelled meanwhile.
         let watch = self.watches.get_mut(&id).filter(|watch| watch.scan == Some(scan_id));
         let Some(watch) = watch else { return };
         let Some(client) = self.clients.get_mut(&watch.client) else { return };
         let Some(scan) = self.scans.get_mut(&scan_id) else { return };
+
         // The scan may be behind the watch, which must not get a change twice.
-        let (selection, first) = (watch.selection, watch.at.next);
+        let selection = watch.selection;
+        let first = watch.at.next;
         let mut found =
             found.filter(|found| found.number >= first && selection.takes(found)).peekable();
         while let Some(next) = found.peek() {
-            if !client.window.has_room() {
+            if !client.window.has_space() {
                 // Leave the scan, so that a slow client delays nobody and buffers nothing. The
                 // watch resumes from the store when the client has caught up.
                 watch.at = next.position();
-                (watch.scan, watch.route) = (None, scan.route.clone());
+                watch.scan = None;
+                watch.route = scan.route.clone();
                 scan.keys.remove(&watch.keys, id);
                 self.stalled += 1;
                 self.stalled_at = self.stalled_at.into_iter().chain([watch.at.revision]).min();
-                return client.stalled.push(id);
+                client.stalled.push(id);
+                return;
             }
-            let max_bytes = ANSWER_BYTES.min(client.window.size_bytes());
+
+            let max_bytes = REPLY_BYTES.min(client.window.size_bytes());
             let is_stream = matches!(watch.client, ClientId::Stream(_));
-            let limits = (max_bytes, if is_stream { max_bytes } else { MAX_REVISION_BYTES });
-            let (events, bytes, last_begins) = next_events(&mut found, selection, limits);
+            let max_revision_bytes = if is_stream { max_bytes } else { MAX_REVISION_BYTES };
+            let (events, bytes, last_begins) =
+                next_events(&mut found, selection, max_bytes, max_revision_bytes);
             let last = events.last().map_or(end.revision, |event| event.kv.mod_revision);
+
             // A client resumes after the revision in the header, so that must be a complete one.
             let (continues, revision) = match found.peek() {
                 Some(next) if next.revision() == last => (true, before(last)),
@@ -765,7 +846,8 @@ impl Hub {
                 None if last > end.revision => (true, before(last)),
                 None => (false, end.revision),
             };
-            let excerpt = (is_stream && continues && watch.incomplete != Some(last)).then(|| {
+            let begins_split_revision = continues && watch.incomplete != Some(last);
+            let excerpt = (is_stream && begins_split_revision).then(|| {
                 Box::new(Excerpt {
                     feed: Arc::downgrade(&self.feed),
                     at: last_begins,
@@ -777,21 +859,25 @@ impl Hub {
                     encodings: self.signal.encodings(),
                 })
             });
+
             watch.incomplete = continues.then_some(last);
             watch.is_quiet = false;
             self.sent_events += events.len() as u64;
-            let (owner, (key, end)) = ((watch.principal, watch.source), &watch.span);
-            self.activity.events(self.sent_events, owner, (key, end), bytes);
+            let owner = (watch.principal, watch.source);
+            let (key, range_end) = &watch.span;
+            self.activity.events(self.sent_events, owner, (key, range_end), bytes);
+
             let reply = SharedReply::Events { events, continues };
-            let (header, unfetched) = (Header { revision, ..header }, client.window.add(bytes));
+            let header = Header { revision, ..header };
+            let unfetched = client.window.add(bytes);
             (client.outlet)(Answer { id: watch.id, header, reply, excerpt, unfetched });
         }
-        scan.incomplete.extend(watch.incomplete.map(|_| id));
+
+        if watch.incomplete.is_some() {
+            scan.incomplete.push(id);
+        }
     }
 }
-
-/// The size of a reply without events.
-const PROGRESS_BYTES: usize = 64;
 
 /// Checks the limits of a new watch.
 fn may_create(
@@ -803,6 +889,7 @@ fn may_create(
     if client.watches.contains_key(&id) {
         return Err(RpcError::invalid(format!("this client already has a watch with ID {id}")));
     }
+
     for (setting, kind, count) in [
         (Setting::MaxStreams, LimitKind::Streams, client.watches.len() as u64),
         (Setting::MaxWatches, LimitKind::Watches, all_watches as u64),
@@ -815,20 +902,28 @@ fn may_create(
 }
 
 /// Takes the events of the next reply. Returns them with their size, and the position of the first
-/// one of their last revision. The limits are those for a further revision and a further event.
+/// one of their last revision. No further revision begins at `max_bytes`, and a revision is split
+/// at `max_revision_bytes`.
 fn next_events<'a>(
     found: &mut Peekable<impl Iterator<Item = &'a Found>>,
     selection: Selection,
-    (max_bytes, max_revision_bytes): (usize, usize),
+    max_bytes: usize,
+    max_revision_bytes: usize,
 ) -> (Vec<SharedEvent>, usize, FeedPosition) {
-    let (mut events, mut bytes, mut last) = (Vec::new(), 0, Revision::ZERO);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut last = Revision::ZERO;
     let mut last_begins = FeedPosition::default();
+
     while let Some(found) = found.next_if(|next| {
-        bytes < if next.revision() == last { max_revision_bytes } else { max_bytes }
+        let limit = if next.revision() == last { max_revision_bytes } else { max_bytes };
+        bytes < limit
     }) {
-        if std::mem::replace(&mut last, found.revision()) != last {
+        if found.revision() != last {
+            last = found.revision();
             last_begins = found.position();
         }
+
         let with_previous = found.with_previous().filter(|_| selection.wants_previous(last));
         let event = with_previous.unwrap_or(&found.event);
         bytes += event.size_bytes();
@@ -842,7 +937,7 @@ impl ActiveWatch {
     fn reported(&self, scan: Option<&Scan>) -> Revision {
         // After a stall, a watch may have joined a scan that is behind it.
         let passed = scan.map_or(self.at.revision, |it| it.reported.revision.max(self.at.revision));
-        // It may have stalled before it could say that its last revision has no further event.
+        // The watch may have stalled before it could say that its last revision is complete.
         self.incomplete.map_or(passed, |revision| passed.min(before(revision)))
     }
 }

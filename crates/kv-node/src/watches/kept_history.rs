@@ -14,7 +14,7 @@ use kv_store::{Pin, Pins};
 
 use super::scan::before;
 
-/// In calls of [`KeptHistory::tick`], which are five seconds apart.
+/// How long compacted changes stay, in calls of [`KeptHistory::tick`], five seconds apart.
 const GRACE_TICKS: u32 = 6;
 
 #[derive(Debug)]
@@ -55,9 +55,13 @@ impl KeptHistory {
     /// Keeps the changes after `reported`, up to which all watches have reported everything.
     pub(super) fn follow(&mut self, reported: Option<Revision>) {
         let expired = self.compacted.front().copied().unwrap_or_default();
+        let for_watches = reported.map(|reported| reported.max(expired));
+
         // An expired claim stays in the map, because its client may continue before a compaction.
-        let claimed = self.claims.iter().find(|(_, claim)| is_live(claim)).map(|it| before(*it.0));
-        let needed = reported.map(|it| it.max(expired)).into_iter().chain(claimed).min();
+        let oldest_claim = self.claims.iter().find(|(_, claim)| is_live(claim));
+        let for_claims = oldest_claim.map(|(revision, _)| before(*revision));
+
+        let needed = for_watches.into_iter().chain(for_claims).min();
         if self.pin.as_ref().map(Pin::revision) != needed {
             self.pin = needed.map(|revision| self.pins.pin_at(revision));
         }
@@ -68,6 +72,7 @@ impl KeptHistory {
         while self.claims.first_entry().is_some_and(|it| it.get().strong_count() == 0) {
             self.claims.pop_first();
         }
+
         let shared = self.claims.entry(revision).or_default();
         let claim = Claim { idle_ticks: shared.upgrade().unwrap_or_default() };
         *shared = Arc::downgrade(&claim.idle_ticks);
@@ -82,6 +87,7 @@ impl KeptHistory {
         // Until the first period is over, nothing has expired.
         self.compacted.resize(GRACE_TICKS as usize, Revision::ZERO);
         self.compacted.push_back(compacted);
+
         self.claims.retain(|_, claim| claim.strong_count() > 0);
         for idle_ticks in self.claims.values().filter_map(Weak::upgrade) {
             idle_ticks.fetch_add(1, Ordering::Relaxed);
@@ -116,7 +122,8 @@ mod tests {
     #[test]
     fn a_claim_lasts_while_it_is_renewed_and_exists() {
         let mut kept = KeptHistory::new(Pins::default());
-        let (first, second) = (kept.claim(Revision::new(10)), kept.claim(Revision::new(20)));
+        let first = kept.claim(Revision::new(10));
+        let second = kept.claim(Revision::new(20));
         for _ in 0..3 {
             assert_eq!(pinned_after(&mut kept, GRACE_TICKS, Some(200)), Some(9));
             first.renew();

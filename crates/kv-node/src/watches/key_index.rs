@@ -40,7 +40,7 @@ impl Keys {
 
 pub(super) fn keys(span: Span<'_>) -> Keys {
     let (start, end) = match span {
-        // The smallest key after it.
+        // Appending a zero byte gives the smallest greater key.
         Span::One(key) => (key, End::Before([key, b"\0"].concat().into())),
         Span::Between(start, end) => (start, End::Before(end.into())),
         Span::From(start) => (start, End::Never),
@@ -84,9 +84,10 @@ impl KeyIndex {
                 last.end = (&last.end).max(&keys.end).clone();
             }
             _ if keys.end.is_after(&keys.start) => merged.push(keys.clone()),
-            // It has no key.
+            // The range is empty.
             _ => {}
         });
+
         let range = |Keys { start, end }| match end {
             End::Before(end) => (start, Some(end)),
             End::Never => (start, None),
@@ -118,10 +119,12 @@ impl Tree {
         if !node.max_end.is_after(key) {
             return 1;
         }
+
         let compared = 1 + node.children[LEFT].find(key, found);
         if *node.keys.start > *key {
             return compared;
         }
+
         if node.keys.end.is_after(key) {
             node.watches.iter().copied().for_each(&mut *found);
         }
@@ -138,9 +141,15 @@ impl Tree {
 
     fn insert(&mut self, keys: &Keys, watch: WatchId) {
         let node = self.0.get_or_insert_with(|| {
-            let (keys, max_end, watches) = (keys.clone(), keys.end.clone(), Vec::with_capacity(1));
-            Box::new(TreeNode { keys, watches, max_end, height: 1, children: Default::default() })
+            Box::new(TreeNode {
+                keys: keys.clone(),
+                watches: Vec::with_capacity(1),
+                max_end: keys.end.clone(),
+                height: 1,
+                children: Default::default(),
+            })
         });
+
         match keys.cmp(&node.keys) {
             Ordering::Less => node.children[LEFT].insert(keys, watch),
             Ordering::Greater => node.children[RIGHT].insert(keys, watch),
@@ -163,10 +172,14 @@ impl Tree {
                 }
             }
         }
+
         if node.watches.is_empty() {
-            // The next range takes its place.
+            // A node without watches is replaced by its successor, or else by its left child.
             match node.children[RIGHT].pop_first() {
-                Some(next) => (node.keys, node.watches) = (next.keys, next.watches),
+                Some(next) => {
+                    node.keys = next.keys;
+                    node.watches = next.watches;
+                }
                 None => self.0 = node.children[LEFT].0.take(),
             }
         }
@@ -178,6 +191,7 @@ impl Tree {
             self.rebalance();
             return Some(first);
         }
+
         let mut first = self.0.take()?;
         self.0 = first.children[RIGHT].0.take();
         Some(first)
@@ -190,10 +204,13 @@ impl Tree {
     /// Restores the invariants of the root after the height of a child has changed by at most one.
     fn rebalance(&mut self) {
         let Some(node) = &mut self.0 else { return };
-        let (left, right) = (node.children[LEFT].height(), node.children[RIGHT].height());
+        let left = node.children[LEFT].height();
+        let right = node.children[RIGHT].height();
         if left.abs_diff(right) < 2 {
             return node.update();
         }
+
+        // If the higher child leans inwards, this takes a double rotation.
         let (high, low) = if left > right { (LEFT, RIGHT) } else { (RIGHT, LEFT) };
         let leans_inwards =
             |child: &TreeNode| child.children[low].height() > child.children[high].height();
@@ -210,6 +227,7 @@ impl Tree {
             self.0 = Some(root);
             return;
         };
+
         root.children[side].0 = child.children[1 - side].0.take();
         root.update();
         child.children[1 - side].0 = Some(root);
@@ -219,6 +237,7 @@ impl Tree {
 }
 
 impl TreeNode {
+    /// Recomputes the height and the highest end from the children.
     fn update(&mut self) {
         self.height = 1 + self.children[LEFT].height().max(self.children[RIGHT].height());
         let children = self.children.iter().filter_map(|child| child.0.as_ref());
@@ -239,6 +258,7 @@ mod tests {
             watches.push((key, b"\0"));
             watches.extend(words[1..].iter().map(|end| (key, *end)));
         }
+
         let span = |(key, end)| Span::parse(key, end).expect("the key is not empty");
         let mut index = KeyIndex::default();
         let mut present: Vec<(WatchId, _)> = Vec::new();
@@ -253,6 +273,7 @@ mod tests {
                 let (id, watch) = present.remove(random / 400 % present.len());
                 index.remove(&keys(span(watch)), id);
             }
+
             assert_eq!(
                 (index.is_empty(), index.watches().len()),
                 (present.is_empty(), present.len())
@@ -260,6 +281,7 @@ mod tests {
             index.0.for_each(&mut |TreeNode { children: [left, right], .. }| {
                 assert!(left.height().abs_diff(right.height()) < 2);
             });
+
             let ranges = index.ranges();
             for key in words {
                 let mut found = Vec::new();
@@ -279,12 +301,14 @@ mod tests {
     fn a_key_is_compared_with_few_of_20_000_watches_wherever_it_sorts() {
         let mut index = KeyIndex::default();
         for id in 0..20_000 {
-            let (key, end) = (format!("m/{id:05}/"), format!("m/{id:05}0"));
+            let key = format!("m/{id:05}/");
+            let end = format!("m/{id:05}0");
             let end = if id % 2 == 0 { "" } else { &end };
             index.insert(&keys(Span::parse(key.as_bytes(), end.as_bytes()).unwrap()), id);
         }
         // Its end must not keep a search from skipping the others.
         index.insert(&keys(Span::From(b"m/07")), 20_000);
+
         for (key, watches) in
             [("a", 0), ("m/03000", 0), ("m/09999/x", 2), ("m/19998/", 2), ("z", 1)]
         {

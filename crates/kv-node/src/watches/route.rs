@@ -25,8 +25,8 @@ pub(super) const MAX_SEARCHES: usize = 8;
 const MAX_CHANGES: usize = 1 << 18;
 const MAX_ALL_CHANGES: usize = 1 << 21;
 
-/// The way of some watches up to a position. A watch that stalls takes it along, so a slow client
-/// causes one search and not one for each window.
+/// The changes that some watches need, up to a position. A watch that stalls keeps its route, so a
+/// slow client causes one search and not one for each window.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) until: FeedPosition,
@@ -43,9 +43,10 @@ impl Route {
         search: Option<ChangeSearch>,
         all_changes: &Arc<AtomicUsize>,
     ) -> Arc<Self> {
-        let room = MAX_ALL_CHANGES.saturating_sub(all_changes.load(Ordering::Relaxed));
-        let search = search.filter(|search| search.is_complete() && search.found() <= room);
+        let space = MAX_ALL_CHANGES.saturating_sub(all_changes.load(Ordering::Relaxed));
+        let search = search.filter(|search| search.is_complete() && search.found() <= space);
         let numbers = search.map(ChangeSearch::into_numbers);
+
         all_changes.fetch_add(numbers.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
         Arc::new(Self { until, numbers, all_changes: Arc::clone(all_changes) })
     }

@@ -10,7 +10,7 @@ use kv_store::{Store, StoreError};
 use raft_core::Time;
 
 use super::gate::Gate;
-use super::handle::{ClientId, Message, Signal, Watches, refuse};
+use super::handle::{ClientId, Message, Signal, Watches, reject};
 use super::history::{HistoryJobs, HistoryReader};
 use super::hub::Hub;
 use super::route::Searcher;
@@ -46,8 +46,9 @@ pub struct WatchRunner {
     inbox: Receiver<Message>,
     /// The message that has ended a [`wait`](Self::wait).
     first: Option<Message>,
+    /// When the idle watches of native clients next report their progress.
     progress_at: Time,
-    /// The same for the streams of etcd's API.
+    /// When those on the streams of etcd's API do.
     stream_progress_at: Time,
     stream_progress_interval: Duration,
     has_more: bool,
@@ -58,11 +59,13 @@ impl WatchRunner {
     pub fn new(store: &Store, options: WatchOptions, now: Time) -> Option<(Self, HistoryReader)> {
         let WatchOptions { identity, is_complete, settings, searcher, history_readers, activity } =
             options;
+
         let (messages, inbox) = unbounded();
         let signal = Arc::new(Signal::default());
         signal.applied(store.position().term);
         let (history, reader) = HistoryJobs::new(history_readers, messages.clone());
         let watches = Watches { messages, signal };
+
         let runner = Self {
             hub: Hub::new(
                 (store.feed()?, store.pins().clone()),
@@ -105,13 +108,14 @@ impl WatchRunner {
         if self.has_more || !self.inbox.is_empty() {
             return Duration::ZERO;
         }
+
         let progress_at = self.progress_at.min(self.stream_progress_at);
         self.gate.deadline().map_or(progress_at, |at| at.min(progress_at)).since(now)
     }
 
     /// Blocks until the next step is due.
     pub fn wait(&mut self, now: Time) {
-        // Even a wait without time would give the processor away.
+        // Even a wait with a timeout of zero would yield the processor.
         if self.first.is_none() && !self.due_in(now).is_zero() {
             self.first = self.inbox.recv_timeout(self.due_in(now)).ok();
         }
@@ -125,12 +129,13 @@ impl WatchRunner {
             if let Message::Stop = message {
                 hub.end_all(&RpcError::ShuttingDown);
                 gate.fail_all(&RpcError::ShuttingDown);
-                inbox.try_iter().for_each(|it| refuse(it, &RpcError::ShuttingDown));
+                inbox.try_iter().for_each(|it| reject(it, &RpcError::ShuttingDown));
                 return Ok(false);
             }
             gate.pass(now, message, hub);
         }
         gate.expire(now);
+
         if now >= self.stream_progress_at {
             hub.report_quiet(|client| matches!(client, ClientId::Stream(_)));
             self.stream_progress_at = now + self.stream_progress_interval;
@@ -140,8 +145,12 @@ impl WatchRunner {
             hub.review_history();
             self.progress_at = now + PROGRESS_INTERVAL;
         }
+
         self.has_more = hub.advance();
-        hub.failure.take().map_or(Ok(true), Err)
+        match hub.failure.take() {
+            Some(error) => Err(error),
+            None => Ok(true),
+        }
     }
 }
 

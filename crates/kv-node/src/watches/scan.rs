@@ -20,9 +20,9 @@ pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The watches that are at about the same position.
 #[derive(Debug)]
 pub(super) struct Scan {
-    /// The changes before it were matched with the watches.
+    /// The changes before this position were matched with the watches.
     pub(super) matched: FeedPosition,
-    /// The changes before it were reported.
+    /// The changes before this position were reported.
     pub(super) reported: FeedPosition,
     pub(super) keys: KeyIndex,
     /// Watches that may have reported only a part of a revision.
@@ -38,11 +38,11 @@ pub(super) struct Scan {
 /// The changes of a step that belong to some watch.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// In order.
+    /// The changes, in order.
     pub(super) found: Vec<Arc<Found>>,
-    /// Each watch with the places of its events in `found`, in order.
+    /// Each watch with the indexes of its events in `found`, in order.
     pub(super) matches: Vec<(WatchId, usize)>,
-    /// The places of the changes for which a watch needs the previous pair, in order.
+    /// The indexes of the changes for which a watch needs the previous pair, in order.
     with_previous: Vec<usize>,
     /// The position after all changes of the step.
     pub(super) end: FeedPosition,
@@ -70,6 +70,7 @@ impl Scan {
         let is_foreign =
             |own: &&Arc<Route>| own.skips() && route.is_none_or(|it| !Arc::ptr_eq(own, it));
         let skips_until = self.route.as_ref().filter(is_foreign).map(|own| own.until);
+
         // A scan never goes back, and skips what its own watches do not need.
         self.matched.next <= at.next
             && self.searched_until.or(skips_until).is_none_or(|until| until.next <= at.next)
@@ -91,28 +92,39 @@ impl Scan {
         cache: &mut EventCache,
         wants_previous: impl Fn(WatchId) -> bool,
     ) -> Batch {
-        let (found, matches, with_previous) = Default::default();
-        let mut batch = Batch { found, matches, with_previous, end: changes.end(), scanned: 0 };
+        let mut batch = Batch {
+            found: Vec::new(),
+            matches: Vec::new(),
+            with_previous: Vec::new(),
+            end: changes.end(),
+            scanned: 0,
+        };
         let mut event_bytes = 0;
+
         for change in changes.iter() {
             if event_bytes + size_of_val(batch.matches.as_slice()) >= MAX_BATCH_BYTES {
                 batch.end = position_before(change.number, change.revision());
                 break;
             }
             batch.scanned += 1;
-            let (place, known) = (batch.found.len(), batch.matches.len());
-            self.keys.find(change.key(), |watch| batch.matches.push((watch, place)));
+
+            let index = batch.found.len();
+            let known = batch.matches.len();
+            self.keys.find(change.key(), |watch| batch.matches.push((watch, index)));
             let watches = &batch.matches[known..];
             if watches.is_empty() {
                 continue;
             }
+
             if watches.iter().any(|(watch, _)| wants_previous(*watch)) {
-                batch.with_previous.push(place);
+                batch.with_previous.push(index);
             }
             let found = cache.get(&change);
             event_bytes += found.event.size_bytes();
             batch.found.push(found);
         }
+
+        // Group the matches by watch.
         batch.matches.sort_unstable();
         batch
     }
@@ -121,11 +133,11 @@ impl Scan {
 impl Batch {
     /// Returns the changes for which a watch needs the previous pair.
     pub(super) fn needing_previous(&self) -> impl Iterator<Item = &Found> {
-        self.with_previous.iter().map(|place| &*self.found[*place])
+        self.with_previous.iter().map(|index| &*self.found[*index])
     }
 
     pub(super) fn nth_needing_previous(&self, nth: usize) -> Option<&Found> {
-        self.with_previous.get(nth).map(|place| &*self.found[*place])
+        self.with_previous.get(nth).map(|index| &*self.found[*index])
     }
 
     /// Loads the previous pairs. Returns whether none is missing. If they are large, the batch ends
@@ -136,7 +148,9 @@ impl Batch {
         cache: &mut EventCache,
         signal: &Signal,
     ) -> Result<bool, StoreError> {
-        let (mut bytes, mut is_complete, mut cut) = (0, true, None);
+        let mut bytes = 0;
+        let mut is_complete = true;
+        let mut cut = None;
         for (nth, found) in self.needing_previous().enumerate() {
             if bytes >= MAX_BATCH_BYTES {
                 cut.get_or_insert(nth);
@@ -145,15 +159,16 @@ impl Batch {
                 is_complete = loaded.is_some();
                 bytes += loaded.unwrap_or(0);
             }
-            // Also beyond the cut: the history readers may have loaded a few more.
+            // Recount beyond the cut too: the history readers may have loaded a few more pairs.
             cache.recount(found.number);
         }
+
         if let Some(nth) = cut {
-            let place = self.with_previous[nth];
-            self.end = self.found[place].position();
-            self.found.truncate(place);
+            let index = self.with_previous[nth];
+            self.end = self.found[index].position();
+            self.found.truncate(index);
             self.with_previous.truncate(nth);
-            self.matches.retain(|(_, found)| *found < place);
+            self.matches.retain(|(_, found)| *found < index);
         }
         Ok(is_complete)
     }
@@ -198,13 +213,17 @@ mod tests {
             command.encode(&mut bytes).unwrap();
             store.apply(Position { term: 1, index: store.applied_index() + 1 }, &bytes).unwrap();
         };
+
         for key in 0..key_count {
             apply(Command::Put(Put::new(&key.to_be_bytes(), &vec![7; value_bytes])));
         }
-        let (mut scan, before) = (Scan::new(feed.end(), None), feed.end().revision);
+        let mut scan = Scan::new(feed.end(), None);
+        let before = feed.end().revision;
         apply(Command::Delete(Delete { key: b"\0", range_end: b"\0", prev: false }));
         (0..watches).for_each(|id| scan.keys.insert(&keys(Span::From(b"")), id));
-        let (mut counts, signal) = (Vec::new(), Arc::<Signal>::default());
+
+        let mut counts = Vec::new();
+        let signal = Arc::<Signal>::default();
         let mut cache = EventCache::new(1 << 20, Arc::clone(&signal));
         while scan.matched != feed.end() {
             assert_eq!(scan.matched.revision, before, "the deletion is not complete yet");

@@ -28,8 +28,13 @@ struct Encodings {
 impl SharedEvent {
     /// Wraps an event. Each encoding adds one to `count`.
     pub fn new(event: Event, count: Arc<AtomicU64>) -> Self {
-        let (native, grpc, json) = Default::default();
-        Self(Arc::new(Encodings { event, native, grpc, json, count }))
+        Self(Arc::new(Encodings {
+            event,
+            native: OnceLock::new(),
+            grpc: OnceLock::new(),
+            json: OnceLock::new(),
+            count,
+        }))
     }
 
     /// Returns the same change with the pair before it.

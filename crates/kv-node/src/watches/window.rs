@@ -1,4 +1,4 @@
-//! [`Window`]: how much a client may have unfetched.
+//! [`Window`]: backpressure for watches. It limits the events that a client has not fetched yet.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,9 +21,9 @@ const MIN_WINDOW_BYTES: usize = 4 << 10;
 pub(super) struct Window {
     client: ClientId,
     unfetched_bytes: AtomicUsize,
-    /// The same of all clients.
+    /// The unfetched bytes of all clients.
     all_bytes: Arc<AtomicUsize>,
-    /// The hub waits until the client has room.
+    /// The hub waits until the client has space.
     is_awaited: AtomicBool,
     messages: Sender<Message>,
 }
@@ -38,8 +38,13 @@ impl Window {
         all_bytes: Arc<AtomicUsize>,
         messages: Sender<Message>,
     ) -> Self {
-        let (unfetched_bytes, is_awaited) = (AtomicUsize::new(0), AtomicBool::new(false));
-        Self { client, unfetched_bytes, all_bytes, is_awaited, messages }
+        Self {
+            client,
+            unfetched_bytes: AtomicUsize::new(0),
+            all_bytes,
+            is_awaited: AtomicBool::new(false),
+            messages,
+        }
     }
 
     /// Returns the current size of the window. A reply may exceed it.
@@ -48,15 +53,16 @@ impl Window {
         MIN_WINDOW_BYTES.max(free_bytes / PARTS)
     }
 
-    /// Returns whether another reply may be sent. If not, [`Message::HasRoom`] comes later.
-    pub(super) fn has_room(&self) -> bool {
-        let has_room = || self.unfetched_bytes.load(Ordering::SeqCst) < self.size_bytes();
-        if has_room() {
+    /// Returns whether another reply may be sent. If not, [`Message::HasSpace`] comes later.
+    pub(super) fn has_space(&self) -> bool {
+        let has_space = || self.unfetched_bytes.load(Ordering::SeqCst) < self.size_bytes();
+        if has_space() {
             return true;
         }
+
         self.is_awaited.store(true, Ordering::SeqCst);
         // The client may have fetched everything before the flag was set.
-        has_room()
+        has_space()
     }
 
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Unfetched {
@@ -77,9 +83,10 @@ impl Drop for Unfetched {
         let Some((window, bytes)) = &self.0 else { return };
         window.all_bytes.fetch_sub(*bytes, Ordering::Relaxed);
         let left = window.unfetched_bytes.fetch_sub(*bytes, Ordering::SeqCst) - bytes;
-        // Half a window at a time costs fewer messages and scans.
+
+        // Waking the hub only when half of the window is free costs fewer messages and scans.
         if left <= window.size_bytes() / 2 && window.is_awaited.swap(false, Ordering::SeqCst) {
-            let _ = window.messages.send(Message::HasRoom(window.client));
+            let _ = window.messages.send(Message::HasSpace(window.client));
         }
     }
 }

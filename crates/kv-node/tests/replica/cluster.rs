@@ -83,6 +83,7 @@ impl Cluster {
             are_entries_lost: false,
             late_votes: None,
         };
+
         for id in 1..=size {
             for other in 1..=size {
                 cluster.connect(id, other);
@@ -102,7 +103,8 @@ impl Cluster {
 
     /// Restarts a node with its log, and without connections.
     pub(crate) fn restart(&mut self, id: u64) {
-        let (now, members) = (self.now, members(self.nodes.len() as u64));
+        let now = self.now;
+        let members = members(self.nodes.len() as u64);
         self.node(id).start_again(id, &members, now);
     }
 
@@ -118,6 +120,7 @@ impl Cluster {
             self.event(leader, Event::Wake);
             self.settle();
         }
+
         self.pass(Duration::from_millis(100));
         assert!(others.iter().all(|id| self.role(*id) == RoleKind::Follower));
         self
@@ -326,6 +329,7 @@ impl Cluster {
             self.event(id, Event::Persisted(write));
             self.turn(id);
         }
+
         let node = self.node(id);
         if node.sync.is_none() {
             node.sync = node.unsynced.take().map(|write| (now + node.sync_time, write));
@@ -398,7 +402,7 @@ impl Cluster {
         let mut effects = Vec::new();
         let now = self.now;
         self.node(node).replica.end_iteration(now, &mut effects);
-        self.carry_out(node, effects);
+        self.execute(node, effects);
         self.settle();
     }
 
@@ -419,7 +423,8 @@ impl Cluster {
 
     pub(crate) fn settle(&mut self) {
         while let Some(message) = self.network.pop_front() {
-            let (from, to) = (message.from.get(), message.to.get());
+            let from = message.from.get();
+            let to = message.to.get();
             let has_entries =
                 matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty());
             if self.are_entries_lost && has_entries {
@@ -432,11 +437,12 @@ impl Cluster {
                 late.push(message);
                 continue;
             }
+
             self.event(to, Event::Message(message));
             let mut effects = Vec::new();
             let now = self.now;
             self.node(to).replica.end_iteration(now, &mut effects);
-            self.carry_out(to, effects);
+            self.execute(to, effects);
         }
     }
 
@@ -444,10 +450,10 @@ impl Cluster {
         let mut effects = Vec::new();
         let now = self.now;
         self.node(node).replica.handle(now, event, &mut effects);
-        self.carry_out(node, effects);
+        self.execute(node, effects);
     }
 
-    fn carry_out(&mut self, id: u64, effects: Vec<Effect>) {
+    fn execute(&mut self, id: u64, effects: Vec<Effect>) {
         for effect in effects {
             let node = self.node(id);
             match effect {
@@ -470,7 +476,8 @@ impl Cluster {
                 Effect::Apply(work) => {
                     let before = node.store.clock();
                     node.apply(work);
-                    let (clock, term) = (node.store.clock(), node.store.position().term);
+                    let clock = node.store.clock();
+                    let term = node.store.position().term;
                     self.event(id, Event::Notice(Notice::AppliedTerm(term)));
                     if clock != before {
                         self.event(id, Event::Notice(Notice::Clock(clock)));
@@ -557,6 +564,7 @@ impl Node {
                         self.store.skip(at).expect("it has no disk");
                         continue;
                     };
+
                     let applied = self.store.apply(at, command).expect("it has no disk");
                     let waiter = waiters.remove(&entry.at.index);
                     self.applied_requests.extend(waiter.map(|it| it.request));
@@ -639,7 +647,8 @@ fn members(size: u64) -> Members {
 
 /// Returns the log command of a write.
 pub(crate) fn enclose(write: &Write<'_>) -> Vec<u8> {
-    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut command = Vec::new();
     write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut command)).unwrap();
     command
 }

@@ -46,6 +46,7 @@ fn full_disks_accept_the_commands_that_free_space_and_no_others() {
         |cluster, node| cluster.set_room(node, Room::Low),
         |cluster, node| cluster.set_room(node, Room::Scarce),
     ];
+
     let put = Operation::Put(Put::new(b"new", b""));
     let remove = Operation::Delete(Delete::key(b"b"));
     let grant = LeaseCommand::Grant { id: Some(LEASE), ttl_millis: 10_000 };
@@ -65,16 +66,19 @@ fn full_disks_accept_the_commands_that_free_space_and_no_others() {
         (enclose_own(&ClusterCommand::Settings(quota)), true),
         (enclose_own(&ClusterCommand::Alarm(disarm)), true),
     ];
+
     for fill in ways {
         let mut cluster = Cluster::with_leader(1);
         cluster.put(1, 1, "a", "value");
         cluster.put(1, 2, "b", "value");
         cluster.write(1, 3, enclose(&Write::Lease(grant.clone())));
         cluster.pass(MOMENT);
+
         for node in [2, 3, 1] {
             fill(&mut cluster, node);
         }
         cluster.pass(MOMENT);
+
         for (request, (command, is_accepted)) in (10..).zip(&commands) {
             let before = cluster.store(3).applied_index();
             cluster.write(1, request, command.clone());
@@ -92,15 +96,18 @@ fn full_disks_accept_the_commands_that_free_space_and_no_others() {
 fn a_leader_with_a_full_disk_still_compacts_and_clears_alarms_by_itself() {
     let mut cluster = Cluster::with_leader(1);
     (1..=3).for_each(|request| cluster.put(1, request, "key", "value"));
-    let (kind, member) = (Alarm::NoSpace, 1);
+    let kind = Alarm::NoSpace;
+    let member = 1;
     let raise = AlarmCommand::Raise { kind, member, clears_itself: true };
     cluster.write(1, 4, enclose_own(&ClusterCommand::Alarm(raise)));
     cluster.turn(1);
     set_all(&mut cluster, Room::Scarce);
+
     let revision = cluster.store(1).revision();
     cluster.event(1, Event::Notice(Notice::ExcessHistory(Some(revision))));
     cluster.event(1, Event::Notice(Notice::Alarm(Some(AlarmCommand::Disarm { kind, member }))));
     cluster.pass(MOMENT);
+
     assert_eq!(cluster.store(2).compacted_revision(), revision);
     assert!(cluster.store(2).alarms().is_empty());
 }
@@ -109,6 +116,7 @@ fn a_leader_with_a_full_disk_still_compacts_and_clears_alarms_by_itself() {
 fn deletions_leave_space_for_the_compaction_and_both_leave_it_for_votes() {
     let mut cluster = Cluster::with_leader(1);
     set_all(&mut cluster, Room::Scarce);
+
     let mut requests = 0..1000;
     // In sectors. The followers stop the deletions early, in case more are on their way.
     for (command, expected) in [(delete("key"), 100..128), (compaction(), 320..400)] {
@@ -131,12 +139,15 @@ fn a_leader_with_space_rejects_puts_while_no_majority_has_any() {
     cluster.set_room(2, Room::Scarce);
     cluster.put(1, 1, "key", "value");
     cluster.answer(1, 1).expect("the two others are enough");
+
     cluster.set_room(3, Room::Scarce);
     cluster.pass(Duration::from_secs(5));
     cluster.put(1, 2, "key", "other");
     assert_eq!(cluster.error(1, 2), RpcError::NoSpace { node: 2 });
+
     cluster.write(1, 3, delete("key"));
     cluster.answer(1, 3).expect("it is committed");
+
     cluster.set_room(3, Room::Ample);
     cluster.put(1, 4, "key", "other");
     cluster.answer(1, 4).expect("a majority has space again");
@@ -147,11 +158,13 @@ fn a_leader_with_space_stops_deletions_before_they_block_the_compaction() {
     let mut cluster = Cluster::with_leader(1);
     cluster.set_room(2, Room::Scarce);
     cluster.set_room(3, Room::Scarce);
+
     let accepted = (0..1000).take_while(|request| {
         cluster.write(1, *request, delete("key"));
         cluster.answer(1, *request).is_ok()
     });
     assert!((100..200).contains(&accepted.count()));
+
     cluster.write(1, 1000, compaction());
     cluster.answer(1, 1000).expect("it is committed");
 }
@@ -162,6 +175,7 @@ fn the_space_of_a_node_that_is_down_does_not_count() {
     cluster.cut_off(3);
     cluster.set_room(2, Room::Low);
     cluster.pass(Duration::from_secs(1));
+
     cluster.put(1, 1, "key", "value");
     assert_eq!(cluster.error(1, 1), RpcError::NoSpace { node: 2 });
 }
@@ -171,11 +185,14 @@ fn the_report_of_a_full_disk_expires_if_the_next_one_is_lost() {
     let mut cluster = Cluster::with_leader(1);
     cluster.set_room(2, Room::Low);
     cluster.set_room(3, Room::Low);
+
     cluster.cut_off(3);
     cluster.set_room(3, Room::Ample);
     cluster.heal(3);
+
     cluster.put(1, 1, "key", "value");
     assert_eq!(cluster.error(1, 1), RpcError::NoSpace { node: 2 });
+
     cluster.pass(Duration::from_secs(1));
     cluster.put(1, 2, "key", "value");
     cluster.answer(1, 2).expect("a majority has space");
@@ -187,9 +204,11 @@ fn nodes_that_restart_on_full_disks_elect_a_leader_that_accepts_a_deletion() {
     cluster.put(1, 1, "key", "value");
     (1..=3).for_each(|node| cluster.restart(node));
     set_all(&mut cluster, Room::Scarce);
+
     let leader = cluster.wait_for_other_leader(0);
     cluster.write(leader, 2, delete("key"));
     cluster.answer(leader, 2).expect("it is committed");
+
     cluster.pass(MOMENT);
     assert!((1..=3).all(|node| cluster.value(node, "key").is_none()));
 }
@@ -215,10 +234,12 @@ fn a_full_disk_takes_the_log_back_whatever_the_settings_say() {
     for node in 1..=3 {
         cluster.event(node, Event::Notice(Notice::LogRetention(retention)));
     }
+
     // This follower is connected, and falls behind.
     cluster.set_room(3, Room::Scarce);
     put_mebibytes(&mut cluster, 0, 40);
     cluster.pass(MOMENT);
+
     let last = cluster.store(1).applied_index();
     for node in [2, 1] {
         cluster.stored(node, last);
@@ -227,6 +248,7 @@ fn a_full_disk_takes_the_log_back_whatever_the_settings_say() {
         assert_eq!(cluster.log_rooms_freed(node), 2, "the segments are not kept for reuse");
     }
     assert_eq!((cluster.cut(2), cluster.cut(1)), (Some(last - 4), Some(last - 32)));
+
     // No further state is stored, and the leader still notices that the follower is gone.
     cluster.cut_off(3);
     cluster.pass(Duration::from_secs(1));

@@ -36,11 +36,13 @@ fn a_renewal_has_its_tick_in_front_whatever_follows_in_the_same_iteration() {
         |cluster| cluster.event(1, Event::Stop),
         |cluster| cluster.event(1, Event::LogRoom(Room::Low)),
     ];
+
     for (case, follows) in all.into_iter().enumerate() {
         let mut cluster = near_the_end_of_a_lease();
         cluster.change_leases_later(1, 2, LeaseCommand::Renew { ids: vec![LEASE] });
         follows(&mut cluster);
         cluster.turn(1);
+
         let end = cluster.clock(1).next_end.expect("the lease lives");
         assert!(end > 18_900, "case {case}: it ends at {end}");
     }
@@ -68,10 +70,12 @@ fn a_frozen_lease_is_renewed_without_an_entry_but_not_without_a_majority() {
         cluster.set_state_waits(node, true);
     }
     cluster.pass(Duration::from_mins(1));
+
     let renew = LeaseCommand::Renew { ids: vec![LEASE, LeaseId::new(8)] };
     let before = cluster.store(1).applied_index();
     cluster.change_leases_later(1, 2, renew.clone());
     cluster.pass(Duration::from_millis(100));
+
     let renewed = LeaseReply::Renewed { ttl_millis: vec![10_000, 0] };
     assert_eq!(cluster.answer(1, 2).map(|it| it.reply), Ok(RpcReply::Lease(renewed)));
     assert_eq!(cluster.store(1).applied_index(), before);
@@ -102,6 +106,7 @@ fn leases_are_renewed_and_expire_under_the_alarm_of_the_quota() {
     cluster.write(1, 2, enclose_own(&ClusterCommand::Alarm(raise)));
     cluster.put(1, 3, "key", "value");
     assert_eq!(cluster.error(1, 3), RpcError::Alarm(Alarm::NoSpace));
+
     cluster.change_leases_later(1, 4, LeaseCommand::Renew { ids: vec![LEASE] });
     cluster.turn(1);
     for (wait_seconds, lives) in [(9, true), (2, false)] {
@@ -129,6 +134,7 @@ fn a_lease_expires_on_time_while_leadership_is_transferred_again_and_again() {
 fn a_leader_that_shuts_down_passes_its_time_on() {
     let mut cluster = with_a_lease();
     cluster.pass(Duration::from_millis(500));
+
     cluster.stop(1);
     let successor = cluster.leader().filter(|leader| *leader != 1).expect("another node leads");
     assert!(cluster.clock(successor).now >= 400, "{:?}", cluster.clock(successor));
@@ -138,6 +144,7 @@ fn a_leader_that_shuts_down_passes_its_time_on() {
 fn a_leader_that_fails_loses_at_most_a_tenth_of_the_ttl() {
     let mut cluster = with_a_lease();
     cluster.pass(Duration::from_millis(6500));
+
     cluster.cut_off(1);
     let leader = cluster.wait_for_other_leader(1);
     assert!(cluster.clock(leader).now >= 5500, "{:?}", cluster.clock(leader));

@@ -9,6 +9,7 @@ mod removals;
 mod slow_disk;
 mod starting;
 mod transfer;
+mod write_queue;
 
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ fn a_write_is_answered_when_it_is_applied() {
     let Answer { header, reply } = cluster.answer(1, 7).expect("it is committed");
     assert_eq!(header.revision, Revision::new(2));
     assert!(matches!(reply, RpcReply::Put(_)));
+
     // The followers learn of the commit long before the next regular heartbeat.
     cluster.pass(Duration::from_millis(1));
     for node in 1..=3 {
@@ -39,11 +41,13 @@ fn all_writes_of_an_iteration_share_one_log_write() {
     let mut cluster = Cluster::with_leader(1);
     let writes = cluster.log_writes(1);
     cluster.hold_disk(1);
+
     for request in 0..100 {
         cluster.put_later(1, request, "key", "value");
     }
     cluster.turn(1);
     assert_eq!(cluster.log_writes(1), writes + 1);
+
     cluster.release_disk(1);
     for request in 0..100 {
         cluster.answer(1, request).expect("each is answered by itself");
@@ -70,6 +74,7 @@ fn any_node_serves_linearizable_reads_of_acknowledged_writes() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");
     cluster.answer(1, 1).expect("acknowledged");
+
     for node in 1..=3 {
         cluster.get(node, 50, "key", Consistency::Linearizable);
         assert_eq!(cluster.found(node, 50), Some(b"value".to_vec()), "on node {node}");
@@ -81,6 +86,7 @@ fn a_stale_read_needs_no_other_node() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");
     cluster.pass(Duration::from_millis(100));
+
     cluster.cut_off(3);
     cluster.get(3, 2, "key", Consistency::Stale);
     assert_eq!(cluster.found(3, 2), Some(b"value".to_vec()));
@@ -91,8 +97,10 @@ fn a_write_without_a_majority_times_out_as_unknown() {
     let mut cluster = Cluster::with_leader(1);
     cluster.cut_off(2);
     cluster.cut_off(3);
+
     cluster.put_within(1, 1, Duration::from_millis(100));
     cluster.pass(Duration::from_millis(150));
+
     let error = cluster.error(1, 1);
     assert!(
         matches!(error, RpcError::Timeout { waited_millis: 100.., outcome: Outcome::Unknown }),
@@ -116,10 +124,12 @@ fn a_write_that_was_overwritten_is_definitely_not_applied() {
     let mut cluster = Cluster::with_leader(1);
     cluster.cut_off(1);
     cluster.put_within(1, 1, Duration::from_mins(1));
+
     let leader = cluster.wait_for_other_leader(1);
     cluster.heal(1);
     cluster.put(leader, 2, "other", "value");
     cluster.pass(Duration::from_millis(200));
+
     assert_eq!(cluster.error(1, 1), RpcError::Overwritten);
     assert_eq!(cluster.value(1, "key"), None);
 }
@@ -144,6 +154,7 @@ fn a_write_that_the_next_leader_commits_is_answered_by_the_old_one() {
     cluster.hold_disk(2);
     cluster.hold_disk(3);
     cluster.put_within(1, 1, Duration::from_mins(1));
+
     cluster.cut_off(1);
     cluster.release_disk(1);
     cluster.release_disk(2);
@@ -152,6 +163,7 @@ fn a_write_that_the_next_leader_commits_is_answered_by_the_old_one() {
     cluster.heal(1);
     cluster.put(leader, 2, "other", "value");
     cluster.pass(Duration::from_millis(200));
+
     cluster.answer(1, 1).expect("it was committed after all");
     assert_eq!(cluster.value(leader, "key"), Some(b"value".to_vec()));
 }
@@ -161,9 +173,11 @@ fn a_stopping_node_finishes_requests_under_way_and_refuses_new_ones() {
     let mut cluster = Cluster::with_leader(1);
     cluster.hold_disk(1);
     cluster.put_within(1, 1, Duration::from_mins(1));
+
     cluster.stop(1);
     cluster.put_within(1, 2, Duration::from_mins(1));
     assert_eq!(cluster.error(1, 2), RpcError::ShuttingDown);
+
     cluster.release_disk(1);
     cluster.answer(1, 1).expect("it was under way");
     assert!(cluster.has_stopped(1));
@@ -177,10 +191,12 @@ fn a_stopping_node_answers_all_requests_after_a_time_limit() {
     cluster.cut_off(2);
     cluster.cut_off(3);
     cluster.put_within(1, 1, Duration::from_mins(1));
+
     cluster.stop(1);
     assert!(!cluster.has_stopped(1));
     cluster.get(1, 2, "key", Consistency::Stale);
     assert_eq!(cluster.error(1, 2), RpcError::ShuttingDown);
+
     cluster.pass(Duration::from_secs(3));
     assert!(cluster.has_stopped(1));
     assert_eq!(cluster.error(1, 1).outcome(), Outcome::Unknown);
@@ -191,11 +207,13 @@ fn a_stopping_node_answers_all_requests_after_a_time_limit() {
 fn a_leader_that_stops_transfers_its_leadership_first() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");
+
     cluster.stop(1);
     cluster.settle();
     assert!(cluster.has_stopped(1));
     let target = cluster.leader().expect("no time has passed");
     assert_ne!(target, 1);
+
     cluster.put(target, 2, "key", "another value");
     cluster.answer(target, 2).expect("it leads");
 }
@@ -204,9 +222,11 @@ fn a_leader_that_stops_transfers_its_leadership_first() {
 fn a_corrupt_leader_transfers_its_leadership_and_serves_no_reads() {
     let mut cluster = Cluster::with_leader(1);
     cluster.put(1, 1, "key", "value");
+
     cluster.differs(1, true);
     let target = cluster.leader().expect("no time has passed");
     assert_ne!(target, 1);
+
     cluster.put(1, 2, "key", "value");
     for (request, consistency) in [(3, Consistency::Stale), (4, Consistency::Linearizable)] {
         cluster.get(1, request, "key", consistency);
@@ -214,8 +234,10 @@ fn a_corrupt_leader_transfers_its_leadership_and_serves_no_reads() {
     for request in 2..=4 {
         assert_eq!(cluster.error(1, request), RpcError::Diverged { node: 1, index: 64 });
     }
+
     cluster.status(1, 5);
     cluster.answer(1, 5).expect("it still says how it is");
+
     cluster.put(target, 6, "key", "another value");
     cluster.answer(target, 6).expect("it leads");
     cluster.pass(Duration::from_secs(1));
@@ -238,6 +260,7 @@ fn status_has_the_role_and_every_member() {
     let Answer { reply: RpcReply::Status(status), .. } = cluster.answer(2, 9).unwrap() else {
         panic!("another kind of reply");
     };
+
     assert_eq!(status.node.leader, Some(1));
     let ids: Vec<u64> = status.members.iter().map(|member| member.id).collect();
     assert_eq!(ids, [1, 2, 3]);
@@ -260,6 +283,7 @@ fn a_log_is_compacted_up_to_the_stored_state_except_for_slow_followers() {
     put_many(&mut cluster, 1, 2_000);
     cluster.stored(1, 1_500);
     assert_eq!(cluster.cut(1), Some(1_500), "no further than what is stored");
+
     // The first entry of the log is the leader's own noop.
     cluster.stored(1, 2_001);
     assert_eq!(cluster.cut(1), Some(2_001 - KEEP.entries));
@@ -272,11 +296,13 @@ fn the_log_is_kept_for_a_connected_follower_up_to_its_size_limit() {
     let mut cluster = Cluster::with_leader(1);
     put_many(&mut cluster, 1, 500);
     cluster.hold_disk(3);
+
     for request in 501..=1_000 {
         cluster.put(1, request, "key", "value");
     }
     cluster.stored(1, 1_001);
     assert_eq!(cluster.cut(1), Some(501), "what it has is not needed");
+
     let large = "v".repeat(200_000);
     for request in 1_001..=1_020 {
         cluster.put(1, request, "key", &large);
@@ -292,6 +318,7 @@ fn the_log_is_not_kept_for_a_disconnected_follower() {
     cluster.cut_off(3);
     put_many(&mut cluster, 1, 1_000);
     cluster.pass(Duration::from_secs(1));
+
     cluster.stored(1, 1_001);
     assert_eq!(cluster.cut(1), Some(1_001 - KEEP.entries));
 }
@@ -302,15 +329,17 @@ fn a_deep_transaction_stays_out_of_the_log_below_feature_level_5() {
     let mut cluster = Cluster::with_leader(1);
     cluster.event(1, Event::Introduced { peer: NodeId::new(3), feature_level: 3 });
     cluster.event(1, Event::ClusterChanged(ClusterVersion { feature_level: 3, timeline: None }));
+
     let put = Transaction::new([], [Put::new(b"key", b"value").into()]);
     let deep = (1..9).fold(put, |inner, _| Transaction::new([], [inner.into()]));
-    let (write, mut bytes) = (Write::Transaction(deep), Vec::new());
+    let write = Write::Transaction(deep);
+    let mut bytes = Vec::new();
     let [mut plain, mut identified] = [Vec::new(), Vec::new()];
     write.encode(&mut bytes).and_then(|()| write.enclose(&bytes, &mut plain)).unwrap();
     WriteId::new(1, 1, 1, 60_000).enclose(&bytes, &mut identified).unwrap();
+
     for (request, command) in [(1, plain), (2, identified)] {
         cluster.write(1, request, command);
         assert_eq!(cluster.error(1, request), LimitKind::TxnDepth.exceeded(9, 8));
     }
 }
-mod write_queue;

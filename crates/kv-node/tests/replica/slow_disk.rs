@@ -22,7 +22,8 @@ impl Load {
 
     /// Writes at uneven intervals for this long, and returns the number of leader changes.
     fn run(&mut self, seconds: u64) -> u64 {
-        let (term, mut left) = (self.cluster.term(1), seconds * 1000);
+        let term = self.cluster.term(1);
+        let mut left = seconds * 1000;
         while left > 0 {
             self.requests += 1;
             if let Some(leader) = self.cluster.leader() {
@@ -40,6 +41,7 @@ impl Load {
 fn a_leader_with_the_only_slow_disk_transfers_leadership_once_and_says_why() {
     let mut load = Load::new([2, 2, 2]);
     assert_eq!(load.run(4), 0);
+
     load.cluster.set_sync_time(1, 200);
     assert_eq!(load.run(7), 1);
     assert_ne!(load.cluster.leader(), Some(1));
@@ -48,6 +50,7 @@ fn a_leader_with_the_only_slow_disk_transfers_leadership_once_and_says_why() {
         matches!(notices[..], [.., DiskNotice::Slow(_), DiskNotice::TransfersLeadership(_)]),
         "{notices:?}"
     );
+
     assert_eq!(load.run(30), 0);
 }
 
@@ -91,6 +94,7 @@ fn a_disk_that_is_slow_wherever_the_leader_is_moves_leadership_ever_more_rarely(
         };
         (0..seconds).map(second).sum::<u64>()
     };
+
     let changes = [(); 4].map(|()| changes_in(30));
     assert!(changes[0] >= 4 && changes[3] <= 2, "{changes:?}");
 }

@@ -31,6 +31,7 @@ fn a_modest_write_waits_for_the_window_and_not_for_the_flood() {
     cluster.put_from(1, MODEST, 1, 100_000);
     cluster.release_disk(1);
     cluster.settle();
+
     assert_eq!(revision(&cluster, 1), revision(&cluster, 101) + 1);
     assert!((100..112).map(|request| revision(&cluster, request)).is_sorted());
 }
@@ -40,10 +41,12 @@ fn small_writes_pass_a_full_window_within_an_allowance_and_in_their_own_order() 
     let mut cluster = flooded(4);
     cluster.put_from(1, GREEDY, 1, 10);
     (10..15).for_each(|connection| cluster.put_from(1, connection, connection, 10_000));
-    // That fails the writes which have not reached the log.
+
+    // Stopping fails the writes that have not reached the log.
     cluster.stop(1);
     cluster.release_disk(1);
     cluster.settle();
+
     let passed = [1, 10, 11, 12, 13, 14].map(|request| cluster.answer(1, request).is_ok());
     assert_eq!(passed, [false, true, true, true, false, false]);
 }
@@ -57,9 +60,11 @@ fn the_window_grows_with_the_time_that_a_small_write_takes() {
             cluster.put(1, request, "key", "value");
             cluster.pass(Duration::from_millis(2 * sync_millis + 5));
         }
+
         (100..140).for_each(|request| cluster.put_from(1, GREEDY, request, MIB));
         cluster.stop(1);
         cluster.pass(Duration::from_secs(2));
+
         let applied = (100..140).filter(|request| cluster.answer(1, *request).is_ok());
         assert_eq!(applied.count(), window_mib, "{sync_millis} ms");
     }
@@ -72,6 +77,7 @@ fn a_renewal_overtakes_the_writes_of_its_own_connection() {
     cluster.change_leases_later(1, 1, LeaseCommand::Renew { ids });
     cluster.release_disk(1);
     cluster.settle();
+
     let applied = cluster.applied_requests(1);
     assert_eq!(applied[..4], [100, 101, 1, 102]);
 }
@@ -83,6 +89,7 @@ fn an_overflow_fails_only_the_newest_writes_of_the_largest_backlog() {
     cluster.settle();
     cluster.release_disk(1);
     cluster.settle();
+
     assert!(cluster.answer(1, 1).is_ok());
     let failed: Vec<_> = (100..170).filter(|it| cluster.answer(1, *it).is_err()).collect();
     assert!(failed.iter().copied().eq(164..170), "{failed:?}");
@@ -153,6 +160,7 @@ fn queued_writes_fail_as_not_applied_when_the_leader_rejects_writes() {
         // A leader with large appends in flight allows for a congested link.
         cluster.pass(Duration::from_millis(2500));
     };
+
     for trouble in [&stop as &dyn Fn(&mut Cluster), &fill, &depose] {
         let mut cluster = flooded(4);
         trouble(&mut cluster);

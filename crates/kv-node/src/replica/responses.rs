@@ -53,7 +53,7 @@ fn rejected(addresses: &MemberAddresses, why: Rejection) -> RpcError {
         | Rejection::NoChange => {
             RpcError::Internal { reason: "an internal membership change was rejected".to_owned() }
         }
-        // These two answer a transfer of leadership.
+        // Only a leadership transfer gets the next two rejections.
         Rejection::TransferFailed { .. } => RpcError::invalid(
             "the target did not take over: it is down or lagging, runs with --never-lead, or its \
              disk is full or was recently slow; see 'kv-cli status'",
@@ -87,6 +87,7 @@ pub(super) fn status(status: &replica::NodeStatus, addresses: &MemberAddresses) 
         replica::DiskState::Slow => DiskState::Slow,
         _ => DiskState::Fine,
     };
+
     let node = NodeStatus {
         member: addresses.member(raft.id.get()),
         role: match raft.role {
