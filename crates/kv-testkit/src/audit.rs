@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{Cluster, wait_for};
 
-/// Returns all records of a node, oldest first, once it has applied what the leader has.
+/// Returns the records of a node, oldest first, once it has applied what the leader has.
 #[track_caller]
 pub fn records(cluster: &Cluster, root: &mut Client, node: usize) -> Vec<Value> {
     let nodes = root.cluster_status().unwrap().nodes.into_iter();
@@ -18,7 +18,11 @@ pub fn records(cluster: &Cluster, root: &mut Client, node: usize) -> Vec<Value> 
         let page = root.audit(&cluster.client_address(node), &all, u32::MAX);
         page.ok().filter(|page| page.recorded_index >= committed)
     });
-    page.lines.iter().rev().map(|line| serde_json::from_str(line).unwrap()).collect()
+
+    // A client probes a slow node with a status request. Whether a probe falls between enabling
+    // authentication and the client's login depends on the load of the machine.
+    let records = page.lines.iter().rev().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    records.filter(|record| record["detail"] != "status: not logged in").collect()
 }
 
 /// Returns user, action, key and detail of the records with one of these actions.

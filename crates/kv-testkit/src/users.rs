@@ -5,7 +5,7 @@ use kv_gateway::etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
 use prost::Message;
 
-use crate::{Cluster, TIMEOUT, grpc};
+use crate::{Cluster, TIMEOUT, grpc, wait_for};
 
 /// The password of every user.
 pub const PASSWORD: &str = "correct horse";
@@ -49,9 +49,16 @@ pub fn grant_to_ann(root: &mut Client, right: Right, prefix: &str) {
 /// Logs in through etcd's API, and returns the token.
 pub fn token(client: &mut grpc::Client, user: &str) -> String {
     let login = AuthenticateRequest { name: user.into(), password: PASSWORD.into() };
-    let response: AuthenticateResponse =
-        client.call("/etcdserverpb.Auth/Authenticate", &login).unwrap();
-    response.token
+
+    wait_for("a login", || {
+        let response: Result<AuthenticateResponse, _> =
+            client.call("/etcdserverpb.Auth/Authenticate", &login);
+        match response {
+            // On a busy machine, the password hash can outlast the request's timeout.
+            Err(failure) if failure.message.ends_with("retry the login") => None,
+            response => Some(response.unwrap().token),
+        }
+    })
 }
 
 /// Makes a gRPC call with this token, and returns its status code.
