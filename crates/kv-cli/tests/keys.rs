@@ -128,6 +128,9 @@ fn what_is_exported_can_be_imported_elsewhere_byte_for_byte() {
 
     let rest = at(&server, &["export", "--revision", "5", "--after", "c"]);
     assert_eq!(rest.out, "{\"key\":\"d\",\"value\":\"\"}\n");
+
+    let before_the_prefix = at(&server, &["export", "d", "--after", "a"]);
+    assert_eq!(before_the_prefix.out, "{\"key\":\"d\",\"value\":\"4\"}\n");
 }
 
 #[test]

@@ -75,8 +75,9 @@ pub(crate) fn export(args: &ExportArgs, kv: &Kv, out: &mut impl Write) -> Result
     let mut range = Range::prefix(args.prefix.as_bytes());
     range.options.revision = args.revision.map(Revision::new);
     if let Some(after) = &args.after {
-        // The smallest key after this one.
-        range.key = [after.as_bytes(), b"\0"].concat();
+        // The smallest key after this one, unless that would leave the prefix.
+        let next = [after.as_bytes(), b"\0"].concat();
+        range.key = range.key.max(next);
     }
 
     // The first page chooses the revision, and its node keeps that for the following pages.
