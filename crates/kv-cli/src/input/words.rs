@@ -157,7 +157,7 @@ fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8],
             [b'\\', b'x', high, low, after @ ..] => (hex(*high, *low)?, after),
             [b'\\', byte @ (b'"' | b'\\'), after @ ..] => (*byte, after),
             [b'\\', ..] => {
-                return Err("invalid escape in double quotes (valid: \\\" \\\\ \\n\
+                return Err("invalid escape in double quotes (valid: \\\" \\\\ \\n \
                       \\t \\x00): use \\\\ for a backslash, or use single quotes"
                     .into());
             }
