@@ -236,7 +236,7 @@ impl ClusterConfig {
         8 * self.members().count()
     }
 
-    /// Returns all members, sorted and without duplicates.
+    /// Returns each member once: the voters, the outgoing voters, and then the learners.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         let old = self.outgoing.iter().flatten().filter(|id| !self.voters.contains(id));
         let learners = self.learners.iter().filter(|id| !self.is_voter(**id));
