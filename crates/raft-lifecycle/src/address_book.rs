@@ -44,6 +44,21 @@ struct Listing {
     outranks_before: Index,
 }
 
+impl Listing {
+    /// Parses a line of the form `ID ADDRESS INDEX`.
+    fn parse(line: &str) -> Option<(NodeId, Self)> {
+        let [id, address, index] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let id = NodeId::new(id.parse().ok()?);
+        let outranks_before = Index::new(index.parse().ok()?);
+        Some((id, Self { address: address.to_owned(), outranks_before }))
+    }
+
+    /// Returns true if the node has moved without this peer, and has not found it since.
+    fn is_left_behind(&self) -> bool {
+        self.address.is_empty() && self.outranks_before == UNCONFIRMED
+    }
+}
+
 /// The index of a listing that outranks every record so far.
 const UNCONFIRMED: Index = Index::new(u64::MAX);
 
@@ -53,15 +68,9 @@ const CONTACT: &str = "contact ";
 impl AddressBook {
     /// Reads the contents of the file. A line that is damaged counts as a changed flag.
     pub fn parse(text: &str) -> Self {
-        let listing = |line: &str| {
-            let [id, address, index] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-            let outranks_before = Index::new(index.parse().ok()?);
-            let listing = Listing { address: address.to_owned(), outranks_before };
-            Some((NodeId::new(id.parse().ok()?), listing))
-        };
         let contacts = text.lines().filter_map(|line| line.strip_prefix(CONTACT));
         Self {
-            listings: text.lines().filter_map(listing).collect(),
+            listings: text.lines().filter_map(Listing::parse).collect(),
             contacts: contacts.map(str::to_owned).collect(),
         }
     }
@@ -69,12 +78,15 @@ impl AddressBook {
     /// Takes the flags of this start. Returns the members that the node has left behind, now or
     /// earlier, and has not found since.
     pub fn start(&mut self, now: &Addresses<'_>) -> Vec<NodeId> {
+        // A copy of a cluster must not call the original's members at their recorded addresses.
         let is_unlisted = |id: &NodeId| *id != now.own.0 && now.flags.iter().all(|it| it.0 != *id);
         let is_all_new = self.is_all_new(now);
         for id in now.records.keys().filter(|id| is_all_new && is_unlisted(id)) {
             self.listings
                 .insert(*id, Listing { address: String::new(), outranks_before: UNCONFIRMED });
         }
+
+        // Only a flag that has changed outranks the records.
         for flag @ (id, address) in now.flags {
             let outranks_before = match self.listings.get(id) {
                 Some(last) if last.address == *address => continue,
@@ -84,17 +96,16 @@ impl AddressBook {
             self.listings.insert(*id, Listing { address: address.clone(), outranks_before });
         }
         self.contacts = now.contacts.iter().cloned().collect();
-        let is_left = |id: &NodeId| {
-            let listing = self.listings.get(id);
-            listing.is_some_and(|it| it.address.is_empty() && it.outranks_before == UNCONFIRMED)
-        };
-        now.records.keys().copied().filter(is_left).collect()
+
+        let members = now.records.keys().copied();
+        members.filter(|id| self.listings.get(id).is_some_and(Listing::is_left_behind)).collect()
     }
 
     /// Returns true if the node has moved, and its flags name other nodes, but none that it knows.
     fn is_all_new(&self, now: &Addresses<'_>) -> bool {
         let (id, address) = now.own;
         let has_moved = now.records.get(&id).is_some_and(|it| !it.is_empty() && it != address);
+
         let known: BTreeSet<_> = (self.listings.values().map(|it| &it.address))
             .chain(&self.contacts)
             .chain(now.original.iter().map(|it| &it.1))
@@ -102,6 +113,7 @@ impl AddressBook {
             .collect();
         let named = now.flags.iter().map(|it| &it.1).chain(now.contacts);
         let mut others = named.filter(|it| *it != address).peekable();
+
         has_moved && others.peek().is_some() && others.all(|it| !known.contains(it))
     }
 
@@ -116,16 +128,22 @@ impl AddressBook {
     /// must include the whole log of this start. Returns true if the book has changed.
     pub fn confirm(&mut self, peer: NodeId, applied: Index) -> bool {
         let listing = self.listings.get_mut(&peer).filter(|it| it.outranks_before == UNCONFIRMED);
-        listing.map(|listing| listing.outranks_before = applied).is_some()
+        let Some(listing) = listing else { return false };
+
+        listing.outranks_before = applied;
+        true
     }
 }
 
 impl fmt::Display for AddressBook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.contacts.iter().try_for_each(|address| writeln!(f, "{CONTACT}{address}"))?;
-        self.listings.iter().try_for_each(|(id, Listing { address, outranks_before })| {
-            writeln!(f, "{} {address} {}", id.get(), outranks_before.get())
-        })
+        for address in &self.contacts {
+            writeln!(f, "{CONTACT}{address}")?;
+        }
+        for (id, Listing { address, outranks_before }) in &self.listings {
+            writeln!(f, "{} {address} {}", id.get(), outranks_before.get())?;
+        }
+        Ok(())
     }
 }
 
@@ -153,9 +171,11 @@ mod tests {
     fn a_changed_flag_outranks_older_records_and_an_unchanged_one_none() {
         let book = restart(&AddressBook::default(), "first");
         assert_eq!(book.address(PEER, "record", Index::new(5)), "record");
+
         let mut book = restart(&restart(&book, "second"), "second");
         assert_eq!(book.address(PEER, "record", Index::new(5)), "second");
         assert!(book.confirm(PEER, Index::new(9)) && !book.confirm(PEER, Index::new(20)));
+
         let book = restart(&book, "second");
         assert_eq!(book.address(PEER, "replayed", Index::new(8)), "second");
         assert_eq!(book.address(PEER, "later", Index::new(12)), "later");
@@ -169,12 +189,14 @@ mod tests {
             let mut book = AddressBook::default();
             for (own, contacts) in starts {
                 let contacts = &contacts.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
-                let (own, records) = ((OWN, *own), &records);
+                let own = (OWN, *own);
+                let records = &records;
                 book.start(&Addresses { own, flags: &[], contacts, original: &[], records });
                 book = AddressBook::parse(&book.to_string());
             }
             book.address(PEER, "record", Index::new(5)).to_owned()
         };
+
         assert_eq!(address_after(&[("new", &["copy"]), ("new", &["copy"])]), "");
         assert_eq!(address_after(&[("own", &["alias"]), ("new", &["alias"])]), "record");
         assert_eq!(address_after(&[("new", &["copy", "record"])]), "record");

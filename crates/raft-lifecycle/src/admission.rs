@@ -52,17 +52,20 @@ pub enum Objection {
 ///
 /// The first objection that applies.
 pub fn admit(own: &Party, other: &Party, is_peer: bool) -> Result<(), Objection> {
-    // First: the members of another cluster say nothing about those of this one.
+    // The clusters are compared first: another cluster's members say nothing about this one's.
     if differ(own.timeline, other.timeline) {
         return Err(Objection::Timeline);
     }
     if differ(own.token, other.token) || differ(own.name, other.name_on_record) {
         return Err(Objection::Token);
     }
-    // With other empty founders, it could be a majority that founds the cluster again.
+
+    // A latecomer and other empty founders could form a majority that bootstraps a second cluster.
     if own.is_latecomer && (other.is_empty || other.timeline.is_none()) && !other.rejoins {
         return Err(Objection::Unproven);
     }
+
+    // A node without a timeline cannot tell whether its records describe the other's cluster.
     let can_judge = own.timeline.is_some() || other.timeline.is_none();
     let judge = |objection| Err(if can_judge { objection } else { Objection::Unproven });
     if !is_peer {
@@ -71,7 +74,8 @@ pub fn admit(own: &Party, other: &Party, is_peer: bool) -> Result<(), Objection>
     if differ(own.on_record, other.directory) && !other.rejoins {
         return judge(Objection::Directory);
     }
-    // Its entries would give an emptied node a history, and hide the loss.
+
+    // The other node's entries would give this emptied node a history, and hide its data loss.
     if differ(other.on_record, own.directory) && !own.rejoins {
         return Err(Objection::OwnDirectory);
     }
@@ -95,7 +99,8 @@ pub fn is_guest(own: &Party, applied: Position, other: &Party, last_of_other: Po
         && admit(own, other, true).is_ok()
 }
 
-/// Returns whether a node that knows all that node `own` knows does not count it as a member.
+/// Returns whether `roster` proves that node `own`, whose log ends at `last`, was removed: the
+/// roster's node has applied at least that much of the same history, and does not list `own`.
 pub fn shows_removal(roster: &Roster, own: NodeId, timeline: Option<u64>, last: Position) -> bool {
     last != Position::ORIGIN
         && !is_ahead(last, roster.applied)
@@ -103,7 +108,7 @@ pub fn shows_removal(roster: &Roster, own: NodeId, timeline: Option<u64>, last: 
         && roster.peer(own).is_none()
 }
 
-/// A node learns the timeline from its log, so this one may not have it yet.
+/// Compares two timelines. A node learns its timeline from the log, so `own` may be unknown yet.
 fn is_same_history(own: Option<u64>, other: Option<u64>) -> bool {
     own.is_none() || own == other
 }

@@ -7,7 +7,7 @@
 use crate::cluster::Cluster;
 use crate::intent::Intent;
 use crate::marks::{Former, Marks, Resolution};
-use crate::roster::{Lineage, RosterPeer};
+use crate::roster::Lineage;
 
 /// A cluster that misses a member at this node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +44,7 @@ impl Claim {
         // timeline.
         let is_same =
             cluster_id == own.cluster_id && own.timeline.is_none_or(|it| Some(it) == timeline);
+
         // Beside any node of the original, a successor is only a copy.
         is_same
             || self.presence == Presence::Silent
@@ -53,25 +54,36 @@ impl Claim {
 
 /// Returns the claims of the responding clusters, and the stored one.
 pub(crate) fn claims(intent: &Intent, marks: &Marks, clusters: &[Cluster<'_>]) -> Vec<Claim> {
-    let is_here = |peer: &&RosterPeer| {
-        peer.was_met && intent.address.as_ref().is_some_and(|at| peer.is_at(at))
-    };
-    let running = || clusters.iter().filter(|it| it.reaches_majority());
-    let of_running = running().filter_map(|cluster| {
-        let member = cluster.former(cluster.source.peers.iter().find(is_here)?);
-        Some(Claim { member, presence: Presence::Majority })
-    });
-    let is_heeded = marks.resolution != Some(Resolution::Separate);
+    // The operator has said that no such cluster is this node's.
+    if marks.resolution == Some(Resolution::Separate) {
+        return Vec::new();
+    }
+
+    let running = clusters.iter().filter(|it| it.reaches_majority());
+    let current_claims = running.filter_map(|cluster| claim_of(cluster, intent));
+    current_claims.chain(stored_claim(marks, clusters)).collect()
+}
+
+/// Returns the claim of a cluster with a majority, if it has met a member at this node's address.
+fn claim_of(cluster: &Cluster<'_>, intent: &Intent) -> Option<Claim> {
+    let address = intent.address.as_ref()?;
+    let member = cluster.source.peers.iter().find(|peer| peer.was_met && peer.is_at(address))?;
+    Some(Claim { member: cluster.former(member), presence: Presence::Majority })
+}
+
+/// Returns the claim in the marks, unless its cluster has a majority and can speak for itself.
+fn stored_claim(marks: &Marks, clusters: &[Cluster<'_>]) -> Option<Claim> {
     // Without a timeline, the mark may only repeat what the flags say.
-    let stored = marks.former.clone().filter(|former| {
-        former.timeline.is_some() && running().all(|it| it.source.timeline != former.timeline)
-    });
-    let stored = stored.map(|member| {
-        let is_own = |it: &&Cluster<'_>| it.source.timeline == member.timeline;
-        let responds = clusters.iter().filter(is_own).any(|it| !it.current.is_empty());
-        Claim { presence: if responds { Presence::Minority } else { Presence::Silent }, member }
-    });
-    of_running.chain(stored).filter(|_| is_heeded).collect()
+    let member = marks.former.as_ref().filter(|former| former.timeline.is_some())?;
+
+    let mut same_timeline = clusters.iter().filter(|it| it.source.timeline == member.timeline);
+    if same_timeline.clone().any(Cluster::reaches_majority) {
+        return None;
+    }
+
+    let responds = same_timeline.any(|it| !it.current.is_empty());
+    let presence = if responds { Presence::Minority } else { Presence::Silent };
+    Some(Claim { member: member.clone(), presence })
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! [`Cluster`]: the rosters that belong together, and what they say about this node.
+//! [`Cluster`]: the responding nodes of one cluster, and what they say about this node.
+//!
+//! The nodes that a survey reaches may belong to several clusters. Each has sent its member list, a
+//! [`Roster`]. This module groups the rosters by cluster, and looks for this node in each group.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,7 +11,7 @@ use raft_core::{NodeId, Position};
 use crate::intent::{Intent, differ};
 use crate::marks::{Former, Marks, Resolution};
 use crate::reason::Reason;
-use crate::roster::{DirectoryId, Roster, RosterPeer};
+use crate::roster::{DirectoryId, OwnVote, Roster, RosterPeer};
 use crate::survey::{Response, Survey};
 
 /// What a cluster is to this node.
@@ -22,6 +25,7 @@ pub(crate) enum Standing<'a> {
     Outsider,
     /// It has replaced a cluster that was founded at this address, maybe by another node.
     Invited,
+    /// The cluster has nothing to do with the node.
     Stranger,
 }
 
@@ -32,7 +36,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) source: &'a Roster,
     /// The rosters of the last round.
     pub(crate) current: Vec<&'a Roster>,
-    /// Also those of nodes that have fallen silent.
+    /// The current rosters, and the last ones of nodes that have fallen silent.
     all: Vec<&'a Roster>,
     pub(crate) standing: Standing<'a>,
     /// The flags list one of its nodes.
@@ -53,30 +57,30 @@ pub(crate) fn clusters<'a>(
         _ => None,
     });
     let mut rosters: Vec<_> = rosters.collect();
+
     // The first roster of a cluster becomes its source. Another process with this node's id does
     // not list that id, so it is the last choice.
     rosters.sort_by_key(|(roster, is_current)| {
         let is_other = roster.node_id != intent.id || intent.is_id_derived;
         Reverse((roster.timeline.is_some(), is_other, roster.applied, *is_current))
     });
+
     let mut clusters: Vec<Cluster<'a>> = Vec::new();
     for (roster, is_current) in rosters {
         let found = clusters.iter().position(|cluster| cluster.includes(roster));
         let at = found.unwrap_or_else(|| {
-            clusters.push(Cluster {
-                source: roster,
-                current: Vec::new(),
-                all: Vec::new(),
-                standing: Standing::Stranger,
-                is_listed: false,
-                directory,
-            });
+            clusters.push(Cluster::new(roster, directory));
             clusters.len() - 1
         });
-        clusters[at].all.push(roster);
-        clusters[at].current.extend(is_current.then_some(roster));
-        clusters[at].is_listed |= intent.lists(&roster.address);
+
+        let cluster = &mut clusters[at];
+        cluster.all.push(roster);
+        if is_current {
+            cluster.current.push(roster);
+        }
+        cluster.is_listed |= intent.lists(&roster.address);
     }
+
     for cluster in &mut clusters {
         // A lost directory that has reappeared cannot speak for its member.
         cluster.current.retain(|roster| {
@@ -89,6 +93,18 @@ pub(crate) fn clusters<'a>(
 }
 
 impl<'a> Cluster<'a> {
+    fn new(source: &'a Roster, directory: Option<DirectoryId>) -> Self {
+        Self {
+            source,
+            current: Vec::new(),
+            all: Vec::new(),
+            standing: Standing::Stranger,
+            is_listed: false,
+            directory,
+        }
+    }
+
+    /// Returns true if the node that has sent `roster` belongs to this cluster.
     fn includes(&self, roster: &Roster) -> bool {
         let source = self.source;
         if roster.cluster_id != source.cluster_id
@@ -99,11 +115,13 @@ impl<'a> Cluster<'a> {
         if roster.timeline.is_some() {
             return roster.timeline == source.timeline;
         }
-        // It is behind, unless it is an emptied founder in the place of the real member.
+
+        // A node without a timeline lags, unless it is an emptied founder with a member's id.
         let on_record = source.peer(roster.node_id).and_then(|peer| peer.directory);
         !differ(on_record, roster.directory)
     }
 
+    /// Works out how the cluster relates to this node.
     fn assess(&self, intent: &Intent, marks: &Marks, survey: &Survey) -> Standing<'a> {
         let source = self.source;
         let is_ignored = marks.resolution == Some(Resolution::Separate) && !self.is_listed;
@@ -111,34 +129,38 @@ impl<'a> Cluster<'a> {
         if is_ignored || has_other_id || differ(intent.token, source.lineage.token) {
             return Standing::Stranger;
         }
-        // Every node that is alone at this address derives the same cluster id, so that proves
-        // nothing.
+
+        // The flags name the cluster by an explicit id, or by a list of founders. A derived id
+        // without such a list proves nothing: every single node at this address derives the same.
         let is_confirmed = intent.rejoins || marks.resolution == Some(Resolution::Rejoin);
         let is_successor = self.succeeds(intent.cluster_id) || self.chosen_contact(marks).is_some();
         let is_named = !intent.is_cluster_id_derived
             || is_successor && is_confirmed
             || !intent.listed.is_empty()
                 && (source.cluster_id == intent.cluster_id || is_successor);
-        let Some(seat) = self.find_seat(intent, survey, is_named) else {
+
+        let Some(member) = self.find_own_member(intent, survey, is_named) else {
             return match (is_named, is_successor) {
                 (true, _) => Standing::Outsider,
                 (false, true) => Standing::Invited,
                 (false, false) => Standing::Stranger,
             };
         };
-        if differ(intent.name.as_ref(), seat.name.as_ref()) {
+        if differ(intent.name.as_ref(), member.name.as_ref()) {
             return Standing::Stranger;
         }
-        let is_here = intent.address.as_ref().is_some_and(|address| seat.is_at(address));
-        if is_named || is_confirmed || is_here && (self.is_listed || intent.name == seat.name) {
-            Standing::Member(seat)
+
+        let is_here = intent.address.as_ref().is_some_and(|address| member.is_at(address));
+        if is_named || is_confirmed || is_here && (self.is_listed || intent.name == member.name) {
+            Standing::Member(member)
         } else {
-            Standing::Doubtful(seat)
+            Standing::Doubtful(member)
         }
     }
 
-    /// Returns the member that this node may be.
-    fn find_seat(
+    /// Returns the member that this node may be: the one at its address, else the one that a caller
+    /// expects here, else the one with its id. `is_named` says that the flags name this cluster.
+    fn find_own_member(
         &self,
         intent: &Intent,
         survey: &Survey,
@@ -147,14 +169,19 @@ impl<'a> Cluster<'a> {
         let source = self.source;
         let is_here = |peer: &&RosterPeer| intent.address.as_ref().is_some_and(|at| peer.is_at(at));
         let may_be = |peer: &&RosterPeer| intent.is_id_derived || peer.id == intent.id;
-        let by_address = source.peers.iter().filter(may_be).find(is_here);
+        if let Some(member) = source.peers.iter().filter(may_be).find(is_here) {
+            return Some(member);
+        }
+
         let called = self.all.iter().filter_map(|roster| survey.callers.get(&roster.address)?.to);
-        let by_call = || called.filter_map(|id| source.peer(id)).find(may_be);
+        if let Some(member) = called.filter_map(|id| source.peer(id)).find(may_be) {
+            return Some(member);
+        }
+
         // Every cluster has small ids, and the successor of a cluster gives them out again.
         let shares_ids =
             is_named && source.cluster_id == intent.cluster_id || !is_named && self.is_listed;
-        let by_id = || source.peer(intent.id).filter(|_| shares_ids);
-        by_address.or_else(by_call).or_else(by_id)
+        source.peer(intent.id).filter(|_| shares_ids)
     }
 
     /// Returns true if the cluster was restored or recovered in place of the one with this id.
@@ -174,17 +201,17 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the member that this node is.
-    pub(crate) fn seat(&self) -> Option<&'a RosterPeer> {
+    pub(crate) fn own_member(&self) -> Option<&'a RosterPeer> {
         match self.standing {
-            Standing::Member(seat) => Some(seat),
+            Standing::Member(member) => Some(member),
             _ => None,
         }
     }
 
     /// Returns the evidence that the node was this member.
-    pub(crate) fn former(&self, seat: &RosterPeer) -> Former {
+    pub(crate) fn former(&self, member: &RosterPeer) -> Former {
         let Roster { cluster_id, timeline, ref address, .. } = *self.source;
-        Former { timeline, ..Former::new(seat.id, cluster_id, address) }
+        Former { timeline, ..Former::new(member.id, cluster_id, address) }
     }
 
     /// Returns false while its founders wait for their first leader.
@@ -193,7 +220,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Fails if the responding nodes have only heard of the cluster themselves, and have neither
-    /// its data nor its records. Also fails if two of them claim one seat: this node would record
+    /// its data nor its records. Also fails if two of them have one node id: this node would record
     /// one, and reject the other from then on.
     pub(crate) fn check_state(&self) -> Result<(), Reason> {
         let is_rival = |one: &Roster, other: &Roster| {
@@ -204,6 +231,7 @@ impl<'a> Cluster<'a> {
                 return Err(Reason::TwoDirectories([one, other].map(|it| it.address.clone())));
             }
         }
+
         if self.source.timeline.is_some() && self.source.applied == Position::ORIGIN {
             return Err(Reason::PeerWasMember { address: self.source.address.clone() });
         }
@@ -232,10 +260,12 @@ impl<'a> Cluster<'a> {
             (peer.id, listed.or(peer.addresses.first()).cloned().unwrap_or_default())
         });
         let mut members: BTreeMap<_, _> = recorded.collect();
+
         members.insert(self.source.node_id, self.source.address.clone());
         for roster in &self.current {
             members.entry(roster.node_id).and_modify(|address| address.clone_from(&roster.address));
         }
+
         members.remove(&own);
         members
     }
@@ -244,24 +274,26 @@ impl<'a> Cluster<'a> {
         self.current.iter().any(|roster| roster.node_id == id)
     }
 
-    /// Returns the members whose terms an emptied `seat` must learn, if all of them respond.
+    /// Returns the members whose terms an emptied `member` must learn, if all of them respond.
     pub(crate) fn witnesses(
         &self,
         intent: &Intent,
         survey: &Survey,
-        seat: &RosterPeer,
+        member: &RosterPeer,
     ) -> Result<BTreeMap<NodeId, String>, Reason> {
         let is_in_use = |it: &&&Roster| {
-            it.node_id == seat.id || it.peer(seat.id).is_some_and(|own| own.is_connected)
+            it.node_id == member.id || it.peer(member.id).is_some_and(|own| own.is_connected)
         };
         if let Some(roster) = self.current.iter().find(is_in_use) {
             return Err(Reason::InUse { peer: roster.node_id });
         }
         self.check_state()?;
-        let mut members = self.members(intent, seat.id);
+
+        let mut members = self.members(intent, member.id);
         let is_present = |id: NodeId, address: &String| {
             self.has_responded(id) || survey.current.get(address) == Some(&Response::EarlierRelease)
         };
+
         // A node that nobody has met cannot have asked for a vote or sent an entry, unless it and
         // the lost directory were a majority by themselves.
         let never_ran = |peer: &RosterPeer| {
@@ -270,27 +302,33 @@ impl<'a> Cluster<'a> {
                 && members.get(&peer.id).is_some_and(|address| !is_present(peer.id, address))
                 && !self.all.iter().any(was_met)
         };
-        if !self.source.is_majority(false, |peer| peer.id == seat.id || never_ran(peer)) {
+        if !self
+            .source
+            .is_majority(OwnVote::Excluded, |peer| peer.id == member.id || never_ran(peer))
+        {
             let exempt: Vec<_> = self.source.peers.iter().filter(|it| never_ran(it)).collect();
             members.retain(|id, _| exempt.iter().all(|peer| peer.id != *id));
         }
+
         let mut silent = members.clone();
         silent.retain(|id, address| !is_present(*id, address));
         if !silent.is_empty() {
             return Err(Reason::MembersSilent(silent));
         }
-        if self.can_elect_without(seat) { Ok(members) } else { Err(Reason::NoLeaderWithout) }
+
+        if self.can_elect_without(member) { Ok(members) } else { Err(Reason::NoLeaderWithout) }
     }
 
     /// Returns true if the other members can elect the leader that ends a rejoin. Otherwise it
     /// would only lock out the lost directory, which may be the one way to a leader.
-    fn can_elect_without(&self, seat: &RosterPeer) -> bool {
+    fn can_elect_without(&self, member: &RosterPeer) -> bool {
         let source = self.source;
         let roles = source.peers.iter().map(|peer| (peer.id, peer.is_voter));
         let roles = roles.chain([(source.node_id, source.is_voter)]);
         let roster_of = |id| self.current.iter().find(|it| it.node_id == id);
-        let is_intact = |id| id != seat.id && roster_of(id).is_none_or(|it| !it.is_recovering);
+        let is_intact = |id| id != member.id && roster_of(id).is_none_or(|it| !it.is_recovering);
         let last_of = |id| roster_of(id)?.last;
+
         let (voters, learners): (Vec<_>, Vec<_>) =
             roles.partition(|(_, is_voter)| *is_voter != Some(false));
         let intact: Vec<_> = voters.iter().map(|it| it.0).filter(|id| is_intact(*id)).collect();

@@ -1,4 +1,8 @@
 //! [`decide`]: what a starting node does.
+//!
+//! A node with a log decides from its data directory alone. An empty node cannot know whether it is
+//! new or has lost its data, so it decides from what the other nodes report. It bootstraps a
+//! cluster only if nothing suggests that one exists. [`EmptyNode::weigh`] has the rules in order.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +77,7 @@ pub enum Plan {
     Forget,
     /// Start as one of the founders in the flags.
     Found(Place),
-    /// Start without a configuration, in a seat that was never taken. The node votes, but cannot
+    /// Start without a configuration, as a member that has never run. The node votes, but cannot
     /// campaign before it has the cluster's state.
     Enter(Place),
     /// Replace a lost data directory, with the terms of these members.
@@ -155,7 +159,7 @@ pub(crate) struct EmptyNode<'a> {
 }
 
 /// A cluster, and the member of it that this node is.
-type Seat<'a> = (&'a Cluster<'a>, &'a RosterPeer);
+type Membership<'a> = (&'a Cluster<'a>, &'a RosterPeer);
 
 impl<'a> EmptyNode<'a> {
     pub(crate) fn new(
@@ -168,12 +172,16 @@ impl<'a> EmptyNode<'a> {
     }
 
     pub(crate) fn decide(&self) -> Decision {
-        let mut addresses = self.survey.addresses(self.intent, self.marks).into_iter();
-        // Any node that was not asked yet may be the one that knows.
-        if addresses.any(|address| !self.survey.current.contains_key(&address)) {
+        // Any node that was not asked yet may be the one that knows of a cluster.
+        if !self.has_asked_everyone() {
             return Plan::Wait(Reason::Asking).into();
         }
         self.weigh()
+    }
+
+    fn has_asked_everyone(&self) -> bool {
+        let addresses = self.survey.addresses(self.intent, self.marks);
+        addresses.iter().all(|address| self.survey.current.contains_key(address))
     }
 
     /// Returns true if nothing is left of the cluster whose member this node was.
@@ -194,12 +202,11 @@ impl<'a> EmptyNode<'a> {
     fn join(&self) -> Decision {
         let claims = claims(self.intent, self.marks, &self.clusters);
         let running = claims.iter().find(|it| it.presence == Presence::Majority);
-        let is_unasked = |address| !self.survey.current.contains_key(address);
-        let is_known = self.survey.has_listened
-            && !self.survey.addresses(self.intent, self.marks).iter().any(is_unasked);
-        if running.is_none() && !is_known {
+        let is_survey_complete = self.survey.has_listened && self.has_asked_everyone();
+        if running.is_none() && !is_survey_complete {
             return Plan::Wait(Reason::Asking).into();
         }
+
         let former = running.filter(|_| self.marks.former.is_none()).map(|it| it.member.clone());
         let contact = self.clusters.iter().find_map(|it| it.chosen_contact(self.marks));
         Decision { former, claims, ..Plan::Join(contact.cloned()).into() }
@@ -207,45 +214,58 @@ impl<'a> EmptyNode<'a> {
 
     /// Applies the rules, from the strongest evidence to none.
     pub(crate) fn weigh(&self) -> Decision {
-        let seats = self.clusters.iter().filter_map(|cluster| Some((cluster, cluster.seat()?)));
-        let (lost, vacant): (Vec<_>, Vec<_>) = seats.partition(|seat| self.was_taken(*seat));
+        // A membership is lost if the node may have used it with another data directory.
+        let (lost, vacant): (Vec<_>, Vec<_>) = self
+            .clusters
+            .iter()
+            .filter_map(|cluster| Some((cluster, cluster.own_member()?)))
+            .partition(|membership| self.was_taken(*membership));
+
         // A leftover node of an earlier installation must not outrank the cluster that runs now.
-        let is_alive = |(cluster, seat): &&Seat<'_>| {
-            cluster.reaches_majority() || cluster.witnesses(self.intent, self.survey, seat).is_ok()
+        let is_alive = |(cluster, member): &&Membership<'_>| {
+            cluster.reaches_majority()
+                || cluster.witnesses(self.intent, self.survey, member).is_ok()
         };
         match lost.iter().filter(is_alive).collect::<Vec<_>>()[..] {
             [] => {}
-            [seat] => return self.rejoin(*seat),
-            [(one, seat), (other, _), ..] => {
-                let addresses = [one, other].map(|cluster| cluster.source.address.clone());
-                return Self::as_former((one, seat), Plan::Wait(Reason::TwoClusters(addresses)));
-            }
+            [membership] => return self.rejoin(*membership),
+            [membership, (other, _), ..] => return Self::wait_for_choice(*membership, other),
         }
+
         // The successor may be a recovered copy, and the cluster itself only short of a majority.
-        for (cluster, seat) in lost.iter().filter(|(cluster, _)| !cluster.current.is_empty()) {
-            let is_successor = |it: &&Cluster<'_>| {
-                it.source.cluster_id != cluster.source.cluster_id
-                    && it.succeeds(cluster.source.cluster_id)
-                    && !it.current.is_empty()
-            };
-            if let Some(other) = self.clusters.iter().find(is_successor) {
-                let addresses = [cluster, other].map(|it| it.source.address.clone());
-                return Self::as_former(
-                    (cluster, seat),
-                    Plan::Wait(Reason::TwoClusters(addresses)),
-                );
+        for (cluster, member) in lost.iter().filter(|(cluster, _)| !cluster.current.is_empty()) {
+            if let Some(successor) = self.responding_successor(cluster) {
+                return Self::wait_for_choice((cluster, member), successor);
             }
         }
-        if let Some(decision) = vacant.iter().find_map(|seat| self.take_vacant(*seat)) {
+
+        // A responding cluster may expect the node's first start, or may have to add the node.
+        if let Some(decision) = vacant.iter().find_map(|it| self.take_vacant(*it)) {
             return decision;
         }
-        if let Some(decision) = self.clusters.iter().find_map(|it| self.without_seat(it)) {
+        if let Some(decision) = self.clusters.iter().find_map(|it| self.as_outsider(it)) {
             return decision;
         }
-        if let Some(seat) = lost.first() {
-            return self.rejoin(*seat);
+
+        // Even a cluster that is mostly down keeps its former member from bootstrapping.
+        if let Some(membership) = lost.first() {
+            return self.rejoin(*membership);
         }
         self.without_cluster().into()
+    }
+
+    /// Returns a cluster that was restored or recovered in place of `cluster`, and responds.
+    fn responding_successor(&self, cluster: &Cluster<'_>) -> Option<&Cluster<'a>> {
+        let id = cluster.source.cluster_id;
+        self.clusters
+            .iter()
+            .find(|it| it.source.cluster_id != id && it.succeeds(id) && !it.current.is_empty())
+    }
+
+    /// Decides to wait, because the node may belong to either of two clusters.
+    fn wait_for_choice((cluster, member): Membership<'_>, other: &Cluster<'_>) -> Decision {
+        let addresses = [cluster.source.address.clone(), other.source.address.clone()];
+        Self::as_former((cluster, member), Plan::Wait(Reason::TwoClusters(addresses)))
     }
 
     /// Returns the mark that says that the node was a member, if it applies to these flags.
@@ -256,29 +276,32 @@ impl<'a> EmptyNode<'a> {
         self.marks.former.as_ref().filter(applies)
     }
 
-    /// Returns true if the node must assume that it has voted or acknowledged entries in this seat.
-    fn was_taken(&self, (cluster, seat): Seat<'_>) -> bool {
+    /// Returns true if the node may have voted or acknowledged entries as this member.
+    fn was_taken(&self, (cluster, member): Membership<'_>) -> bool {
         let source = cluster.source;
         let is_marked = self.former().is_some_and(|former| {
             former.cluster_id == source.cluster_id && !differ(former.timeline, source.timeline)
         });
+
         // The nodes that have met it may be down. Only its own flags can vouch for a first start.
         let is_first_start = self.intent.is_added
-            || self.is_own_founding((cluster, seat))
+            || self.is_own_founding((cluster, member))
             || cluster.succeeds(self.intent.cluster_id)
-            || self.is_announced(seat);
-        cluster.knows_another_directory(seat.id)
+            || self.is_announced(member);
+
+        cluster.knows_another_directory(member.id)
             || cluster.exists() && (is_marked || self.intent.rejoins || !is_first_start)
     }
 
-    fn is_own_founding(&self, (cluster, seat): Seat<'_>) -> bool {
+    /// Returns true if the flags describe this very member as one of several founders.
+    fn is_own_founding(&self, (cluster, member): Membership<'_>) -> bool {
         let Intent { id, cluster_id, .. } = *self.intent;
-        (cluster.source.cluster_id, seat.id) == (cluster_id, id) && !self.intent.listed.is_empty()
+        (cluster.source.cluster_id, member.id) == (cluster_id, id) && !self.intent.listed.is_empty()
     }
 
     /// Returns true if the cluster may expect this node to join. Joining finds that out.
-    fn is_announced(&self, seat: &RosterPeer) -> bool {
-        let may_be_learner = seat.is_voter.map_or(self.intent.is_id_derived, |it| !it);
+    fn is_announced(&self, member: &RosterPeer) -> bool {
+        let may_be_learner = member.is_voter.map_or(self.intent.is_id_derived, |it| !it);
         self.intent.can_join && may_be_learner
     }
 
@@ -286,30 +309,35 @@ impl<'a> EmptyNode<'a> {
         self.intent.may_rejoin || self.marks.resolution == Some(Resolution::Rejoin)
     }
 
-    fn rejoin(&self, (cluster, seat): Seat<'_>) -> Decision {
-        let plan = match cluster.witnesses(self.intent, self.survey, seat) {
+    /// Decides for a member that has lost its data directory.
+    fn rejoin(&self, (cluster, member): Membership<'_>) -> Decision {
+        let plan = match cluster.witnesses(self.intent, self.survey, member) {
             _ if !self.may_rejoin() => Plan::Wait(Reason::RejoinUnconfirmed),
-            Ok(witnesses) => Plan::Rejoin(self.place_in((cluster, seat)), witnesses),
+            Ok(witnesses) => Plan::Rejoin(self.place_in((cluster, member)), witnesses),
             Err(reason) => Plan::Wait(reason),
         };
-        Self::as_former((cluster, seat), plan)
+        Self::as_former((cluster, member), plan)
     }
 
-    /// Decides about a seat that no responding node has seen taken.
-    fn take_vacant(&self, (cluster, seat): Seat<'_>) -> Option<Decision> {
-        let (intent, source) = (self.intent, cluster.source);
+    /// Decides for a member that no responding node has met. Returns `None` to try the next rule.
+    fn take_vacant(&self, (cluster, member): Membership<'_>) -> Option<Decision> {
+        let intent = self.intent;
+        let source = cluster.source;
         if !cluster.exists() || cluster.current.is_empty() || intent.is_added {
             return None;
         }
-        let is_founder = self.is_own_founding((cluster, seat));
-        // The mark is of another founding, and one of the two is a twin.
+
+        let is_founder = self.is_own_founding((cluster, member));
+        // The node was a member after another bootstrap, so one of the two clusters is a duplicate.
         if is_founder && self.former().is_some() {
             return None;
         }
-        if !is_founder && self.is_announced(seat) {
+        if !is_founder && self.is_announced(member) {
             return Some(Plan::Join(Some(source.address.clone())).into());
         }
-        let mut silent = cluster.members(intent, seat.id);
+
+        // A silent member may have met this node. An empty member has no records to ask for.
+        let mut silent = cluster.members(intent, member.id);
         silent.retain(|id, address| {
             let is_empty = matches!(
                 self.survey.current.get(address),
@@ -317,26 +345,29 @@ impl<'a> EmptyNode<'a> {
             );
             !cluster.has_responded(*id) && !is_empty
         });
+
         let plan = if let Err(reason) = cluster.check_state() {
             Plan::Wait(reason)
         } else if intent.bootstrap != Bootstrap::Majority && !silent.is_empty() {
             Plan::Wait(Reason::SeatUnconfirmed(silent))
         } else if is_founder && source.lineage.predecessors.is_empty() {
-            let Place { marks, .. } = self.place_in((cluster, seat));
+            let Place { marks, .. } = self.place_in((cluster, member));
             Plan::Found(Place { marks, ..self.place_in_flags() })
         } else {
             // Empty founders of a restored cluster must not elect one of themselves.
-            Plan::Enter(self.place_in((cluster, seat)))
+            Plan::Enter(self.place_in((cluster, member)))
         };
         Some(plan.into())
     }
 
     /// Decides about the cluster of the node's flags, if that does not list the node.
-    fn without_seat(&self, cluster: &Cluster<'_>) -> Option<Decision> {
-        let (intent, source) = (self.intent, cluster.source);
+    fn as_outsider(&self, cluster: &Cluster<'_>) -> Option<Decision> {
+        let intent = self.intent;
+        let source = cluster.source;
         if cluster.standing != Standing::Outsider || !cluster.exists() || intent.is_added {
             return None;
         }
+
         let reason = Reason::NoMember { peer: source.node_id };
         let plan = if cluster.current.is_empty() {
             return None;
@@ -348,6 +379,7 @@ impl<'a> EmptyNode<'a> {
             // A node that is behind may not have heard of this one yet.
             Plan::Wait(reason)
         };
+
         let former = Former::new(intent.id, intent.cluster_id, &source.address);
         let former = Former { timeline: source.timeline, ..former };
         Some(Decision { former: self.marks.former.is_none().then_some(former), ..plan.into() })
@@ -365,6 +397,7 @@ impl<'a> EmptyNode<'a> {
         if let Some(reason) = self.sign_of_cluster() {
             return Plan::Wait(reason);
         }
+
         let mut silent = intent.listed.clone();
         silent.retain(|id, address| !self.is_new(*id, address));
         let is_confirmed = self.marks.resolution == Some(Resolution::Rejoin);
@@ -380,6 +413,8 @@ impl<'a> EmptyNode<'a> {
     /// Decides for a node that was a member, although no roster says so.
     fn rejoin_by_flags(&self) -> Plan {
         let intent = self.intent;
+
+        // Versions up to 0.1.1 send no roster. If all listed nodes run one, the flags must do.
         let mut silent = intent.listed.clone();
         silent.retain(|_, at| self.survey.current.get(at) != Some(&Response::EarlierRelease));
         if silent.is_empty() && !intent.listed.is_empty() {
@@ -388,6 +423,7 @@ impl<'a> EmptyNode<'a> {
             }
             return Plan::Rejoin(self.place_in_flags(), intent.listed.clone());
         }
+
         match (self.former(), self.listed_stranger()) {
             (Some(former), _) => Plan::Wait(Reason::WasMember { source: former.source.clone() }),
             (None, Some(reason)) => Plan::Reject(reason),
@@ -397,8 +433,9 @@ impl<'a> EmptyNode<'a> {
         }
     }
 
+    /// Reports a node in the flags whose cluster exists, and does not have this node as a member.
     fn listed_stranger(&self) -> Option<Reason> {
-        let is_other = |it: &&Cluster<'_>| it.is_listed && it.exists() && it.seat().is_none();
+        let is_other = |it: &&Cluster<'_>| it.is_listed && it.exists() && it.own_member().is_none();
         let source = self.clusters.iter().find(is_other)?.source;
         Some(Reason::OtherCluster {
             peer: source.node_id,
@@ -408,39 +445,51 @@ impl<'a> EmptyNode<'a> {
         })
     }
 
-    /// Returns why a founding could be a second one.
+    /// Returns a sign that a cluster exists already, so that a bootstrap would create a second one.
     fn sign_of_cluster(&self) -> Option<Reason> {
-        let of_cluster = |cluster: &Cluster<'_>| {
+        self.related_cluster()
+            .or_else(|| self.listed_stranger())
+            .or_else(|| self.listed_node_with_past())
+            .or_else(|| self.claiming_caller())
+            .or_else(|| self.emptied_member())
+    }
+
+    /// Reports an existing cluster that is, or may be, this node's.
+    fn related_cluster(&self) -> Option<Reason> {
+        self.clusters.iter().filter(|cluster| cluster.exists()).find_map(|cluster| {
             let address = cluster.source.address.clone();
             match cluster.standing {
-                _ if !cluster.exists() => None,
                 Standing::Doubtful(_) | Standing::Invited => Some(Reason::Claimed { address }),
-                // It has fallen silent before this node could take its place.
+                // The cluster has fallen silent before this node could take its place.
                 Standing::Member(_) | Standing::Outsider => Some(Reason::Unavailable { address }),
                 Standing::Stranger => None,
             }
-        };
-        let of_listed = |(address, response, _): (&String, &Response, bool)| {
-            let address = Some(address.clone()).filter(|it| self.intent.lists(it))?;
+        })
+    }
+
+    /// Reports a node in the flags that sends no roster, but may have been in a cluster.
+    fn listed_node_with_past(&self) -> Option<Reason> {
+        let mut listed = self.survey.latest().filter(|(address, ..)| self.intent.lists(address));
+        listed.find_map(|(address, response, _)| {
+            let address = address.clone();
             match response {
                 Response::Former | Response::Emptied => Some(Reason::PeerWasMember { address }),
                 Response::Starting => Some(Reason::Unavailable { address }),
                 Response::Secured => Some(Reason::Secured { address }),
                 _ => None,
             }
-        };
-        let of_caller = |caller: &Caller| {
+        })
+    }
+
+    /// Reports a caller that may expect a member of its cluster at this node's address.
+    fn claiming_caller(&self) -> Option<Reason> {
+        self.survey.callers.values().find_map(|caller| {
             let address = caller.address.clone();
             if caller.is_secured && self.marks.resolution != Some(Resolution::Separate) {
                 return Some(Reason::Secured { address });
             }
             self.is_unexplained(caller).then_some(Reason::Claimed { address })
-        };
-        (self.clusters.iter().find_map(of_cluster))
-            .or_else(|| self.listed_stranger())
-            .or_else(|| self.survey.latest().find_map(of_listed))
-            .or_else(|| self.survey.callers.values().find_map(of_caller))
-            .or_else(|| self.emptied_member())
+        })
     }
 
     /// A member that the flags do not list must forget the old cluster too, before a new one runs.
@@ -457,9 +506,11 @@ impl<'a> EmptyNode<'a> {
         // knows this node with another directory, it says so in the handshake.
         let is_harmless = caller.address.is_empty()
             && (!intent.listed.is_empty() || !intent.is_cluster_id_derived);
+
         let is_ignored = self.marks.resolution == Some(Resolution::Separate);
         let has_responded =
             matches!(self.survey.current.get(&caller.address), Some(Response::Running(_)));
+
         caller.has_entries && is_for_this && !is_harmless && !is_ignored && !has_responded
     }
 
@@ -473,6 +524,7 @@ impl<'a> EmptyNode<'a> {
         (id, cluster_id) == (listed, self.intent.cluster_id) && !differ(token, self.intent.token)
     }
 
+    /// Returns the ids and peers according to the node's own flags.
     fn place_in_flags(&self) -> Place {
         let Intent { id, cluster_id, token, .. } = *self.intent;
         let lineage = Lineage { token, ..Lineage::default() };
@@ -481,14 +533,16 @@ impl<'a> EmptyNode<'a> {
         Place { id, cluster_id, peers: self.intent.listed.clone(), source: None, marks }
     }
 
-    fn place_in(&self, (cluster, seat): Seat<'_>) -> Place {
+    /// Returns the ids and peers according to the cluster's most recent roster.
+    fn place_in(&self, (cluster, member): Membership<'_>) -> Place {
         let source = cluster.source;
         let lineage = source.lineage.clone();
-        let mut peers = cluster.members(self.intent, seat.id);
+        let mut peers = cluster.members(self.intent, member.id);
         // The source may not have applied the address of a member yet. The log brings it later.
         peers.retain(|_, address| !address.is_empty());
+
         Place {
-            id: seat.id,
+            id: member.id,
             cluster_id: source.cluster_id,
             peers,
             source: Some(source.address.clone()),
@@ -496,7 +550,8 @@ impl<'a> EmptyNode<'a> {
         }
     }
 
-    fn as_former((cluster, seat): Seat<'_>, plan: Plan) -> Decision {
-        Decision { former: Some(cluster.former(seat)), ..plan.into() }
+    /// Adds the evidence that the node was this member to `plan`, so that it outlives a restart.
+    fn as_former((cluster, member): Membership<'_>, plan: Plan) -> Decision {
+        Decision { former: Some(cluster.former(member)), ..plan.into() }
     }
 }

@@ -18,6 +18,29 @@
 //! `docs/internals/design/life-cycle.md` has the decision table, and the cases that no node can
 //! detect. `tests/operator` simulates all of this under a careless operator.
 //!
+//! # Terms
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | founder | An initial member: a node that bootstraps ("founds") a cluster. |
+//! | [roster](Roster) | A running node's member list, with addresses and data directory ids. |
+//! | [lineage](Lineage) | A cluster's bootstrap token, and the clusters that it replaces. |
+//! | successor | A cluster that was restored or recovered to replace another one. |
+//! | [survey](Survey) | The responses and incoming calls that a node has collected. |
+//! | [marks](Marks) | What a node has stored about its cluster outside its log. |
+//! | [guest](is_guest) | An unknown node that may connect because its log is ahead. |
+//! | [seat](Reason::SeatUnconfirmed) | A node's entry in the member list of a cluster. |
+//! | to meet | To record a peer's data directory in a handshake. The peer may then vote. |
+//!
+//! A node with an empty data directory becomes a running member in one of four ways:
+//!
+//! - It [*founds*](Plan::Found) the cluster with the other initial members.
+//! - It [*joins*](Plan::Join): it asks a running cluster to add it.
+//! - It [*enters*](Plan::Enter) a cluster that has added it, but has never met it.
+//! - It [*rejoins*](Plan::Rejoin) a cluster that has met it with another data directory.
+//!
+//! # Stability
+//!
 //! This crate is internal. Only the items that `raft-net-tcp` and `raft-node` export are stable.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]

@@ -18,7 +18,7 @@ pub struct Marks {
     /// The members of that cluster. They have their own file, because version 0.2.0 rejects a line
     /// that it does not know.
     pub former_members: Option<FormerMembers>,
-    /// What the operator has said about a doubt.
+    /// The operator's decision about a cluster that claims the node.
     pub resolution: Option<Resolution>,
     /// The timeline that the node has entered. Without it, a node would follow any timeline until
     /// it has received its state.
@@ -69,10 +69,18 @@ impl fmt::Display for Marks {
             Some(Resolution::Separate) => writeln!(f, "resolution separate")?,
             None => {}
         }
+        if let Some(timeline) = self.timeline {
+            writeln!(f, "timeline {timeline:x}")?;
+        }
+
         let Lineage { token, predecessors } = &self.lineage;
-        self.timeline.iter().try_for_each(|it| writeln!(f, "timeline {it:x}"))?;
-        token.iter().try_for_each(|it| writeln!(f, "token {it:x}"))?;
-        predecessors.iter().try_for_each(|it| writeln!(f, "predecessor {it:x}"))
+        if let Some(token) = token {
+            writeln!(f, "token {token:x}")?;
+        }
+        for predecessor in predecessors {
+            writeln!(f, "predecessor {predecessor:x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -103,6 +111,7 @@ impl Marks {
         self.former_members.as_ref().filter(|members| members.is_of(former))
     }
 
+    /// Sets the mark that `line` describes. Returns `None` if the line is not understood.
     fn read(&mut self, line: &str) -> Option<()> {
         let hex = |word| u64::from_str_radix(word, 16).ok();
         match line.split_whitespace().collect::<Vec<_>>()[..] {

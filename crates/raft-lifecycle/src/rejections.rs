@@ -56,6 +56,7 @@ impl Rejections {
     pub fn replaced(&mut self, peer: NodeId, members: usize) -> Verdict {
         self.accepted_by.remove(&peer);
         self.replaced_for.insert(peer);
+
         let majority = members / 2 + 1;
         if members.saturating_sub(self.replaced_for.len()) < majority {
             Verdict::Stop

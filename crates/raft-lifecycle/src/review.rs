@@ -36,7 +36,8 @@ pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster
         let clusters = clusters(intent, marks, survey, Some(directory));
         return clusters.iter().find(|it| is_original(founder, it)).map(|it| it.source);
     }
-    // It has nothing to lose yet, so it decides as it would at a start.
+
+    // A founder without entries has nothing to lose, so it decides as it would at a start.
     let decision = EmptyNode::new(intent, marks, survey, Some(directory)).weigh();
     let source = match (decision.former, decision.plan) {
         (Some(former), _) => former.source,
@@ -44,6 +45,7 @@ pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster
         (None, Plan::Join(contact)) => contact?,
         _ => return None,
     };
+
     match survey.current.get(&source)? {
         Response::Running(roster) => Some(roster),
         _ => None,
@@ -52,25 +54,27 @@ pub fn review<'a>(founder: Founder<'_>, survey: &'a Survey) -> Option<&'a Roster
 
 /// Returns true if the founder's own cluster is a twin of this one.
 fn is_original(founder: Founder<'_>, cluster: &Cluster<'_>) -> bool {
-    let (Standing::Member(seat) | Standing::Doubtful(seat)) = cluster.standing else {
+    let (Standing::Member(member) | Standing::Doubtful(member)) = cluster.standing else {
         return false;
     };
-    // What cannot be compared supports no claim against client data.
+
+    // Client data is given up only if both the address and the name match the member's record.
     let is_same_member = match &founder.intent.address {
         Some(address) => {
-            seat.is_at(address)
-                && (founder.intent.name == seat.name || !founder.may_have_client_data)
+            member.is_at(address)
+                && (founder.intent.name == member.name || !founder.may_have_client_data)
         }
         None => !founder.may_have_client_data,
     };
+
     let misses_it = |roster: &&Roster| {
         // The other timeline has never admitted the founder's directory, so it has met another.
         roster.reaches_majority()
-            && roster.peer(seat.id).is_some_and(|it| it.was_met && !it.is_connected)
+            && roster.peer(member.id).is_some_and(|it| it.was_met && !it.is_connected)
     };
     // Members can disagree about an address, so one and the same member must make the whole claim.
     let expects_it_here = |roster: &&Roster| {
-        let is_here = |address| roster.peer(seat.id).is_some_and(|it| it.is_at(address));
+        let is_here = |address| roster.peer(member.id).is_some_and(|it| it.is_at(address));
         founder.intent.address.as_deref().is_none_or(is_here)
     };
 
@@ -79,6 +83,6 @@ fn is_original(founder: Founder<'_>, cluster: &Cluster<'_>) -> bool {
         && founder.timeline.is_some()
         && cluster.exists()
         && cluster.source.timeline != founder.timeline
-        && seat.directory != Some(founder.directory)
+        && member.directory != Some(founder.directory)
         && cluster.current.iter().any(|it| misses_it(it) && expects_it_here(it))
 }

@@ -1,4 +1,4 @@
-//! [`Roster`]: what a running node tells anyone who asks.
+//! [`Roster`]: the member list that a running node sends to any node that asks.
 
 use std::fmt;
 
@@ -50,7 +50,8 @@ impl Lineage {
         if self.predecessors.contains(&cluster_id) {
             return;
         }
-        // The first one stays: it is the id that the founders' flags yield.
+
+        // The first predecessor stays: it is the id that the founders' flags yield.
         if self.predecessors.len() >= Self::MAX_PREDECESSORS {
             self.predecessors.remove(1);
         }
@@ -111,6 +112,13 @@ pub struct RosterPeer {
     pub name: Option<String>,
 }
 
+/// Whether a roster's own node counts towards a majority.
+#[derive(Clone, Copy)]
+pub(crate) enum OwnVote {
+    Included,
+    Excluded,
+}
+
 impl Roster {
     /// Creates the roster of a node without peers and without entries.
     pub fn new(node_id: NodeId, address: impl Into<String>, cluster_id: u64) -> Self {
@@ -137,19 +145,25 @@ impl Roster {
 
     /// Returns whether the node and the peers that it is connected to are a majority of the voters.
     pub fn reaches_majority(&self) -> bool {
-        self.is_majority(true, |peer| peer.is_connected)
+        self.is_majority(OwnVote::Included, |peer| peer.is_connected)
     }
 
     /// Returns whether the selected peers, with or without the node, are a majority of the voters.
     pub(crate) fn is_majority(
         &self,
-        with_node: bool,
+        own_vote: OwnVote,
         is_selected: impl Fn(&RosterPeer) -> bool,
     ) -> bool {
-        let voters = || self.peers.iter().filter(|peer| peer.is_voter != Some(false));
-        let own_vote = usize::from(self.is_voter != Some(false));
-        let selected = voters().filter(|peer| is_selected(peer)).count();
-        2 * (selected + if with_node { own_vote } else { 0 }) > voters().count() + own_vote
+        let voting_peers = self.peers.iter().filter(|peer| peer.is_voter != Some(false));
+        let own_weight = usize::from(self.is_voter != Some(false));
+        let total = voting_peers.clone().count() + own_weight;
+
+        let selected = voting_peers.filter(|peer| is_selected(peer)).count();
+        let votes = match own_vote {
+            OwnVote::Included => selected + own_weight,
+            OwnVote::Excluded => selected,
+        };
+        2 * votes > total
     }
 
     /// Returns false for a founder that still waits for its first leader.

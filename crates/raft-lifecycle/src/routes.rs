@@ -47,6 +47,7 @@ impl Routes {
         if self.configured == address {
             return false;
         }
+
         address.clone_into(&mut self.configured);
         if is_connected {
             // A node that replays its log passes through addresses that are long outdated.
@@ -63,11 +64,13 @@ impl Routes {
         if address.is_empty() || self.suggested.iter().any(|it| it == address) {
             return false;
         }
+
         self.suggested.insert(0, address.to_owned());
         self.suggested.truncate(MAX_SUGGESTED);
         if address == self.configured {
             return false;
         }
+
         if !is_connected {
             address.clone_into(&mut self.current);
         }
@@ -76,7 +79,7 @@ impl Routes {
 
     /// Moves on to the next address, because the peer was unreachable at `address`.
     pub fn fail(&mut self, address: &str) {
-        // Otherwise another address has become the current one during the attempt.
+        // If another address has become current during the attempt, that one is tried first.
         if self.current == address {
             let after = self.candidates().skip_while(|it| *it != address).nth(1);
             let next = after.or(self.candidates().next()).cloned();

@@ -111,13 +111,15 @@ impl Survey {
         addresses.extend(self.evidence.keys());
         addresses.extend(marks.former.iter().map(|former| &former.source));
         addresses.extend(marks.members_of_former().into_iter().flat_map(FormerMembers::addresses));
+
         // The flags name the members of long ago. One that has joined since may have the highest
         // term, or be the only one that has met this node.
         let clusters = clusters(intent, marks, self, None);
-        // The other addresses of its own seat are asked too: another process may have taken it.
-        for cluster in clusters.iter().filter(|cluster| cluster.seat().is_some()) {
+        // The node's own other addresses are asked too: another process may run there with its id.
+        for cluster in clusters.iter().filter(|cluster| cluster.own_member().is_some()) {
             addresses.extend(cluster.source.peers.iter().flat_map(|peer| &peer.addresses));
         }
+
         let is_other = |it: &&String| !it.is_empty() && Some(*it) != intent.address.as_ref();
         addresses.into_iter().filter(is_other).cloned().collect()
     }
@@ -125,6 +127,7 @@ impl Survey {
     /// Records the responses of one round.
     pub fn record(&mut self, responses: impl IntoIterator<Item = (String, Response)>) {
         self.current = responses.into_iter().collect();
+
         for (address, response) in &self.current {
             let is_evidence = match response {
                 Response::Silence | Response::Starting => continue,
@@ -137,8 +140,9 @@ impl Survey {
             } else {
                 self.evidence.remove(address);
             }
-            // Its response says more than its call. If it is another process by now, the call
-            // must not count against this node for ever.
+
+            // A node's response says more than its call. If another process has the address by now,
+            // the call must not count against this node for ever.
             if let Some(caller) = self.callers.get_mut(address) {
                 caller.has_entries = false;
             }

@@ -19,10 +19,12 @@ fn address(id: u64) -> String {
 fn response_of(own: u64) -> (String, Response) {
     let mut roster = Roster::new(NodeId::new(own), address(own), CLUSTER);
     roster.applied = Position { term: Term::new(1), index: Index::new(10) };
-    (roster.timeline, roster.is_voter) = (Some(1), Some(true));
+    roster.timeline = Some(1);
+    roster.is_voter = Some(true);
     for id in (1..=3).filter(|id| *id != own) {
         let mut peer = RosterPeer::new(NodeId::new(id), vec![address(id)]);
-        (peer.was_met, peer.is_voter) = (true, Some(true));
+        peer.was_met = true;
+        peer.is_voter = Some(true);
         peer.directory = Some(DirectoryId::new(id));
         roster.peers.push(peer);
     }

@@ -163,7 +163,8 @@ impl Machine {
     }
 
     pub(crate) fn party(&self, other: NodeId) -> Party {
-        let (log, marks) = (self.log(), &self.volume.marks);
+        let log = self.log();
+        let marks = &self.volume.marks;
         let is_initial = log.origin == Origin::Founded || marks.has_entered_early();
         let is_new = is_initial && log.is_blank();
         let hash =
@@ -183,7 +184,8 @@ impl Machine {
 
     /// Returns the other members, at their recorded addresses.
     pub(crate) fn recorded_peers(&self) -> BTreeMap<NodeId, String> {
-        let (log, list) = (self.log(), &self.flags().list);
+        let log = self.log();
+        let list = &self.flags().list;
         let given = |id| list.get(id).or_else(|| log.first.get(id)).cloned().unwrap_or_default();
         let mut peers: BTreeMap<_, _> = if log.state.members.is_empty() {
             log.first.keys().map(|id| (*id, given(id))).collect()

@@ -127,7 +127,8 @@ impl Operator {
     /// Lets every machine take some steps, in any order.
     fn pass(&mut self, rounds: usize) -> Checked {
         for _ in 0..rounds {
-            let (first, stride) = (self.below(2 * MACHINES), [1, 3, 5, 9, 11, 13][self.below(6)]);
+            let first = self.below(2 * MACHINES);
+            let stride = [1, 3, 5, 9, 11, 13][self.below(6)];
             for turn in 0..2 * MACHINES {
                 self.world.step((first + turn * stride) % (2 * MACHINES))?;
             }
@@ -165,7 +166,8 @@ impl Operator {
         self.pass(6)?;
         for _ in 0..5 + self.below(25) {
             for _ in 0..2 {
-                let (at, write) = (self.below(MACHINES), self.world.unique());
+                let at = self.below(MACHINES);
+                let write = self.world.unique();
                 self.change(at, |state| _ = state.writes.insert(write))?;
             }
             self.blunder()?;
@@ -204,7 +206,8 @@ impl Operator {
         let installation = usize::from(self.below(4) == 0);
         let size = self.installations[installation].len();
         let place = self.below(size);
-        let (at, other) = (self.installations[installation][place].0, self.below(MACHINES));
+        let at = self.installations[installation][place].0;
+        let other = self.below(MACHINES);
         match self.below(self.blunder_kinds) {
             0..=2 => {
                 self.world.trace(at, || "is stopped".into());
@@ -242,7 +245,8 @@ impl Operator {
             // A power failure, or a new installation: some volumes are gone, and others overlooked.
             15..=17 => {
                 (0..MACHINES).for_each(|at| self.world.stop(at));
-                let (founders, kept) = (self.installations[installation].clone(), self.below(4));
+                let founders = self.installations[installation].clone();
+                let kept = self.below(4);
                 for (at, flags) in founders {
                     if self.below(4) >= kept && (!flags.intent.joins || self.below(3) == 0) {
                         self.mount(at, Volume::default());
@@ -289,7 +293,8 @@ impl Operator {
 
     /// Has the node at `at` remove the member at `victim`.
     fn remove(&mut self, at: usize, victim: usize) -> Checked {
-        let (leader, victim) = (&self.world.machines[at], &self.world.machines[victim]);
+        let leader = &self.world.machines[at];
+        let victim = &self.world.machines[victim];
         let Some(id) = victim.volume.log.as_ref().map(|log| log.id) else { return Ok(()) };
         if !leader.is_running() || leader.log().id == id {
             return Ok(());

@@ -188,7 +188,8 @@ impl Oracle {
 
     /// Notes that the node at `at` admits the one at `other`.
     pub(crate) fn admits(&mut self, machines: &[Machine], at: usize, other: usize) {
-        let (own, other) = (machines[at].log(), machines[other].log());
+        let own = machines[at].log();
+        let other = machines[other].log();
         for (number, history) in self.histories.iter_mut().enumerate() {
             let is_of_it = own.state.history == Some(number)
                 || history.state.timeline.is_some()
@@ -215,7 +216,8 @@ impl Oracle {
         state: &State,
         number: usize,
     ) -> Checked {
-        let (flags, id) = (&self.first_flags[&machines[at].log().directory], machines[at].log().id);
+        let flags = &self.first_flags[&machines[at].log().directory];
+        let id = machines[at].log().id;
         // An operator who says --join or `resolve --rejoin` has chosen the cluster.
         if !flags.contacts.is_empty() || self.confirmed.contains(&at) {
             return Ok(());
@@ -316,7 +318,8 @@ impl Oracle {
 
     /// Checks a node that stops serving because of another cluster.
     pub(crate) fn suspends(&mut self, machines: &[Machine], at: usize) -> Checked {
-        let (log, intent) = (machines[at].log(), &machines[at].flags().intent);
+        let log = machines[at].log();
+        let intent = &machines[at].flags().intent;
         if log.is_blank() {
             return Ok(());
         }

@@ -73,13 +73,14 @@ impl World {
             let is_other = |(id, it): &(NodeId, String)| *id != log.id && *it != address(at);
             all.clone().into_iter().filter(is_other).collect::<Vec<_>>()
         };
-        let (hints, first) =
-            (others(&flags.list), others(if log.is_blank() { &flags.list } else { &log.first }));
+        let hints = others(&flags.list);
+        let first = others(if log.is_blank() { &flags.list } else { &log.first });
         let network = Network { last_at_start: log.state.at, ..Network::default() };
         let record = |(id, it): (&NodeId, &Member)| Some((*id, it.address.clone()?));
         let mut records = log.first.clone();
         records.extend(log.state.members.iter().filter_map(record));
-        let (id, contacts) = (log.id, flags.contacts.clone());
+        let id = log.id;
+        let contacts = flags.contacts.clone();
         machine.volume.book.start(&Addresses {
             own: (id, &address(at)),
             flags: &hints,
@@ -135,11 +136,13 @@ impl World {
 
     pub(crate) fn roster(&self, at: usize) -> Roster {
         let machine = &self.machines[at];
-        let (log, network) = (machine.log(), machine.network());
+        let log = machine.log();
+        let network = machine.network();
         let is_voter = |id| (!log.state.members.is_empty()).then(|| log.state.is_voter(id));
         let mut roster = Roster::new(log.id, address(at), log.cluster_id);
         roster.timeline = machine.timeline();
-        (roster.applied, roster.last) = (log.state.at, Some(log.state.at));
+        roster.applied = log.state.at;
+        roster.last = Some(log.state.at);
         roster.directory = Some(log.directory);
         roster.is_voter = is_voter(log.id);
         roster.is_recovering = log.is_recovering;
@@ -265,7 +268,8 @@ impl World {
         let Some(contact) = running.find(|it| !self.machines[*it].log().is_blank()) else {
             return Ok(None);
         };
-        let (roster, state) = (self.roster(contact), self.machines[contact].log().state.clone());
+        let roster = self.roster(contact);
+        let state = self.machines[contact].log().state.clone();
         let mut peers = self.machines[contact].recorded_peers();
         peers.insert(roster.node_id, roster.address.clone());
         let here = peers.iter().find(|(_, it)| **it == address(at)).map(|(id, _)| *id);
@@ -310,8 +314,8 @@ impl World {
         self.oracle.registers(&self.machines, at, latest)?;
         for (id, address) in witnesses {
             let witness = self.reach(at, address).expect("it has just responded");
-            let (own, other) =
-                (self.machines[at].log().clone(), self.machines[witness].log().clone());
+            let own = self.machines[at].log().clone();
+            let other = self.machines[witness].log().clone();
             self.record(witness, own.id, own.directory);
             self.record(at, *id, other.directory);
             self.machines[at].log_mut().term = own.term.max(other.term);
@@ -378,9 +382,11 @@ impl World {
 
     /// Returns true if the node at `to` is `peer`, and the two admit each other.
     fn shake_hands(&mut self, at: usize, peer: NodeId, to: usize) -> Checked<bool> {
-        let (caller, target) = (&self.machines[at], &self.machines[to]);
+        let caller = &self.machines[at];
+        let target = &self.machines[to];
         let Log { id, cluster_id, directory, .. } = *caller.log();
-        let (last, own) = (caller.log().state.at, caller.party(peer));
+        let last = caller.log().state.at;
+        let own = caller.party(peer);
         let noted = Caller::new(address(at), Some(peer), last != Position::ORIGIN);
         if !target.is_running() || (target.log().id, target.log().cluster_id) != (peer, cluster_id)
         {
@@ -445,7 +451,9 @@ impl World {
     fn discover(&mut self, at: usize) -> Checked {
         let callers = std::mem::take(&mut self.machines[at].network_mut().callers);
         let machine = &self.machines[at];
-        let (log, network, flags) = (machine.log(), machine.network(), machine.flags());
+        let log = machine.log();
+        let network = machine.network();
+        let flags = machine.flags();
         let is_missing = |peer: &NodeId| !network.connected.contains_key(peer);
         let mut addresses: Vec<String> = Vec::new();
         if log.origin == Origin::Restored || self.peers(at).keys().any(is_missing) {
@@ -504,7 +512,8 @@ impl World {
 
     fn learn(&mut self, at: usize, roster: &Roster) -> Checked {
         let machine = &mut self.machines[at];
-        let (log, timeline) = (machine.log(), machine.timeline());
+        let log = machine.log();
+        let timeline = machine.timeline();
         if roster.cluster_id != log.cluster_id || roster.node_id == log.id {
             return Ok(());
         }
