@@ -73,14 +73,17 @@ fn start(id: u64, dir: &str, page_count: u32) -> Result<Node<Pages>, Box<dyn Err
     let mut settings = Settings::new("large state", id, members, format!("{dir}/{id}"));
     // The three nodes share one disk.
     settings.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
-    let (page, delay) = (noise(), Duration::from_millis(if id == 3 { 150 } else { 0 }));
+    let page = noise();
+    let delay = Duration::from_millis(if id == 3 { 150 } else { 0 });
     let pages = (0..page_count).map(|_| page.as_slice().into()).collect();
     Ok(Node::start(settings, Pages { pages, delay })?)
 }
 
 /// Writes `count` commands, and prints their latencies during saves and between them.
 fn write(node: &Node<Pages>, count: u32, page_count: u32) -> Result<(), Box<dyn Error>> {
-    let (mut page, mut in_flight, begun) = (noise(), VecDeque::new(), Instant::now());
+    let mut page = noise();
+    let mut in_flight = VecDeque::new();
+    let begun = Instant::now();
     let mut phases = [(Duration::ZERO, Vec::new()), (Duration::ZERO, Vec::new())];
     let mut last = begun;
     for number in 0..count {
@@ -107,10 +110,13 @@ fn write(node: &Node<Pages>, count: u32, page_count: u32) -> Result<(), Box<dyn 
 }
 
 fn report(node: &Node<Pages>) -> Result<(), Box<dyn Error>> {
-    let (status, process) = (node.status()?, fs::read_to_string("/proc/self/status")?);
+    let status = node.status()?;
+    let process = fs::read_to_string("/proc/self/status")?;
     let peak = process.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
     let peak_mib = peak.ok_or("the peak memory is unknown")?.trim().parse::<u64>()? / 1024;
-    let (id, applied, last) = (node.id().get(), status.applied, status.node.raft.last.index);
+    let id = node.id().get();
+    let applied = status.applied;
+    let last = status.node.raft.last.index;
     println!("node {id} applied {applied} of {last} entries; peak memory {peak_mib} MiB");
     Ok(())
 }

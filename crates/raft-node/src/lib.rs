@@ -28,71 +28,49 @@
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
-mod apply;
-mod arrival;
-mod backend;
+// The layers, each of which uses only those before it:
+//
+// 1. `replica`: the decisions of a running node, without I/O.
+// 2. `lifecycle`: what happens to a data directory before its node runs.
+// 3. `engine`: the threads around a replica. `kv-server` builds on this layer.
+// 4. `state`: the traits that a program implements.
+// 5. `node`: the library's `Node`, which runs such a state on the engine.
+// 6. `typed`: serde and idempotency keys on top of `Node`.
 mod callbacks;
-mod clock;
-mod digest;
 mod engine;
-mod event_loop;
 #[cfg(any(doc, doctest))]
 pub mod guide;
-mod histogram;
-mod inquirer;
-mod log_messages;
-mod log_reader;
-mod markers;
-mod member;
+mod lifecycle;
 mod node;
-mod observer;
-mod peers;
-mod pending_digest;
 mod problem;
-mod records;
-mod rejoin;
 pub mod replica;
-mod reports;
-mod reserved_thread;
-mod runtime;
-mod saved_state;
-mod settings;
-mod snapshots;
-mod start_error;
-mod startup;
-mod state_machine;
-mod state_store;
-mod superseded;
-mod sync_times;
-mod task;
-mod timed_log;
+mod state;
 mod typed;
-mod typed_hooks;
 
-pub use digest::digest_of;
-pub use histogram::Histogram;
-pub use markers::{Resolution, resolve};
-pub use member::Member;
+pub use engine::histogram::Histogram;
+pub use lifecycle::markers::{Resolution, resolve};
+pub use lifecycle::rejoin::RejoinError;
+pub use lifecycle::startup::OpenLogError;
+pub use lifecycle::superseded::Superseded;
+pub use node::member::Member;
+pub use node::settings::Settings;
+pub use node::start_error::StartError;
 pub use node::{
     BackupError, Changes, ClusterState, Comparison, Metrics, Node, Pending, Recovery, StateDigest,
     Status, recover, restore,
 };
-pub use pending_digest::PendingDigest;
 pub use problem::{Problem, ProblemHandler};
 pub use raft_core::{Command, Index, NodeId, RoleKind, Term};
 pub use raft_lifecycle::Bootstrap;
 pub use raft_net_tcp::Security;
 #[cfg(feature = "tls")]
 pub use raft_net_tcp::tls;
-pub use rejoin::RejoinError;
 #[doc(inline)]
 pub use replica::RequestError;
-pub use settings::Settings;
-pub use start_error::StartError;
-pub use startup::OpenLogError;
-pub use state_machine::{StateMachine, View};
-pub use state_store::{Batch, StateStore};
-pub use superseded::Superseded;
+pub use state::digest::digest_of;
+pub use state::machine::{StateMachine, View};
+pub use state::pending_digest::PendingDigest;
+pub use state::store::{Batch, StateStore};
 pub use typed::{Typed, TypedState};
 
 // Programs may import these from the root too. The documentation lists them only in their module.
@@ -108,31 +86,32 @@ pub use low_level::*;
 ///
 /// Every item of this module can also be imported from the root of the crate.
 pub mod low_level {
-    #[expect(deprecated, reason = "released programs use it")]
-    pub use crate::arrival::Arrival;
-    pub use crate::backend::{Backend, SnapshotError, SnapshotFiles};
-    pub use crate::clock::Clock;
+    pub use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
+    pub use crate::engine::clock::Clock;
+    pub use crate::engine::event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
+    pub use crate::engine::log_reader::LogReader;
+    pub use crate::engine::observer::Observer;
+    pub use crate::engine::peers::PeerSettings;
+    pub use crate::engine::reports::Reports;
+    pub use crate::engine::reserved_thread::ReservedThread;
+    pub use crate::engine::runtime::Runtime;
+    pub use crate::engine::snapshots::SnapshotBackoff;
+    pub use crate::engine::sync_times::SyncTimes;
     pub use crate::engine::{Engine, Meters, Parts};
-    pub use crate::event_loop::{EventLoop, EventSenders, Inbox, LoopTiming, queues};
-    pub use crate::inquirer::network_timing;
-    pub use crate::log_reader::LogReader;
-    pub use crate::observer::Observer;
-    pub use crate::peers::PeerSettings;
-    pub use crate::rejoin::Rejoin;
+    #[expect(deprecated, reason = "released programs use it")]
+    pub use crate::lifecycle::arrival::Arrival;
+    pub use crate::lifecycle::inquirer::network_timing;
+    pub use crate::lifecycle::rejoin::Rejoin;
+    pub use crate::lifecycle::startup::{OpenedLog, boot, open_log, seed};
     pub use crate::replica::{Application, ClusterVersion, CommandClass};
-    pub use crate::reports::Reports;
-    pub use crate::reserved_thread::ReservedThread;
-    pub use crate::runtime::Runtime;
-    pub use crate::snapshots::SnapshotBackoff;
-    pub use crate::startup::{OpenedLog, boot, open_log, seed};
-    pub use crate::sync_times::SyncTimes;
 }
 
 /// The parts of a start that `kv-server` shares. Not a stable API.
+// `lifecycle` itself is not hidden, because its stable items would inherit that.
 #[doc(hidden)]
 pub mod life_cycle {
-    pub use crate::inquirer::Inquirer;
-    pub use crate::markers::{
+    pub use crate::lifecycle::inquirer::Inquirer;
+    pub use crate::lifecycle::markers::{
         FORMER_MEMBERS, IDENTITY, JOINED, Markers, RECOVERED_FROM, REJOINING, SUPERSEDED,
         SUPERSEDED_BY,
     };
@@ -143,6 +122,6 @@ pub mod life_cycle {
 pub mod simulation {
     pub use raft_net_tcp::{Routes, is_ahead};
 
-    pub use crate::member::{NodeCommand, Records, Tag, check_learner};
     pub use crate::node::check_readable;
+    pub use crate::node::member::{NodeCommand, Records, Tag, check_learner};
 }

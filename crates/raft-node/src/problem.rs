@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use raft_storage::thread::LogFailure;
 
 use crate::callbacks;
-use crate::superseded::Superseded;
+use crate::lifecycle::superseded::Superseded;
 
 /// A condition that the operator must know about. It displays as a full sentence.
 #[derive(Clone, Debug)]
@@ -270,17 +270,20 @@ impl ProblemHandler {
         });
     }
 
+    /// Runs `prepare`, and halts the node. Does nothing if the node has halted or stopped before.
     fn halt_after(&self, problem: &Problem, prepare: impl FnOnce()) {
         let mut is_over = self.node.is_over.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut *is_over, true) {
             return;
         }
+
         prepare();
         // Before an exit, the threads keep running: a node that stopped could end the process
         // first, with another exit code.
         if !self.exits {
             self.node.fatal.get_or_init(|| problem.clone());
         }
+
         callbacks::run(|| (self.tell)(problem));
         if self.exits {
             std::process::exit(1);

@@ -67,7 +67,8 @@ struct Running {
 fn start() -> Running {
     let mut config = Config::new(NodeId::new(1));
     config.heartbeat_interval = FOR_EVER;
-    (config.election_timeout_min, config.election_timeout_max) = (10 * FOR_EVER, 20 * FOR_EVER);
+    config.election_timeout_min = 10 * FOR_EVER;
+    config.election_timeout_max = 20 * FOR_EVER;
     let boot = Boot::new(ClusterConfig::of_voters([1, 2, 3].map(NodeId::new)));
     let raft = Raft::restore(config, boot, Time::ZERO).expect("a sound beginning");
     let replica = Replica::new(raft, Numbers, FOR_EVER, LogRetention { entries: 1, bytes: 1 });
@@ -90,7 +91,8 @@ fn start() -> Running {
 }
 
 fn question(client: u64, request: u64) -> Event<Numbers> {
-    let (waiter, call) = ((client, request), Call::Local(()));
+    let waiter = (client, request);
+    let call = Call::Local(());
     Event::Requests(vec![Request { waiter, timeout: FOR_EVER, call }])
 }
 

@@ -40,7 +40,9 @@ fn all_nodes_have_the_same_ledger() {
 #[test]
 fn the_ledger_can_be_upgraded_and_rolled_back() {
     let command = |random: &mut Rng| {
-        let (from, to, amount) = (account(random), account(random), random.below(2));
+        let from = account(random);
+        let to = account(random);
+        let amount = random.below(2);
         let command = match random.below(4) {
             3 => Command::Close { close: from },
             fee => Command::Transfer { from, to, amount, fee: fee / 2 },

@@ -19,18 +19,18 @@ use super::dispatcher::{Dispatcher, Waiter};
 use super::envelope::Envelope;
 use super::in_loop::{InLoop, Notice, Query};
 use super::job::{Outcome, Route};
+use super::member::{Member, Tag};
 use super::replicated::{Applied, Replicated};
 use super::save::{ReadBack, Save, Saved};
+use super::saved_state::{Pieces, StateFile};
+use super::settings::Settings;
 use super::status::Progress;
 use super::{STOP_TIMEOUT, lock};
-use crate::backend::Backend;
-use crate::member::{Member, Tag};
+use crate::engine::backend::Backend;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Call, ClusterVersion, Event, PendingQuery};
-use crate::saved_state::{Pieces, StateFile};
-use crate::settings::Settings;
-use crate::state_store::StateStore;
-use crate::task::{Cancellation, Task};
+use crate::state::store::StateStore;
+use crate::state::task::{Cancellation, Task};
 
 /// How much an entry counts towards the next save, in addition to its size: its place in the log.
 const BYTES_PER_ENTRY: u64 = 32;
@@ -59,8 +59,10 @@ pub(super) struct StateBackend<S: StateStore> {
     /// Whether the data directory replaces a lost one.
     has_rejoined: bool,
     started_with: BTreeMap<NodeId, Member>,
-    /// The last index at which the state is durable, and at which it changed.
+
+    /// The last index at which the state is durable.
     stored: Index,
+    /// The last index at which the state changed.
     changed: Index,
     /// The size of the state when it was saved last.
     saved_bytes: u64,
@@ -138,6 +140,7 @@ impl<S: StateStore> StateBackend<S> {
             problems: settings.problems.clone(),
             outlets,
         };
+
         backend.report_progress();
         backend.report_members();
         backend.report_keys();
@@ -151,19 +154,24 @@ impl<S: StateStore> StateBackend<S> {
 
     fn report_progress(&self) {
         let mut progress = lock(&self.outlets.progress);
-        (progress.applied, progress.saved) = (self.applied(), self.stored);
+        progress.applied = self.applied();
+        progress.saved = self.stored;
     }
 
     /// Tells the subscribers who the members are, and the event loop to which nodes it connects.
     fn report_members(&self) {
-        let (records, cluster) =
-            (&self.replicated.checkpoint.records, &self.replicated.checkpoint.at.cluster);
+        let records = &self.replicated.checkpoint.records;
+        let cluster = &self.replicated.checkpoint.at.cluster;
         let members = records.members(cluster, &self.started_with);
         let known = self.outlets.published.current();
-        if (&known.members, &known.voters) != (&members, &cluster.voters) {
+        if known.members != members || known.voters != cluster.voters {
             let voters = cluster.voters.clone();
-            self.outlets.published.update(|it| (it.members, it.voters) = (members, voters));
+            self.outlets.published.update(|it| {
+                it.members = members;
+                it.voters = voters;
+            });
         }
+
         if self.delays_new_members() {
             return;
         }
@@ -174,6 +182,7 @@ impl<S: StateStore> StateBackend<S> {
         self.notify(Event::PeersChanged(records.peers(self.own, cluster, &self.started_with)));
     }
 
+    /// Tells the event loop when the idempotency keys of a typed state fill or free their space.
     fn report_keys(&mut self) {
         let Some(typed) = S::TYPED else { return };
         let is_full = (typed.is_full)(&self.replicated.state);
@@ -200,15 +209,18 @@ impl<S: StateStore> StateBackend<S> {
 
     fn is_save_due(&self) -> bool {
         let limit_bytes = self.save_after_bytes.max(self.saved_bytes);
-        let own_limit_bytes = || {
-            // With the same limit, all nodes would save after the same entry.
-            let members = || self.replicated.checkpoint.at.cluster.members();
-            let rank = members().filter(|id| *id < self.own).count() as u64;
-            let step_bytes = limit_bytes / (2 * members().count().max(1) as u64);
-            limit_bytes.saturating_add(step_bytes * rank)
-        };
-        self.unsaved_bytes > limit_bytes && self.unsaved_bytes > own_limit_bytes()
-            || self.is_first_save_due()
+        let has_log_grown =
+            self.unsaved_bytes > limit_bytes && self.unsaved_bytes > self.staggered(limit_bytes);
+        has_log_grown || self.is_first_save_due()
+    }
+
+    /// Raises a limit by up to a half, according to this node's rank among the members. With the
+    /// same limit, all nodes would save after the same entry.
+    fn staggered(&self, limit_bytes: u64) -> u64 {
+        let cluster = &self.replicated.checkpoint.at.cluster;
+        let rank = cluster.members().filter(|id| *id < self.own).count() as u64;
+        let step_bytes = limit_bytes / (2 * cluster.members().count().max(1) as u64);
+        limit_bytes.saturating_add(step_bytes * rank)
     }
 
     /// The first entry cannot be compacted before a save. A database must be ready for that
@@ -223,18 +235,11 @@ impl<S: StateStore> StateBackend<S> {
         if let Some(saver) = self.saver.take_if(|saver| saver.is_finished()) {
             self.on_file_written(saver.finish().flatten())?;
         }
+
         if S::IS_DURABLE && self.is_save_due() {
-            self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
-            self.unsaved_bytes = 0;
-            self.on_stored(self.applied());
-            // A new file outlasts one sync, so that its request finds it. That request may also
-            // have been cancelled.
-            let has_expired = |it: &mut Contents| std::mem::replace(&mut it.is_expiring, true);
-            if self.saver.is_none() && self.contents.take_if(has_expired).is_some() {
-                // A transfer that is in progress keeps its contents.
-                self.file.remove().map_err(|error| failed("removed", &error))?;
-            }
+            self.sync_database()?;
         }
+
         let may_write = self.saver.is_none() && self.retry_at.is_none_or(|at| at <= Instant::now());
         if may_write && (self.needs_file && !self.was_unreadable || self.is_save_due()) {
             self.write_file()?;
@@ -242,6 +247,29 @@ impl<S: StateStore> StateBackend<S> {
         Ok(())
     }
 
+    /// Syncs a durable state, and removes a snapshot file that has expired.
+    fn sync_database(&mut self) -> Result<(), Problem> {
+        self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
+        self.unsaved_bytes = 0;
+        self.on_stored(self.applied());
+
+        // A new file outlasts one sync, so that the snapshot request finds it. It is kept no
+        // longer, because that request may have been cancelled.
+        if self.saver.is_none()
+            && let Some(contents) = &mut self.contents
+        {
+            if contents.is_expiring {
+                self.contents = None;
+                // A transfer in progress has the file open, and can still read it.
+                self.file.remove().map_err(|error| failed("removed", &error))?;
+            } else {
+                contents.is_expiring = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the state to its file. A slow save continues on another thread.
     fn write_file(&mut self) -> Result<(), Problem> {
         self.needs_file = false;
         if !S::IS_DURABLE {
@@ -278,7 +306,7 @@ impl<S: StateStore> StateBackend<S> {
         lock(&self.outlets.progress).has_readable_save = !self.was_unreadable;
     }
 
-    /// On a full disk, the node rejects commands until there is space.
+    /// Handles the result of a save. On a full disk, commands are rejected until there is space.
     fn on_file_written(&mut self, saved: io::Result<Saved>) -> Result<(), Problem> {
         lock(&self.outlets.progress).is_saving = false;
         match saved {
@@ -336,9 +364,11 @@ impl<S: StateStore> StateBackend<S> {
         let Some(contents) = self.contents.as_mut().filter(|it| it.index >= at_least) else {
             return false;
         };
+
         match self.file.pieces(Arc::clone(&contents.is_damaged)) {
             Ok(prepared) if !contents.is_damaged.load(Ordering::Relaxed) => {
-                (self.prepared, contents.is_expiring) = (Some(prepared), true);
+                self.prepared = Some(prepared);
+                contents.is_expiring = true;
             }
             _ => {
                 warn!("{} is missing or damaged: saving it again", self.file.path().display());
@@ -354,6 +384,7 @@ impl<S: StateStore> StateBackend<S> {
         if let Some(tag) = tag {
             dispatcher.on_applied(tag, Outcome::Changed);
         }
+
         let id = match message {
             Message::Report(report) => return dispatcher.on_report(report),
             Message::Request { id, unix_seconds } if is_recent(unix_seconds) => id,
@@ -410,6 +441,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         if self.skips_work() {
             return Ok(());
         }
+
         self.unsaved_bytes += entries.size_bytes() as u64 + BYTES_PER_ENTRY * entries.len() as u64;
         let mut waiters = waiters.into_iter().peekable();
         // A comparison needs the state at its own index.
@@ -422,12 +454,14 @@ impl<S: StateStore> Backend for StateBackend<S> {
             if changes_members || !outputs.is_empty() {
                 self.changed = self.applied();
             }
-            // Before any response, so that the status is never behind a result.
+
+            // The reports precede the responses, so that the status is never behind a result.
             self.report_progress();
             self.report_keys();
             if changes_members {
                 self.report_members();
             }
+
             for (index, tag, output) in outputs {
                 if let Some(tag) = tag {
                     self.outlets.dispatcher.on_applied(tag, Outcome::Applied(output));
@@ -436,7 +470,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
                 while let Some((_, waiter)) = waiters.next_if(|(at, _)| *at < index) {
                     waiter.succeed(Outcome::Changed);
                 }
-                // The clients of other nodes wait there.
+                // A command that another node has proposed has no waiter here.
                 if let Some((_, waiter)) = waiters.next_if(|(at, _)| *at == index) {
                     waiter.succeed(Outcome::Applied(output));
                 }
@@ -445,7 +479,10 @@ impl<S: StateStore> Backend for StateBackend<S> {
                 self.compare(tag, message);
             }
         }
-        waiters.for_each(|(_, waiter)| waiter.succeed(Outcome::Changed));
+
+        for (_, waiter) in waiters {
+            waiter.succeed(Outcome::Changed);
+        }
         self.outlets.dispatcher.on_term_applied(self.replicated.checkpoint.at.at.term);
         Ok(())
     }
@@ -516,22 +553,28 @@ impl<S: StateStore> Backend for StateBackend<S> {
         }
 
         self.replicated.load(&mut reader).map_err(rejected)?;
-        // The older state must not replace this one in the file.
+        // Cancel a save in progress: its older state must not replace the snapshot in the file.
         self.saver = None;
         lock(&self.outlets.progress).is_saving = false;
         let index = self.applied();
+
         if S::IS_DURABLE {
             self.replicated.state.sync().map_err(|error| failed("synced", &error))?;
         } else {
             let read = format!("read from {}", self.file.incoming().display());
             self.saved_bytes = reader.finish().map_err(|error| failed(&read, &error))?;
             self.file.install_incoming().map_err(|error| failed("replaced", &error))?;
-            (self.contents, self.needs_file) = (Some(Contents::at(index)), false);
+            self.contents = Some(Contents::at(index));
+            self.needs_file = false;
             self.was_unreadable = false;
             // The cancelled save may have been the retry after a full disk.
             self.end_wait_for_space();
         }
-        (self.stored, self.changed, self.unsaved_bytes) = (index, index, 0);
+
+        self.stored = index;
+        self.changed = index;
+        self.unsaved_bytes = 0;
+
         self.report_progress();
         self.report_members();
         self.report_keys();
@@ -558,7 +601,7 @@ impl<S: StateStore> Backend for StateBackend<S> {
         }
     }
 
-    /// A state file in a directory whose log is gone would prevent a rejoin.
+    /// Saves nothing: a state file in a directory whose log is gone would prevent a rejoin.
     fn stop_after_halt(self) {}
 }
 

@@ -13,16 +13,16 @@ use raft_core::{ClusterConfig, Index, Position, Term};
 use raft_storage::{FileDisk, Log, META_FILE, Options, Recovered, skip_damage};
 
 use super::levels::SUBMISSIONS;
+use super::member::{Member, Records, TIMELINE};
 use super::replicated::Replicated;
 use super::save::{ReadBack, Save, Saved};
+use super::saved_state::{Checkpoint, StateFile};
+use super::settings::Settings;
 use super::{Node, lock};
-use crate::member::{Member, Records, TIMELINE};
 use crate::problem::Problem;
 use crate::replica::RequestError;
-use crate::saved_state::{Checkpoint, StateFile};
-use crate::settings::Settings;
-use crate::state_store::StateStore;
-use crate::task::Cancellation;
+use crate::state::store::StateStore;
+use crate::state::task::Cancellation;
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 4 << 20;
@@ -41,8 +41,10 @@ impl<S: StateStore> Node<S> {
     /// If there is no leader, or the file cannot be written or
     /// [read back](Settings::checks_saves). An earlier file at this path then stays in place.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<Index, BackupError> {
-        // An earlier backup must not replace a later one.
-        let (path, _turn) = (path.as_ref(), lock(&self.backups));
+        let path = path.as_ref();
+        // Backups take turns, so that an earlier one cannot replace a later one.
+        let _turn = lock(&self.backups);
+
         let file = StateFile::at(path);
         let reads_back = self.checks_saves;
         let (sender, begun) = sync_channel(1);
@@ -82,10 +84,13 @@ impl<S: StateStore> Node<S> {
 ///
 /// If the backup is damaged, the directory has a node already, or the name is not new.
 pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, BackupError> {
-    let (path, dir) = (backup.as_ref(), &settings.dir);
+    let path = backup.as_ref();
+    let dir = &settings.dir;
     let mut reader = StateFile::at(path).open_existing().map_err(in_file(path))?;
-    let (old, cluster_id) = (reader.checkpoint.clone(), settings.cluster_id());
+    let old = reader.checkpoint.clone();
+    let cluster_id = settings.cluster_id();
     let file = StateFile::new(dir);
+
     if old.cluster_id == Some(cluster_id) {
         return Err(BackupError::SameName(settings.cluster.clone()));
     }
@@ -95,15 +100,17 @@ pub fn restore(backup: impl AsRef<Path>, settings: &Settings) -> Result<Index, B
     if dir.join(META_FILE).exists() || file.path().exists() {
         return Err(BackupError::NotEmpty(dir.clone()));
     }
+
     let mut checkpoint = Checkpoint::at_the_beginning(cluster_id, settings.bootstrap_members());
     checkpoint.at.at = old.at.at;
     if old.feature_level > SUBMISSIONS {
-        // The state has things that earlier versions cannot read.
+        // The state holds data that earlier versions cannot read.
         checkpoint.feature_level = old.feature_level;
     }
     checkpoint.records = with_timeline(&old, &checkpoint);
+
     FileDisk::create(dir).map_err(io::Error::other).map_err(in_file(dir))?;
-    // An error while reading is the backup's, although it ends the save.
+    // Invalid data is the fault of the backup, although the error surfaces in the save.
     let mut blamed = file.path();
     let copied = file.save(&checkpoint, |to| {
         let copied = io::copy(&mut reader, to);
@@ -124,6 +131,7 @@ fn with_timeline(old: &Checkpoint, new: &Checkpoint) -> Records {
     let words = origin.into_iter().chain(new.at.cluster.members().map(raft_core::NodeId::get));
     let low = words.fold(0, |sum, word| wire::checksum_append(sum, &word.to_le_bytes()));
     let timeline = new.cluster_id.unwrap_or(0) ^ u64::from(low);
+
     let mut records = Records::default();
     records.record(TIMELINE, Member::default().with_context(timeline.to_le_bytes()), true);
     records
@@ -193,28 +201,34 @@ fn replay<S: StateStore>(dir: &Path, state: S) -> io::Result<(Replicated<S>, Rec
     let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
     options.background = false;
     let (mut log, mut recovered) = Log::open(disk.clone(), &options).map_err(io::Error::other)?;
+
     let mut replicated = Replicated::new(state, checkpoint);
     let file = StateFile::new(dir);
     let resumed = replicated
         .resume(&file)
         .map_err(|error| durable_fs::path_error("load", file.path(), error))?;
     let at = replicated.checkpoint.at.at;
+
     if recovered.damage.is_some() {
-        // It holds the lock.
+        // The open log holds the lock that `skip_damage` needs.
         drop(log);
         let rest = skip_damage(&disk, &options, at).map_err(io::Error::other)?;
-        (log, recovered) =
-            rest.map_or_else(|| Log::open(disk, &options), Ok).map_err(io::Error::other)?;
+        (log, recovered) = match rest {
+            Some(rest) => rest,
+            None => Log::open(disk, &options).map_err(io::Error::other)?,
+        };
     }
     if resumed.is_none() || at.index < recovered.start.index {
         return Err(io::Error::other("it has no state that reaches the beginning of its log"));
     }
-    // Otherwise the node had just installed a snapshot, which replaces its log.
+
+    // A log that lacks the state's position was about to be replaced by an installed snapshot.
     let last = if holds(&recovered, at) { recovered.last.index } else { at.index };
     while replicated.checkpoint.index() < last {
         let entries = log.read(replicated.checkpoint.index().next(), last, READ_BYTES);
         replicated.apply(&entries.map_err(io::Error::other)?).map_err(io::Error::other)?;
     }
+
     recovered.commit = recovered.commit.max(at.index);
     Ok((replicated, recovered))
 }

@@ -7,8 +7,8 @@ use std::task::{Poll, Waker};
 use raft_core::{NodeId, RoleKind, Term};
 
 use super::lock;
+use super::member::Member;
 use crate::callbacks;
-use crate::member::Member;
 use crate::problem::Problem;
 
 /// A cluster, as one of its nodes sees it.
@@ -42,6 +42,7 @@ pub(super) struct Published {
 #[derive(Debug)]
 struct Latest {
     cluster: ClusterState,
+    /// Counts the updates, so that a subscriber can tell whether it has seen this state.
     version: u64,
     /// The waiting tasks, by the number of their subscription.
     wakers: BTreeMap<u64, Waker>,
@@ -68,10 +69,12 @@ impl Published {
         if latest.cluster.is_stopped {
             return;
         }
+
         change(&mut latest.cluster);
         latest.version += 1;
         let wakers = std::mem::take(&mut latest.wakers);
         drop(latest);
+
         self.changed.notify_all();
         for waker in wakers.into_values() {
             callbacks::run(|| waker.wake());
@@ -124,6 +127,7 @@ impl Changes {
 }
 
 impl Latest {
+    /// Returns the state if it is newer than version `seen`, and advances `seen`.
     fn after(&self, seen: &mut u64) -> Poll<Option<ClusterState>> {
         if std::mem::replace(seen, self.version) < self.version {
             Poll::Ready(Some(self.cluster.clone()))
@@ -151,6 +155,7 @@ impl Iterator for Changes {
 
 impl Drop for Changes {
     fn drop(&mut self) {
+        // The waker is the program's code, so it is dropped after the lock is released.
         let waker = lock(&self.published.latest).wakers.remove(&self.number);
         drop(waker);
     }

@@ -16,10 +16,10 @@ use super::Node;
 use super::envelope::{Envelope, Purpose};
 use super::job::Route;
 use super::levels::ENVELOPES;
-use crate::member::NodeCommand;
+use super::member::NodeCommand;
+use crate::lifecycle::startup::seed;
 use crate::replica::{Call, RequestError};
-use crate::startup::seed;
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// A node that replays an older request does not hash its state for it. The margin is for clocks
 /// that differ.
@@ -145,23 +145,34 @@ impl<S: StateStore> Node<S> {
         let begun = Instant::now();
         let id = seed(self.id);
         let command = Message::Request { id, unix_seconds: unix_seconds() }.command()?;
+
         let (sender, reports) = mpsc::channel();
         self.dispatcher.expect_reports(id, Some(sender));
         let request = (Call::Write(command), Route::Submitted, self.dispatcher.deadline());
-        let compared = self.request(request, |_| Ok(())).wait().map(|()| {
-            let members = self.published.current().members.into_keys();
-            let mut comparison =
-                Comparison { index: Index::ZERO, digests: members.map(|id| (id, None)).collect() };
-            while comparison.digests.values().any(Option::is_none)
-                && let Ok(Report { member, index, digest, .. }) =
-                    reports.recv_timeout(timeout.saturating_sub(begun.elapsed()))
-            {
-                comparison.index = Index::new(index);
-                comparison.digests.insert(NodeId::new(member), Some(digest));
-            }
-            comparison
-        });
+        let requested = self.request(request, |_| Ok(())).wait();
+        let compared = requested.map(|()| self.collect_reports(&reports, begun, timeout));
+
         self.dispatcher.expect_reports(id, None);
         compared
+    }
+
+    /// Waits until every member has reported its digest, or `timeout` has passed since `begun`.
+    fn collect_reports(
+        &self,
+        reports: &mpsc::Receiver<Report>,
+        begun: Instant,
+        timeout: Duration,
+    ) -> Comparison {
+        let members = self.published.current().members.into_keys();
+        let digests = members.map(|id| (id, None)).collect();
+        let mut comparison = Comparison { index: Index::ZERO, digests };
+
+        while comparison.digests.values().any(Option::is_none) {
+            let time_left = timeout.saturating_sub(begun.elapsed());
+            let Ok(report) = reports.recv_timeout(time_left) else { break };
+            comparison.index = Index::new(report.index);
+            comparison.digests.insert(NodeId::new(report.member), Some(report.digest));
+        }
+        comparison
     }
 }

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use handoff::Sender;
-use raft_core::{Limits, NodeId, Rejection, Term};
+use raft_core::{Command, Limits, NodeId, Rejection, Term};
 use raft_net_tcp::Requests;
 
 use super::changes::Published;
@@ -23,12 +23,12 @@ use super::in_loop::{InLoop, Query, Response};
 use super::job::{Job, Outcome, Route};
 use super::levels::{Levels, covers};
 use super::lock;
+use super::member::{NodeCommand, Tag};
 use super::pending::Expiring;
 use super::submissions::Submissions;
-use crate::member::{NodeCommand, Tag};
+use crate::lifecycle::startup::seed;
 use crate::replica::{Call, Event, Request, RequestError};
-use crate::startup::seed;
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// The interval at which requests are retried and timed out.
 const TICK: Duration = Duration::from_millis(10);
@@ -51,7 +51,7 @@ pub(super) struct Dispatcher<S: StateStore> {
     comparisons: Mutex<HashMap<u64, mpsc::Sender<Report>>>,
     /// `None` when the loop has ended.
     to_loop: Mutex<Option<Sender<Event<InLoop<S>>>>>,
-    /// Cloned by every open job.
+    /// Cloned by every open job, so that its reference count is their number.
     open_jobs: Arc<()>,
     timer: Mutex<Timer<S>>,
     submissions: Mutex<Submissions<Arc<Job<S>>>>,
@@ -77,6 +77,7 @@ pub(super) struct Waiter<S: StateStore> {
     target: Target<S>,
 }
 
+/// The recipient of an attempt's outcome.
 enum Target<S: StateStore> {
     Job(Arc<Job<S>>),
     /// The submission of this node with this number.
@@ -115,8 +116,8 @@ impl<S: StateStore> Dispatcher<S> {
 
     /// Forwards commands over this network, and accepts those of other members.
     pub(super) fn connect(self: &Arc<Self>, network: &Requests) {
-        // Weak references, because the network and the connections are reached from here.
-        let (weak, accepting) = (Arc::downgrade(self), Arc::downgrade(self));
+        // The callbacks hold weak references: the dispatcher owns them, which would be a cycle.
+        let weak = Arc::downgrade(self);
         let on_verdicts = move |leader, verdicts| {
             if let Some(this) = weak.upgrade() {
                 this.on_verdicts(leader, verdicts);
@@ -124,23 +125,31 @@ impl<S: StateStore> Dispatcher<S> {
         };
         self.forwarding
             .get_or_init(|| Forwarding::new(network.clone(), Arc::new(on_verdicts), self.timeout));
+
+        let accepting = Arc::downgrade(self);
         network.accept(move |member, stream| {
             let (Some(this), Some(member)) = (accepting.upgrade(), member) else { return };
             let Some(forwarding) = this.forwarding.get() else { return };
             let weak = accepting.clone();
             forwarding.serve(member, stream, move |command, number, responder| {
-                let Some(this) = weak.upgrade() else { return };
-                let target = Target::Follower(responder.clone(), number);
-                if this.is_full() {
-                    _ = responder.send((number, Verdict::Busy));
-                } else if let Err(reason) = verify::<S>(&command) {
-                    let member = this.own.get();
-                    _ = responder.send((number, Verdict::Unreadable { member, reason }));
-                } else if !this.send(target, this.timeout, Call::Write(command)) {
-                    _ = responder.send((number, Verdict::NotLeader));
+                if let Some(this) = weak.upgrade() {
+                    this.on_forwarded(command, number, responder);
                 }
             });
         });
+    }
+
+    /// Passes a follower's command to the event loop, or tells the follower why not.
+    fn on_forwarded(self: &Arc<Self>, command: Command, number: u64, responder: &Responder) {
+        let target = Target::Follower(responder.clone(), number);
+        if self.is_full() {
+            _ = responder.send((number, Verdict::Busy));
+        } else if let Err(reason) = verify::<S>(&command) {
+            let member = self.own.get();
+            _ = responder.send((number, Verdict::Unreadable { member, reason }));
+        } else if !self.send(target, self.timeout, Call::Write(command)) {
+            _ = responder.send((number, Verdict::NotLeader));
+        }
     }
 
     /// Returns the deadline of a request that begins now.
@@ -184,8 +193,9 @@ impl<S: StateStore> Dispatcher<S> {
         match sealed {
             Ok(command) => self.begin(request(Call::Write(command)), convert, done),
             Err(why) => {
-                let (request, counted) = (request(Call::Local(Query::Read)), Arc::default());
-                let job = Arc::new(Job::new(request, counted, convert, done));
+                // This job only delivers the error: it is never sent, and does not count as open.
+                let placeholder = request(Call::Local(Query::Read));
+                let job = Arc::new(Job::new(placeholder, Arc::default(), convert, done));
                 self.fail_later(&job, why);
                 job
             }
@@ -193,7 +203,7 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     fn is_full(self: &Arc<Self>) -> bool {
-        // Every waiter has a reference to this.
+        // Every waiter holds a reference to the dispatcher, so those count the queued attempts.
         Arc::strong_count(&self.open_jobs) > MAX_OPEN || Arc::strong_count(self) > 2 * MAX_OPEN
     }
 
@@ -220,6 +230,7 @@ impl<S: StateStore> Dispatcher<S> {
         lock(&self.to_loop).as_ref().is_some_and(|to_loop| to_loop.send(event).is_ok())
     }
 
+    /// Lets the timer thread fail the job, so that its callback does not run on this thread.
     fn fail_later(&self, job: &Arc<Job<S>>, why: RequestError) {
         job.end_attempt();
         lock(&self.timer).failures.push((Arc::clone(job), why));
@@ -238,31 +249,35 @@ impl<S: StateStore> Dispatcher<S> {
     fn submit(self: &Arc<Self>, job: &Arc<Job<S>>, command: &[u8]) {
         let (mut envelope, command) = Envelope::open(command);
         let command = NodeCommand::decode(command).map_or(&[][..], |it| it.payload());
-        let (size_bytes, limit_bytes) = (command.len(), Limits::default().max_proposal_bytes);
+        let size_bytes = command.len();
+        let limit_bytes = Limits::default().max_proposal_bytes;
         if size_bytes > limit_bytes {
             let why = Rejection::TooLarge { size_bytes, limit_bytes };
             return self.fail_later(job, RequestError::Rejected(why));
         }
+
         if self.closed_at.get().is_some() {
             return self.fail_later(job, RequestError::ShuttingDown);
         }
         let Some((leader, term)) = self.published.leader() else {
             return self.retry(job, NO_LEADER);
         };
+
         // A leader of an earlier release would not even reject an envelope.
         if envelope.is_some() && leader != self.own {
-            let Some(has) = lock(&self.levels).of_peer(leader) else {
+            let Some(leader_level) = lock(&self.levels).of_peer(leader) else {
                 return self.retry(job, NO_LEADER);
             };
-            while let Some(unreadable) = envelope.take_if(|it| !covers(has, it.level)) {
+            while let Some(unreadable) = envelope.take_if(|it| !covers(leader_level, it.level)) {
                 if !unreadable.can_be_downgraded() {
-                    let reason = shortfall(has, unreadable.level);
+                    let reason = shortfall(leader_level, unreadable.level);
                     let why = RequestError::UpgradePending { member: leader, reason };
                     return self.fail_later(job, why);
                 }
                 envelope = unreadable.downgraded(command);
             }
         }
+
         let Some(tag) = lock(&self.submissions).begin(term, Arc::clone(job)) else {
             return self.retry(job, NO_LEADER);
         };
@@ -270,6 +285,7 @@ impl<S: StateStore> Dispatcher<S> {
             Ok(command) => command,
             Err(why) => return self.fail_later(job, why),
         };
+
         let is_sent = if leader == self.own {
             self.send(Target::Submission(tag.number), job.time_left(), Call::Write(command))
         } else {
@@ -293,6 +309,7 @@ impl<S: StateStore> Dispatcher<S> {
                 self.on_rejected(&job, leader, verdict);
             }
         }
+
         if has_commit {
             self.ask_for_commit();
         }
@@ -323,9 +340,10 @@ impl<S: StateStore> Dispatcher<S> {
                 }
             }
             Verdict::TooLarge { size_bytes, limit_bytes } => {
-                let [size_bytes, limit_bytes] =
-                    [size_bytes, limit_bytes].map(|it| it.try_into().unwrap_or(usize::MAX));
-                let why = Rejection::TooLarge { size_bytes, limit_bytes };
+                let why = Rejection::TooLarge {
+                    size_bytes: size_bytes.try_into().unwrap_or(usize::MAX),
+                    limit_bytes: limit_bytes.try_into().unwrap_or(usize::MAX),
+                };
                 self.fail_later(job, RequestError::Rejected(why));
             }
             Verdict::Busy => self.retry(job, RequestError::Busy),
@@ -355,12 +373,16 @@ impl<S: StateStore> Dispatcher<S> {
     /// Sets or removes the receiver of the reports for a comparison.
     pub(super) fn expect_reports(&self, id: u64, receiver: Option<mpsc::Sender<Report>>) {
         let mut comparisons = lock(&self.comparisons);
-        comparisons.remove(&id);
-        comparisons.extend(receiver.map(|it| (id, it)));
+        match receiver {
+            Some(receiver) => comparisons.insert(id, receiver),
+            None => comparisons.remove(&id),
+        };
     }
 
     pub(super) fn on_report(&self, report: Report) {
-        lock(&self.comparisons).get(&report.id).map(|receiver| receiver.send(report));
+        if let Some(receiver) = lock(&self.comparisons).get(&report.id) {
+            _ = receiver.send(report);
+        }
     }
 
     /// Ends the attempts of earlier terms. All results up to an entry of this term were returned.
@@ -407,18 +429,22 @@ impl<S: StateStore> Dispatcher<S> {
         for job in retries {
             self.attempt(&job);
         }
+
         let now = Instant::now();
         let mut timer = lock(&self.timer);
         let is_over = |job: &mut Arc<Job<S>>| job.deadline() <= now || !job.is_open();
         let over: Vec<_> = std::iter::from_fn(|| timer.jobs.pop_front_if(is_over)).collect();
         let failures = std::mem::take(&mut timer.failures);
         drop(timer);
+
+        // The callbacks run without the lock, because they may begin further requests.
         for (job, why) in failures {
             job.fail(why);
         }
         for job in over {
             job.expire();
         }
+
         lock(&self.submissions).prune(|job| job.is_open());
         self.ask_for_commit();
     }
@@ -427,7 +453,9 @@ impl<S: StateStore> Dispatcher<S> {
     pub(super) fn close(&self) {
         self.closed_at.get_or_init(Instant::now);
         lock(&self.to_loop).take();
-        self.forwarding.get().into_iter().for_each(Forwarding::close);
+        if let Some(forwarding) = self.forwarding.get() {
+            forwarding.close();
+        }
     }
 
     /// Returns how long ago the loop ended.
@@ -474,7 +502,9 @@ impl<S: StateStore> Waiter<S> {
                 dispatcher.on_verdicts(dispatcher.own, verdicts.into_iter().collect());
             }
             (Target::Follower(responder, number), response) => {
-                _ = verdict(response).map(|verdict| responder.send((number, verdict)));
+                if let Some(verdict) = verdict(response) {
+                    _ = responder.send((number, verdict));
+                }
             }
             (Target::Nobody, _) => {}
         }
@@ -495,6 +525,7 @@ fn verdict(response: Response) -> Option<Verdict> {
         Response::Unsupported(verdict) => return Some(verdict),
         Response::Failed(_) | Response::Status(_) => return None,
     };
+
     Some(match why {
         RequestError::Busy | RequestError::Rejected(Rejection::Busy) => Verdict::Busy,
         RequestError::NoSpace | RequestError::PeerHasNoSpace(_) => Verdict::NoSpace,

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 
 use super::levels::{ENVELOPES, covers, level_of, version_of, without_writers};
-use crate::member::{NodeCommand, Tag};
+use super::member::{NodeCommand, Tag};
 use crate::replica::RequestError;
-use crate::state_store::StateStore;
-use crate::typed_hooks::Writer;
+use crate::state::store::StateStore;
+use crate::state::typed_hooks::Writer;
 
 /// The first byte, which begins no `NodeCommand`.
 const KIND: u8 = 3;
@@ -82,8 +82,8 @@ impl Envelope {
         }
     }
 
-    /// Returns the envelope of that form: for version 0.2.0 one in which every mark is set, and
-    /// then none for version 0.1.2.
+    /// Returns the envelope for the next older release: for version 0.2.0 one in which every mark
+    /// is set, and then none for version 0.1.2.
     pub(super) fn downgraded(&self, command: &[u8]) -> Option<Self> {
         let Purpose::Typed(_) = self.purpose else { return None };
 
@@ -122,7 +122,7 @@ impl Envelope {
 
     /// Returns true if `bytes` are a message of a comparison.
     pub(super) fn has_comparison(bytes: &[u8]) -> bool {
-        // Without decoding the envelope of every typed command: its level, and the third purpose.
+        // This avoids decoding every envelope. The level has four bytes, and 2 is `Comparison`.
         matches!(bytes, [KIND, _, _, _, _, 2, ..])
     }
 

@@ -19,9 +19,9 @@ use std::io::{self, Write};
 
 use log::warn;
 
+use super::saved_state::StateSummary;
 use crate::problem::Problem;
-use crate::saved_state::StateSummary;
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// The record must fit into an entry, and into the checkpoint in which earlier releases keep it.
 const MAX_SNAPSHOT_BYTES: usize = 512 << 10;
@@ -47,7 +47,10 @@ impl FirstState {
     pub(super) fn encode(&self) -> Vec<u8> {
         let StateSummary { digest, size_bytes } = self.summary;
         let mut bytes = [digest, size_bytes].map(u64::to_le_bytes).concat();
-        bytes.extend(self.snapshot.iter().flat_map(|snapshot| [1].iter().chain(snapshot)));
+        if let Some(snapshot) = &self.snapshot {
+            bytes.push(1);
+            bytes.extend_from_slice(snapshot);
+        }
         bytes
     }
 
@@ -71,12 +74,15 @@ impl FirstState {
         if own.summary.digest == self.summary.digest {
             return Ok(None);
         }
+
         if let Some(mut snapshot) = self.snapshot.as_deref().filter(|_| !S::IS_DURABLE) {
             warn!("replacing this node's first state with that of the cluster's first leader");
             let unreadable =
                 |why| Problem::Incompatible(format!("the cluster's first state: {why}"));
-            return state.load(&mut snapshot, &[]).map(|()| None).map_err(unreadable);
+            state.load(&mut snapshot, &[]).map_err(unreadable)?;
+            return Ok(None);
         }
+
         own.check_size(self.summary)?;
         Ok(Some(Problem::FirstStateInDoubt))
     }
@@ -109,8 +115,13 @@ impl FirstState {
 impl Write for FirstState {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.summary.size_bytes += bytes.len() as u64;
-        self.snapshot.take_if(|all| all.len() + bytes.len() > MAX_SNAPSHOT_BYTES);
-        self.snapshot.iter_mut().for_each(|all| all.extend_from_slice(bytes));
+
+        match &mut self.snapshot {
+            Some(kept) if kept.len() + bytes.len() <= MAX_SNAPSHOT_BYTES => {
+                kept.extend_from_slice(bytes);
+            }
+            _ => self.snapshot = None,
+        }
         Ok(bytes.len())
     }
 

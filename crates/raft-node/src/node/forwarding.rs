@@ -24,7 +24,7 @@ use wire::transport::Transport;
 
 use super::envelope::Envelope;
 use super::lock;
-use crate::member::NodeCommand;
+use super::member::NodeCommand;
 
 /// The maximum number of commands that wait for the connection to the leader.
 const MAX_QUEUED: usize = 1 << 14;
@@ -123,19 +123,25 @@ impl Forwarding {
     pub(super) fn send(&self, leader: NodeId, term: Term, number: u64, command: Command) -> bool {
         let mut connections = lock(&self.connections);
         let Some(Connections { to_leader, .. }) = &mut *connections else { return false };
-        // A former leader may be frozen, and its connection blocked.
+
+        // Each term gets a new link: a former leader may be frozen, and its connection blocked.
         if to_leader.as_ref().is_none_or(|link| link.term < term) {
             *to_leader = self.link(leader, term).map_err(|error| warn_of(&error)).ok();
         }
+
         let link = to_leader.as_ref().filter(|link| link.term == term);
         link.is_some_and(|link| link.commands.try_send((number, command)).is_ok())
     }
 
+    /// Starts the thread that sends commands to the leader of `term`, and reconnects as needed.
     fn link(&self, leader: NodeId, term: Term) -> io::Result<Link> {
         let (commands, queue) = handoff::bounded(MAX_QUEUED);
         let connection = Arc::new(Mutex::new(None));
-        let (network, on_verdicts) = (self.network.clone(), Arc::clone(&self.on_verdicts));
-        let (weak, max_silence) = (Arc::downgrade(&connection), self.max_silence);
+        let network = self.network.clone();
+        let on_verdicts = Arc::clone(&self.on_verdicts);
+        let weak = Arc::downgrade(&connection);
+        let max_silence = self.max_silence;
+
         thread::Builder::new().name("forward".into()).spawn(move || {
             let mut unsent = None;
             while let Some(first) = unsent.take().or_else(|| queue.recv().ok()) {
@@ -155,11 +161,14 @@ impl Forwarding {
                         Verdict::NotLeader
                     }
                 };
+
+                // Without a connection, the queued commands were never sent, and can be rejected.
                 let rejected = std::iter::once(first).chain(queue.try_iter().take(MAX_QUEUED));
                 let rejected = rejected.map(|(number, _)| (number, verdict.clone()));
                 on_verdicts(leader, rejected.collect());
             }
         })?;
+
         Ok(Link { term, commands, _connection: connection })
     }
 
@@ -175,9 +184,11 @@ impl Forwarding {
         let Some(Connections { from_followers, .. }) = &mut *connections else { return };
         from_followers.retain(|id, _| self.network.is_member(*id));
         from_followers.insert(follower, Closing(Arc::clone(&stream)));
-        // It has at most one verdict for each pending request, and the writer drains it or ends.
+
+        // The queue needs no bound: it holds at most one verdict for each pending request.
         let (responder, verdicts) = handoff::unbounded();
-        let (network, reading) = (self.network.clone(), Closing(Arc::clone(&stream)));
+        let network = self.network.clone();
+        let reading = Closing(Arc::clone(&stream));
         let read = move || {
             read_frames(&*reading.0, |frames| {
                 // Anything but a submitted command could stop every node that applies it.
@@ -192,13 +203,17 @@ impl Forwarding {
                 })
             });
         };
+
         let writing = Closing(stream);
         let write = move || {
-            while let Ok(first) = verdicts.recv()
-                && write_frames(&*writing.0, first, &verdicts, |out, it| write_frame(out, it, &[]))
-            {
+            while let Ok(first) = verdicts.recv() {
+                if !write_frames(&*writing.0, first, &verdicts, |out, it| write_frame(out, it, &[]))
+                {
+                    break;
+                }
             }
         };
+
         let named = || thread::Builder::new().name("forwarded".into());
         if let Err(error) = named().spawn(write).and_then(|_| named().spawn(read)) {
             warn_of(&error);
@@ -235,7 +250,8 @@ fn forward(
             });
             *lock(&heard_at) = None;
         };
-        // The scope waits for the reader, which ends when this is dropped.
+
+        // The scope waits for the reader, which exits when this guard closes the connection.
         let _closing = Closing(Arc::clone(stream));
         if let Err(error) = thread::Builder::new().name("verdicts".into()).spawn_scoped(scope, read)
         {
@@ -243,6 +259,7 @@ fn forward(
             report(vec![(first.0, Verdict::Busy)]);
             return None;
         }
+
         let mut next = first;
         loop {
             if !write_frames(&**stream, next, queue, |out, it| write_frame(out, &COMMAND, &[&it.1]))
@@ -271,6 +288,7 @@ fn write_frames<T>(
             break;
         }
     }
+
     stream.socket().set_write_timeout(Some(WRITE_TIMEOUT)).is_ok()
         && stream.write_all(&bytes).is_ok()
 }
@@ -284,6 +302,7 @@ fn read_frames(mut stream: &dyn Transport, take: impl Fn(&[Vec<u8>]) -> bool) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Ok(0) | Err(_) => return,
         }
+
         let next = || reader.next_frame().map(|frame| frame.map(<[u8]>::to_vec)).transpose();
         let frames: Result<Vec<_>, _> = std::iter::from_fn(next).collect();
         if !frames.is_ok_and(|frames| take(&frames)) {

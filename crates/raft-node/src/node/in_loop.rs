@@ -15,11 +15,11 @@ use super::envelope::{Envelope, Purpose, shortfall};
 use super::forwarding::Verdict;
 use super::levels::{ENVELOPES, Levels, Obstacle, SUBMISSIONS, level_of};
 use super::lock;
+use super::member::NodeCommand;
 use super::rejoin_filter::RejoinFilter;
 use super::ticker::Ticker;
-use crate::member::NodeCommand;
 use crate::replica::{Application, Call, ClusterVersion, CommandClass, NodeStatus, RequestError};
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// A request that changes no state.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ pub(super) enum Notice {
 pub(super) struct InLoop<S> {
     /// The random name that this node gives the timeline if it founds the cluster.
     timeline: u64,
-    /// What it records of its first state then.
+    /// The record of the first state, which this node logs if it founds the cluster.
     first_state: Vec<u8>,
     is_founding: bool,
     needs_snapshots: bool,
@@ -99,15 +99,17 @@ impl<S: StateStore> InLoop<S> {
             None if is_submitted => SUBMISSIONS,
             None => return Ok(()),
         };
+
         let levels = lock(&self.levels);
         let raft = (!levels.has_reached(level)).then(|| status().raft);
-        // This node could be elected before the core gets the command.
+        // A follower rejects the command here, as it could be elected before the core sees it.
         if let Some(raft) = raft.as_ref().filter(|it| it.role != RoleKind::Leader) {
             let why = Rejection::NotLeader { leader: raft.leader };
             return Err(Response::Failed(RequestError::Rejected(why)));
         }
         let obstacle = raft.and_then(|raft| levels.obstacle(level, &raft));
         drop(levels);
+
         let verdict = match (obstacle, envelope) {
             (None, envelope) => {
                 self.ticker.has_command |= envelope.is_some_and(|it| it.is_typed());
@@ -134,6 +136,7 @@ impl<S: StateStore> InLoop<S> {
     fn founding_command(&mut self) -> Option<Command> {
         let first_state = std::mem::take(&mut self.first_state);
         let command = NodeCommand::timeline(self.timeline, &first_state).encode().ok()?;
+
         // A new cluster begins at the level of its founders, so that one of them may fail before
         // the first command. A program that needs no envelopes can still return to 0.1.2.
         let level = lock(&self.levels).of_founders(level_of(S::VERSION));
@@ -205,7 +208,11 @@ impl<S: StateStore> Application for InLoop<S> {
     }
 
     fn role_changed(&mut self, RoleChange { role, term, leader }: RoleChange) {
-        self.published.update(|it| (it.role, it.term, it.leader) = (role, term, leader));
+        self.published.update(|it| {
+            it.role = role;
+            it.term = term;
+            it.leader = leader;
+        });
     }
 
     fn founds(&mut self) {
@@ -224,8 +231,9 @@ impl<S: StateStore> Application for InLoop<S> {
             let tick = NodeCommand::for_state(&(typed.tick)(elapsed, is_full)?);
             return Envelope { level: ENVELOPES, purpose: Purpose::Plain }.seal(&tick).ok();
         }
-        // Only a leader without any command in its log does this, so no log gets two names.
-        std::mem::take(&mut self.is_founding).then(|| self.founding_command())?
+
+        // Only a leader without any command in its log founds, so no log gets two timelines.
+        if std::mem::take(&mut self.is_founding) { self.founding_command() } else { None }
     }
 }
 

@@ -14,7 +14,7 @@ use super::pending::Expiring;
 use super::replicated::Replicated;
 use crate::callbacks;
 use crate::replica::{Call, NodeStatus, RequestError};
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// The successful outcome of a request.
 pub(super) enum Outcome<'a, S: StateStore> {
@@ -49,6 +49,7 @@ pub(super) struct Job<S: StateStore> {
 
 type Succeed<S> = Box<dyn FnOnce(Outcome<'_, S>) + Send>;
 
+/// The part of a job that exists until it completes.
 struct Open<S: StateStore> {
     call: Call<Query>,
     /// `None` while it runs. A read that takes too long can still time out.
@@ -68,6 +69,7 @@ impl<S: StateStore> Job<S> {
         convert: impl FnOnce(Outcome<'_, S>) -> Result<T, RequestError> + Send + 'static,
         done: impl FnOnce(Result<T, RequestError>) + Send + 'static,
     ) -> Self {
+        // Success and failure share the callback, and the first of them takes it.
         let done = Arc::new(Mutex::new(Some(done)));
         let finish = move |result| {
             let done = lock(&done).take();
@@ -79,6 +81,7 @@ impl<S: StateStore> Job<S> {
         let succeed: Succeed<S> = Box::new(move |outcome| {
             finish(callbacks::run(|| convert(outcome)).unwrap_or(Err(RequestError::Panicked)));
         });
+
         let open = Open {
             call,
             succeed: Some(succeed),
@@ -108,7 +111,9 @@ impl<S: StateStore> Job<S> {
 
     /// Notes that the last attempt has had no effect, and never will.
     pub(super) fn end_attempt(&self) {
-        lock(&self.open).iter_mut().for_each(|open| open.may_be_applied = false);
+        if let Some(open) = &mut *lock(&self.open) {
+            open.may_be_applied = false;
+        }
     }
 
     /// Returns true if this node may accept the request a moment after it failed like this.
@@ -116,6 +121,7 @@ impl<S: StateStore> Job<S> {
         let RequestError::Rejected(why) = why else {
             return *why == RequestError::Busy && self.route != Route::Once;
         };
+
         let is_read =
             || lock(&self.open).as_ref().is_some_and(|it| matches!(it.call, Call::Read(_)));
         match why {
@@ -148,7 +154,7 @@ impl<S: StateStore> Job<S> {
         });
     }
 
-    /// Fails the job with the error for whether it may be applied.
+    /// Fails the job. `why` is told whether the request may be applied, and returns the error.
     pub(super) fn give_up(&self, why: impl FnOnce(bool) -> RequestError) {
         let open = lock(&self.open).take();
         if let Some(Open { fail, succeed, may_be_applied, .. }) = open {

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Index, NodeId, PeerStatus, Status};
+use raft_core::{Index, NodeId, Status};
 
 use crate::replica::is_running;
 
@@ -100,15 +100,21 @@ impl Levels {
     /// Returns why the leader with this status must not propose a command of this level.
     pub(super) fn obstacle(&self, level: u32, raft: &Status) -> Option<Obstacle> {
         let others = || raft.cluster.members().filter(|id| *id != raft.id);
-        let outdated = others().find_map(|id| {
-            self.of_peer(id).filter(|it| !covers(*it, level)).map(|it| Obstacle::Outdated(id, it))
-        });
-        let responds = |id: NodeId| {
-            let has_matched = |it: &PeerStatus| it.id == id && it.matched > Index::ZERO;
-            self.peers.contains_key(&id)
-                && raft.peers.iter().any(has_matched)
-                && is_running(id, raft)
-        };
-        outdated.or_else(|| others().find(|id| !responds(*id)).map(Obstacle::Silent))
+        for id in others() {
+            if let Some(announced) = self.of_peer(id)
+                && !covers(announced, level)
+            {
+                return Some(Obstacle::Outdated(id, announced));
+            }
+        }
+
+        others().find(|id| !self.is_responding(*id, raft)).map(Obstacle::Silent)
+    }
+
+    /// Returns true if the peer has announced its level, and follows this leader now.
+    fn is_responding(&self, peer: NodeId, raft: &Status) -> bool {
+        self.peers.contains_key(&peer)
+            && raft.peers.iter().any(|it| it.id == peer && it.matched > Index::ZERO)
+            && is_running(peer, raft)
     }
 }

@@ -4,24 +4,31 @@
 //! loop or, through `forwarding`, to the leader. `in_loop` is the node's part of the event loop,
 //! and `backend` its part of the apply thread. `levels` and `envelope` keep a command out of the
 //! log until every member can read it.
+//!
+//! A node begins in `start`, with its `settings`. `saved_state`, `save` and `backup` put its state
+//! on disk. The threads themselves belong to the engine.
 
-mod arrive;
 mod backend;
 mod backup;
 mod changes;
 mod comparison;
 mod dispatcher;
 mod envelope;
+mod find_cluster;
 mod first_state;
 mod forwarding;
 mod in_loop;
 mod job;
 mod levels;
+pub(crate) mod member;
 mod pending;
 mod rejoin_filter;
 mod replicated;
 mod save;
+mod saved_state;
+pub(crate) mod settings;
 mod start;
+pub(crate) mod start_error;
 mod status;
 mod submissions;
 mod ticker;
@@ -44,16 +51,16 @@ use self::dispatcher::Dispatcher;
 pub use self::envelope::check_readable;
 use self::in_loop::{InLoop, Query};
 use self::job::{Outcome, Route};
+use self::member::{Member, NodeCommand, check_learner};
 pub use self::pending::Pending;
 use self::replicated::Replicated;
 use self::status::Progress;
 pub use self::status::{Metrics, Status};
 use crate::callbacks;
 use crate::engine::Meters;
-use crate::member::{Member, NodeCommand, check_learner};
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Call, Event, MemberChange, RequestError};
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// How long a stopping node waits for its submitted commands, and for its state machine's queue.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -208,9 +215,11 @@ impl<S: StateStore> Node<S> {
     /// If the node is shutting down.
     pub fn status(&self) -> Result<Status, RequestError> {
         let request = (Call::Local(Query::Status), Route::Once, self.dispatcher.deadline());
-        // Read first, so that it is not ahead of the core's indexes.
+
+        // The progress is read first, so that it is not ahead of the core's indexes.
         let Progress { applied, saved, is_saving, saves, .. } = *lock(&self.progress);
         let members = self.published.current().members;
+
         let pending = self.request(request, |outcome| match outcome {
             Outcome::Status(node) => Ok(*node),
             _ => Err(RequestError::Interrupted),
@@ -250,12 +259,16 @@ impl<S: StateStore> Node<S> {
     /// If the change is rejected or its outcome is unknown. [`RequestError::IdInUse`] if a voter at
     /// another address has this id.
     pub fn add_learner(&self, id: NodeId, member: impl Into<Member>) -> Result<(), RequestError> {
-        // A node that has just started, or has just become the leader, may lack the latest members.
         let deadline = self.dispatcher.deadline();
+        // A node that has just started, or has just become the leader, may lack the latest members.
+        // A linearizable read waits until it has applied them.
         self.read(|_| ())?;
-        let (member, status) = (member.into(), self.status()?);
+
+        let member = member.into();
+        let status = self.status()?;
         let cluster = &status.node.raft.cluster;
         check_learner(id, &member, cluster, &status.members)?;
+
         // The others must be able to reach the node when the log says that it is a member.
         self.record(id, &member, !cluster.is_member(id), deadline)?;
         self.change_by(Call::ChangeMembers(MemberChange::AddLearner(id)), deadline)
@@ -318,6 +331,7 @@ impl<S: StateStore> Node<S> {
         Ok(self.status()?.node.raft.cluster.is_member(id))
     }
 
+    /// Replicates a member's address and context.
     fn record(
         &self,
         id: NodeId,
@@ -341,7 +355,7 @@ impl<S: StateStore> Node<S> {
     /// Makes a request without a result of its own, and waits until it is done.
     fn change_by(&self, call: Call<Query>, deadline: Instant) -> Result<(), RequestError> {
         match self.request((call, Route::Retried, deadline), |_| Ok(())).wait() {
-            // An earlier attempt, whose outcome was unknown, has done it.
+            // An earlier attempt, whose outcome was unknown, has made the change.
             Err(RequestError::Rejected(Rejection::NoChange)) => Ok(()),
             changed => changed,
         }
@@ -368,13 +382,15 @@ impl<S: StateStore> Node<S> {
 impl<S: StateStore> Drop for Node<S> {
     fn drop(&mut self) {
         self.is_dropped.store(true, Ordering::Release);
-        // The node's threads would wait for this one.
+        // A callback runs on one of the node's threads, so joining them would deadlock.
         if callbacks::is_running() {
             return self.begin_stop();
         }
+
         if self.problem().is_none() {
             self.dispatcher.await_submissions(STOP_TIMEOUT);
         }
+
         self.begin_stop();
         for thread in self.threads.drain(..) {
             thread.thread().unpark();

@@ -26,12 +26,35 @@ pub(super) trait Expiring: Send + Sync {
     fn expire(&self);
 }
 
-/// The result once there is one, and the task that waits for it.
-type State<T> = (Option<Result<T, RequestError>>, Option<Waker>);
-
+/// Passes the result from the node's threads to a waiting thread or task.
 struct Slot<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<SlotState<T>>,
     filled: Condvar,
+}
+
+struct SlotState<T> {
+    result: Option<Result<T, RequestError>>,
+    /// The task that waits for the result.
+    waker: Option<Waker>,
+}
+
+impl<T> Slot<T> {
+    fn new(result: Option<Result<T, RequestError>>) -> Self {
+        Self { state: Mutex::new(SlotState { result, waker: None }), filled: Condvar::new() }
+    }
+
+    /// Stores the result, and wakes the thread or task that waits for it.
+    fn fill(&self, result: Result<T, RequestError>) {
+        let mut state = lock(&self.state);
+        state.result = Some(result);
+        let waker = state.waker.take();
+        drop(state);
+
+        self.filled.notify_one();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
 }
 
 impl<T: Send + 'static> Pending<T> {
@@ -39,20 +62,14 @@ impl<T: Send + 'static> Pending<T> {
     pub(super) fn new(
         begin: impl FnOnce(Box<dyn FnOnce(Result<T, RequestError>) + Send>) -> Arc<dyn Expiring>,
     ) -> Self {
-        let slot = Arc::new(Slot { state: Mutex::new((None, None)), filled: Condvar::new() });
+        let slot = Arc::new(Slot::new(None));
         let shared = Arc::clone(&slot);
-        let request = begin(Box::new(move |result| {
-            let (_, waker) = std::mem::replace(&mut *lock(&shared.state), (Some(result), None));
-            shared.filled.notify_one();
-            if let Some(waker) = waker {
-                Waker::wake(waker);
-            }
-        }));
+        let request = begin(Box::new(move |result| shared.fill(result)));
         Self { slot, request: Some(request) }
     }
 
     pub(crate) fn failed(why: RequestError) -> Self {
-        let slot = Slot { state: Mutex::new((Some(Err(why)), None)), filled: Condvar::new() };
+        let slot = Slot::new(Some(Err(why)));
         Self { slot: Arc::new(slot), request: None }
     }
 
@@ -63,19 +80,24 @@ impl<T: Send + 'static> Pending<T> {
     /// If the request fails: see [`RequestError::may_be_applied`].
     pub fn wait(self) -> Result<T, RequestError> {
         let Slot { state, filled } = &*self.slot;
-        // The caller may be a callback, and block the very thread that expires requests.
+
+        // This thread enforces the deadline itself: in a callback, it may be the timer thread.
         if let Some(request) = &self.request {
             let left = request.deadline().saturating_duration_since(Instant::now());
-            let waited = filled.wait_timeout_while(lock(state), left, |it| it.0.is_none());
-            let result = waited.unwrap_or_else(PoisonError::into_inner).0.0.take();
-            match result {
-                Some(result) => return result,
-                None => request.expire(),
+            let waited = filled.wait_timeout_while(lock(state), left, |it| it.result.is_none());
+            let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            if let Some(result) = state.result.take() {
+                return result;
             }
+
+            // Expiring the request fills the slot, which needs the lock.
+            drop(state);
+            request.expire();
         }
+
         let mut state = lock(state);
         loop {
-            match state.0.take() {
+            match state.result.take() {
                 Some(result) => return result,
                 None => state = filled.wait(state).unwrap_or_else(PoisonError::into_inner),
             }
@@ -87,14 +109,13 @@ impl<T> Future for Pending<T> {
     type Output = Result<T, RequestError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let (result, waker) = &mut *lock(&self.slot.state);
-        result.take().map_or_else(
-            || {
-                *waker = Some(context.waker().clone());
-                Poll::Pending
-            },
-            Poll::Ready,
-        )
+        let mut state = lock(&self.slot.state);
+        if let Some(result) = state.result.take() {
+            return Poll::Ready(result);
+        }
+
+        state.waker = Some(context.waker().clone());
+        Poll::Pending
     }
 }
 

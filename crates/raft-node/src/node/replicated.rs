@@ -8,11 +8,11 @@ use super::comparison::Message;
 use super::envelope::{Envelope, Purpose, shortfall};
 use super::first_state::FirstState;
 use super::levels::{SUBMISSIONS, covers, level_of, raised};
-use crate::member::{NodeCommand, TIMELINE, Tag};
+use super::member::{Member, NodeCommand, TIMELINE, Tag};
+use super::saved_state::{Checkpoint, StateFile, StateReader};
 use crate::problem::Problem;
-use crate::saved_state::{Checkpoint, StateFile, StateReader};
-use crate::state_store::{Batch, StateStore};
-use crate::typed_hooks::Writer;
+use crate::state::store::{Batch, StateStore};
+use crate::state::typed_hooks::Writer;
 
 pub(super) struct Replicated<S> {
     pub(super) state: S,
@@ -52,8 +52,9 @@ impl<S: StateStore> Replicated<S> {
             self.checkpoint = stored;
             return Ok(Some(0));
         }
+
         if S::IS_DURABLE {
-            // It would keep a state whose file turns out to be damaged after the load.
+            // The file is verified first: a database would keep what it loads from a damaged one.
             file.open()?.map(StateReader::finish).transpose()?;
         }
         let Some(mut reader) = file.open()? else { return Ok(None) };
@@ -78,15 +79,43 @@ impl<S: StateStore> Replicated<S> {
             return Ok(());
         };
 
-        let own = self.first.take().map_or_else(|| FirstState::of(&self.state), Ok);
-        let own = own.map_err(|error| Problem::StateFailed(error.to_string()))?;
+        let own = self.take_first_state()?;
         self.first.insert(own).check_replaceable(cluster)
+    }
+
+    /// Returns this node's state before the first command, and examines it now if necessary.
+    fn take_first_state(&mut self) -> Result<FirstState, Problem> {
+        match self.first.take() {
+            Some(first) => Ok(first),
+            None => FirstState::of(&self.state).map_err(|error| state_failed(&error)),
+        }
+    }
+
+    /// Adopts the first leader's state, if the timeline's record describes it after the timeline.
+    /// Removes that description from the record, and sets `warning` if the states may differ.
+    fn adopt_first_state(
+        &mut self,
+        record: &mut Member,
+        warning: &mut Option<Problem>,
+    ) -> Result<(), Problem> {
+        let timeline_bytes = size_of::<u64>();
+        let Some(first) = record.context.get(timeline_bytes..).and_then(FirstState::decode) else {
+            return Ok(());
+        };
+        record.context.truncate(timeline_bytes);
+
+        let own = self.take_first_state()?;
+        *warning = first.adopt(&mut self.state, &own)?;
+        self.checkpoint.is_first_state_logged = first.allows_replay::<S>();
+        self.checkpoint.first_database = S::IS_DURABLE.then_some(first.summary);
+        Ok(())
     }
 
     /// Replaces the state. After an error it is unchanged.
     pub(super) fn load(&mut self, reader: &mut StateReader) -> io::Result<()> {
         Self::check_level(&reader.checkpoint)?;
-        // Earlier releases do not store the cluster's id.
+
+        // Releases before 0.1.2 do not store the cluster's id.
         let cluster_id = self.checkpoint.cluster_id;
         let checkpoint = Checkpoint { cluster_id, ..reader.checkpoint.clone() };
         self.state.load(reader, &checkpoint.encode()?)?;
@@ -101,26 +130,29 @@ impl<S: StateStore> Replicated<S> {
         let mut tags = Vec::with_capacity(entries.len());
         let mut commands = Vec::with_capacity(entries.len());
         let mut writers = Vec::with_capacity(entries.len());
-        let (mut changes_members, mut comparisons, mut warning) = (false, Vec::new(), None);
-        let failed = |error: io::Error| Problem::StateFailed(error.to_string());
-        let Checkpoint {
-            at, records, feature_level, is_first_state_logged, first_database, ..
-        } = &mut self.checkpoint;
+        let mut changes_members = false;
+        let mut comparisons = Vec::new();
+        let mut warning = None;
+
+        // Apply the node's own entries to the checkpoint, and collect the program's commands.
         for entry in entries {
+            let Checkpoint { at, records, feature_level, .. } = &mut self.checkpoint;
             at.at = entry.at;
             let (envelope, command) = match &entry.payload {
                 Payload::Command(command) => Envelope::open(command),
                 Payload::Noop => continue,
                 Payload::Config(cluster) => {
                     records.follow(cluster);
-                    (at.cluster, changes_members) = (cluster.clone(), true);
+                    at.cluster = cluster.clone();
+                    changes_members = true;
                     continue;
                 }
             };
+
             let index = entry.at.index;
             let unreadable = |why: String| incompatible(index, &why);
             let command = NodeCommand::decode(command).map_err(unreadable)?;
-            // Its node may have sent it again, to the leader of a later term.
+            // A command counts only in the term of its tag: its node may have retried it since.
             if matches!(command, NodeCommand::Submitted(tag, _) if tag.term != entry.at.term) {
                 continue;
             }
@@ -128,6 +160,7 @@ impl<S: StateStore> Replicated<S> {
                 envelope.check_level::<S>().map_err(unreadable)?;
                 *feature_level = raised(*feature_level, envelope.level);
             }
+
             let (tag, command) = match command {
                 NodeCommand::ForState(command) => (None, command),
                 NodeCommand::Submitted(tag, command) => {
@@ -135,35 +168,33 @@ impl<S: StateStore> Replicated<S> {
                     (Some(tag), command)
                 }
                 NodeCommand::Record { id, mut member, is_new } => {
-                    if id == TIMELINE
-                        && let Some(first) =
-                            member.context.get(size_of::<u64>()..).and_then(FirstState::decode)
-                    {
-                        member.context.truncate(size_of::<u64>());
-                        let own = self.first.take().map_or_else(|| FirstState::of(&self.state), Ok);
-                        warning = first.adopt(&mut self.state, &own.map_err(failed)?)?;
-                        *is_first_state_logged = first.allows_replay::<S>();
-                        *first_database = S::IS_DURABLE.then_some(first.summary);
+                    if id == TIMELINE {
+                        self.adopt_first_state(&mut member, &mut warning)?;
                     }
-                    records.record(id, member, is_new);
+                    self.checkpoint.records.record(id, member, is_new);
                     changes_members = true;
                     continue;
                 }
             };
+
             if envelope.as_ref().is_some_and(|it| it.purpose == Purpose::Comparison) {
                 let message = wire::codec::decode_all(command);
                 comparisons.push((tag, message.map_err(|why| unreadable(why.to_string()))?));
                 continue;
             }
+
             indexes.push(index);
             tags.push(tag);
             commands.push(command);
             writers.push(envelope.and_then(|it| it.writer()));
         }
+
+        // Apply the commands as one batch, which a database stores with the new checkpoint.
         let checkpoint = if S::IS_DURABLE { self.checkpoint.encode() } else { Ok(Vec::new()) };
-        let checkpoint = &checkpoint.map_err(failed)?;
+        let checkpoint = &checkpoint.map_err(|error| state_failed(&error))?;
         let batch = Batch { indexes: &indexes, commands: &commands, checkpoint };
         let outputs = self.apply_commands(&batch, &writers)?;
+
         let outputs = indexes.into_iter().zip(tags).zip(outputs);
         let outputs = outputs.map(|((index, tag), output)| (index, tag, output)).collect();
         Ok(Applied { outputs, changes_members, comparisons, warning })
@@ -177,7 +208,7 @@ impl<S: StateStore> Replicated<S> {
     ) -> Result<Vec<S::Output>, Problem> {
         let Some(typed) = S::TYPED else {
             let outputs = self.state.apply_committed(batch);
-            return outputs.map_err(|error| Problem::StateFailed(error.to_string()));
+            return outputs.map_err(|error| state_failed(&error));
         };
 
         let mut outputs = Vec::with_capacity(writers.len());
@@ -198,6 +229,10 @@ impl<S: StateStore> Replicated<S> {
     }
 }
 
+fn state_failed(error: &io::Error) -> Problem {
+    Problem::StateFailed(error.to_string())
+}
+
 fn incompatible(index: Index, why: &str) -> Problem {
     Problem::Incompatible(format!("the command at index {index}: {why}"))
 }
@@ -211,7 +246,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::state_machine::View;
+    use crate::state::machine::View;
     use crate::{Typed, TypedState};
 
     struct Indexes;

@@ -12,11 +12,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use raft_core::Index;
 
 use super::replicated::Replicated;
-use crate::pending_digest::{PendingDigest, custom_digest};
-use crate::saved_state::{Checkpoint, Draft, StateFile};
-use crate::state_machine::{WriteDetached, Writer};
-use crate::state_store::{ReadBackHooks, StateStore};
-use crate::task::Cancellation;
+use super::saved_state::{Checkpoint, Draft, StateFile};
+use crate::state::machine::{WriteDetached, Writer};
+use crate::state::pending_digest::{PendingDigest, custom_digest};
+use crate::state::store::{ReadBackHooks, StateStore};
+use crate::state::task::Cancellation;
 
 /// A save that no longer needs the state, so that any thread can finish it.
 pub(super) struct Save<S> {
@@ -38,6 +38,7 @@ pub(super) struct Saved {
     pub(super) read_back: ReadBack,
 }
 
+/// How the state that was restored from a new file compares with the state that was saved.
 pub(super) enum ReadBack {
     Skipped,
     Equal,
@@ -98,7 +99,7 @@ struct Check<S> {
 
 impl<S: StateStore> Check<S> {
     fn run(self, draft: &Draft, cancellation: &Cancellation) -> io::Result<ReadBack> {
-        // This comes first, because it frees a copy of the state.
+        // The expected digest is computed first, because that frees a copy of the state.
         let expected = self.expected.and_then(|it| it.compute(cancellation));
 
         let mut reader = draft.open()?;

@@ -7,31 +7,32 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use log::{error, info, warn};
-use raft_core::{Index, Raft, RoleKind, Time};
+use raft_core::{Index, Position, Raft, RoleKind, Time};
+use raft_lifecycle::Marks;
 use raft_net_tcp::{Directory, DirectoryId, Discovery};
 use raft_storage::{FileDisk, Options, discard_damage};
 
 use super::Node;
-use super::arrive::{Start, arrive};
 use super::backend::{Outlets, StateBackend};
 use super::changes::Published;
 use super::dispatcher::{Dispatcher, Waiter};
+use super::find_cluster::{Start, find_cluster};
 use super::first_state::FirstState;
 use super::in_loop::{InLoop, Response};
 use super::levels::{Levels, SUBMISSIONS, level_of};
 use super::replicated::Replicated;
+use super::saved_state::{Checkpoint, StateFile};
+use super::settings::Settings;
+use super::start_error::StartError;
 use super::status::Progress;
-use crate::clock::Clock;
+use crate::engine::clock::Clock;
+use crate::engine::event_loop::unbounded_queues;
+use crate::engine::peers::PeerSettings;
 use crate::engine::{Engine, Parts};
-use crate::event_loop::unbounded_queues;
-use crate::peers::PeerSettings;
-use crate::rejoin::FIRST_BOOTS;
+use crate::lifecycle::rejoin::FIRST_BOOTS;
+use crate::lifecycle::startup::{OpenLogError, OpenedLog, boot, open_log, seed};
 use crate::replica::{Event, Replica, Request, RequestError};
-use crate::saved_state::{Checkpoint, StateFile};
-use crate::settings::Settings;
-use crate::start_error::StartError;
-use crate::startup::{OpenLogError, OpenedLog, boot, open_log, seed};
-use crate::state_store::StateStore;
+use crate::state::store::StateStore;
 
 /// How many round trips must fit into the shortest election timeout.
 const ROUND_TRIPS_PER_ELECTION: u32 = 3;
@@ -47,54 +48,54 @@ impl<S: StateStore> Node<S> {
     /// If the data directory or the address cannot be used, or if the directory is empty and the
     /// other nodes leave it in doubt which cluster the node belongs to.
     pub fn start(mut settings: Settings, empty: S) -> Result<Self, StartError> {
-        let (id, file) = (settings.id, StateFile::new(&settings.dir));
+        let id = settings.id;
+        let file = StateFile::new(&settings.dir);
         let unreadable = |source| StartError::State { file: file.path().to_owned(), source };
         let listener = listen(&mut settings)?;
         let listen = listener.local_addr()?;
+
+        // Find out which cluster the node belongs to. This may wait for the other nodes.
         let log_options = Options::new(id, settings.cluster_id(), &*settings.cluster);
         let has_database = Replicated::stored_checkpoint(&empty).map_err(unreadable)?.is_some();
         let feature_level = level_of(S::VERSION);
         let Start { listener, inquirer, marks, enters } =
-            arrive(&settings, &file, listener, &log_options, has_database, feature_level)?;
+            find_cluster(&settings, &file, listener, &log_options, has_database, feature_level)?;
         settings.joins |= enters;
+
+        // Load the saved state.
         let members = settings.bootstrap_members();
         let checkpoint = Checkpoint::at_the_beginning(settings.cluster_id(), members);
         let mut replicated = Replicated::new(empty, checkpoint);
         let saved_bytes = replicated.resume(&file).map_err(unreadable)?;
         let Checkpoint { at, records, .. } = replicated.checkpoint.clone();
         let peers = records.peers(id, &at.cluster, &settings.members);
+
+        // Open the log, which must continue that state.
         let disk = FileDisk::create(&settings.dir).map_err(OpenLogError::Open)?;
-        let opened = match open_log(&disk, &log_options, false) {
-            Err(OpenLogError::Damaged(damage)) => {
-                // After a kill, a database may have transactions that a power failure would undo.
-                if S::IS_DURABLE {
-                    replicated.state.sync()?;
-                }
-                if discard_damage(&disk, &log_options, at.at).map_err(OpenLogError::Open)? {
-                    warn!("{damage}: nothing is lost, because this node does not need that part");
-                }
-                open_log(&disk, &log_options, !peers.is_empty())
-            }
-            opened => opened,
-        }?;
-        if let Some(repaired) = &opened.repaired {
-            error!("{}: this node will recover the lost entries from its peers", repaired.damage);
-        }
+        let opened = open_or_repair_log(&disk, &log_options, &mut replicated, peers.len())?;
         if at.at.index < opened.recovered.start.index {
             return Err(StartError::StateMissing { file: file.path().to_owned() });
         }
         let has_rejoined = opened.recovered.hard_state.starts() >= FIRST_BOOTS;
-        let saved_bytes = settle(&mut replicated, &file, saved_bytes)?;
+        let saved_bytes = make_state_durable(&mut replicated, &file, saved_bytes)?;
+
+        // Restore the replica from both.
         let floor = if settings.may_have_old_members { 0 } else { SUBMISSIONS };
         let levels = Levels::new(replicated.checkpoint.feature_level.max(floor));
         let levels = Arc::new(Mutex::new(levels));
-        let (replica, published) = replica(&settings, &opened, &mut replicated, &levels)?;
+        let (replica, published) = restore_replica(&settings, &opened, &mut replicated, &levels)?;
+
+        // Connect the parts, and start their threads.
         let mut network = settings.network(listen, peers);
-        let (directory, path) = (DirectoryId::new(opened.log.id()), settings.dir.clone());
-        network.directory = Some(Directory { id: directory, path, rejoins: false });
+        network.directory = Some(Directory {
+            id: DirectoryId::new(opened.log.id()),
+            path: settings.dir.clone(),
+            rejoins: false,
+        });
         let (senders, inbox) = unbounded_queues();
-        let (timeout, to_loop) = (settings.timeout, senders.clients.clone());
-        let dispatcher = Dispatcher::new(id, timeout, Arc::clone(&published), levels, to_loop);
+        let to_loop = senders.clients.clone();
+        let dispatcher =
+            Dispatcher::new(id, settings.timeout, Arc::clone(&published), levels, to_loop);
         let outlets = Outlets {
             events: senders.inside.clone(),
             dispatcher: Arc::clone(&dispatcher),
@@ -102,6 +103,7 @@ impl<S: StateStore> Node<S> {
             progress: Arc::default(),
         };
         let progress = Arc::clone(&outlets.progress);
+
         let parts = Parts {
             replica,
             clock: Clock::start(),
@@ -114,21 +116,12 @@ impl<S: StateStore> Node<S> {
             },
             cluster: replicated.checkpoint.version(),
             snapshot_files: file.clone(),
-            fail: Box::new(|responses: Vec<(Waiter<S>, Response)>| {
-                for (waiter, response) in responses {
-                    waiter.respond(response);
-                }
-            }),
+            fail: Box::new(respond_to_all),
             problems: settings.problems.clone(),
         };
-        let mut discovery = Discovery::default();
-        discovery.address = settings.own_address();
-        discovery.security = settings.security.clone();
-        discovery.hints = settings.peers().into_iter().collect();
-        discovery.applied = at.at;
-        discovery.is_restored = !marks.lineage.predecessors.is_empty();
-        discovery.marks = marks;
-        // Until now, it has told empty nodes that this one has data.
+        let discovery = discovery(&settings, at.at, marks);
+
+        // Until the network takes over, the inquirer tells empty nodes that this one has data.
         drop(inquirer);
         let engine = Engine::start_discovering(parts, discovery, senders, inbox, |_, _| {
             Ok(StateBackend::new(replicated, saved_bytes, has_rejoined, &settings, file, outlets))
@@ -145,6 +138,7 @@ impl<S: StateStore> Node<S> {
         progress: Arc<Mutex<Progress>>,
     ) -> io::Result<Self> {
         dispatcher.connect(&engine.requests());
+
         // If a thread cannot be started, dropping this stops the others.
         let mut node = Self {
             id: settings.id,
@@ -160,20 +154,25 @@ impl<S: StateStore> Node<S> {
             checks_saves: settings.checks_saves,
             threads: Vec::new(),
         };
-        let (problems, timer) = (node.problems.clone(), Arc::clone(&dispatcher));
+
+        let problems = node.problems.clone();
+        let timer = Arc::clone(&dispatcher);
         // A node that halts releases its directory and its port without a call of the program.
         let supervise = move || {
             let close = || {
                 dispatcher.close();
                 published.update(|it| {
-                    (it.role, it.leader) = (RoleKind::Follower, None);
-                    (it.is_stopped, it.problem) = (true, problems.fatal().cloned());
+                    it.role = RoleKind::Follower;
+                    it.leader = None;
+                    it.is_stopped = true;
+                    it.problem = problems.fatal().cloned();
                 });
             };
-            engine.wait(close, refuse);
+            engine.wait(close, reject_late_requests);
             dispatcher.end();
         };
         node.threads.push(thread::Builder::new().name("node".into()).spawn(supervise)?);
+
         let is_dropped = Arc::clone(&node.is_dropped);
         let run_timer = move || timer.run_timer(&is_dropped);
         node.threads.push(thread::Builder::new().name("timer".into()).spawn(run_timer)?);
@@ -182,19 +181,68 @@ impl<S: StateStore> Node<S> {
 
     /// Asks the event loop to stop.
     pub(super) fn begin_stop(&self) {
-        // If the loop is gone, it has stopped.
+        // An error means that the loop has stopped already.
         let _ = self.events.send(Event::Stop);
     }
 }
 
-fn refuse<S: StateStore>(requests: Vec<Request<InLoop<S>>>) {
+fn respond_to_all<S: StateStore>(responses: Vec<(Waiter<S>, Response)>) {
+    for (waiter, response) in responses {
+        waiter.respond(response);
+    }
+}
+
+fn reject_late_requests<S: StateStore>(requests: Vec<Request<InLoop<S>>>) {
     for request in requests {
         request.waiter.respond(Response::Failed(RequestError::ShuttingDown));
     }
 }
 
-/// Stores a new state, now that the directory is locked. Returns the size of the state file.
-fn settle<S: StateStore>(
+/// Opens the log. Damage to entries that the state has applied is discarded. Other damage is
+/// repaired only if there are peers to resend the entries.
+fn open_or_repair_log<S: StateStore>(
+    disk: &FileDisk,
+    options: &Options,
+    replicated: &mut Replicated<S>,
+    peer_count: usize,
+) -> Result<OpenedLog, StartError> {
+    // The first attempt claims to have no peers, so that it repairs nothing.
+    let damage = match open_log(disk, options, false) {
+        Err(OpenLogError::Damaged(damage)) => damage,
+        opened => return Ok(opened?),
+    };
+
+    // After a kill, a database may have transactions that a power failure would undo.
+    if S::IS_DURABLE {
+        replicated.state.sync()?;
+    }
+    let applied = replicated.checkpoint.at.at;
+    if discard_damage(disk, options, applied).map_err(OpenLogError::Open)? {
+        warn!("{damage}: nothing is lost, because this node does not need that part");
+    }
+
+    let opened = open_log(disk, options, peer_count > 0)?;
+    if let Some(repaired) = &opened.repaired {
+        error!("{}: this node will recover the lost entries from its peers", repaired.damage);
+    }
+    Ok(opened)
+}
+
+/// Returns what the network needs to find the peers, and to describe this node to them.
+fn discovery(settings: &Settings, applied: Position, marks: Marks) -> Discovery {
+    let mut discovery = Discovery::default();
+    discovery.address = settings.own_address();
+    discovery.security = settings.security.clone();
+    discovery.hints = settings.peers().into_iter().collect();
+    discovery.applied = applied;
+    discovery.is_restored = !marks.lineage.predecessors.is_empty();
+    discovery.marks = marks;
+    discovery
+}
+
+/// Stores a new state or syncs a loaded database, now that the directory is locked. Returns the
+/// size of the state file.
+fn make_state_durable<S: StateStore>(
     replicated: &mut Replicated<S>,
     file: &StateFile,
     loaded_bytes: Option<u64>,
@@ -204,11 +252,11 @@ fn settle<S: StateStore>(
             // After a kill, a database may have transactions that a power failure would undo. The
             // log is about to be cut up to its checkpoint.
             replicated.state.sync()?;
-            // It was a snapshot for another node, or has been loaded into the database.
+            // A state file was a snapshot for another node, or has been loaded into the database.
             file.remove().map(|()| 0)
         }
         Some(loaded_bytes) => Ok(loaded_bytes),
-        // From now on, the members with which the cluster began are known from here.
+        // A new state is stored immediately, because its checkpoint has the initial members.
         None => {
             if S::IS_DURABLE {
                 replicated.apply(&[]).map_err(io::Error::other)?;
@@ -218,7 +266,7 @@ fn settle<S: StateStore>(
     }
 }
 
-fn replica<S: StateStore>(
+fn restore_replica<S: StateStore>(
     settings: &Settings,
     opened: &OpenedLog,
     Replicated { state, checkpoint, first }: &mut Replicated<S>,
@@ -228,11 +276,13 @@ fn replica<S: StateStore>(
     let raft = Raft::restore(settings.core_config(), boot, Time::ZERO)?;
     info!("{} starts with its log up to {}", settings.id, opened.recovered.last);
     let published = Published::new(raft.term());
+
     let may_found = !settings.joins && raft.status().last.index == Index::ZERO;
     *first = may_found.then(|| FirstState::of(state)).transpose()?;
     let first_state = first.as_ref().map(FirstState::encode).unwrap_or_default();
     let application =
         InLoop::new(seed(settings.id), first_state, Arc::clone(levels), Arc::clone(&published));
+
     let (_, longest) = settings.election_timeout;
     let mut replica = Replica::new(raft, application, longest, settings.log_retention)
         .electing_at_start(settings.heartbeat_interval);
@@ -240,7 +290,11 @@ fn replica<S: StateStore>(
     // A request that finds the leader hanging has half of its time left for the next one.
     limits.max_lag = (settings.timeout / 2).max(longest);
     limits.max_queued_bytes = settings.max_queued_bytes;
-    Ok((if settings.never_leads { replica.never_leading() } else { replica }, published))
+
+    if settings.never_leads {
+        replica = replica.never_leading();
+    }
+    Ok((replica, published))
 }
 
 fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {
@@ -252,6 +306,6 @@ fn listen(settings: &mut Settings) -> Result<TcpListener, StartError> {
 }
 
 pub(super) fn bind(address: &(impl ToSocketAddrs + ToString)) -> Result<TcpListener, StartError> {
-    let refused = |source| StartError::Listen { address: address.to_string(), source };
-    TcpListener::bind(address).map_err(refused)
+    TcpListener::bind(address)
+        .map_err(|source| StartError::Listen { address: address.to_string(), source })
 }

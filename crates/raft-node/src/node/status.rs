@@ -7,8 +7,8 @@ use std::sync::Arc;
 use raft_core::{Index, NodeId, RoleKind};
 use raft_net_tcp::NetStats;
 
-use crate::histogram::Histogram;
-use crate::member::Member;
+use super::member::Member;
+use crate::engine::histogram::Histogram;
 use crate::replica::{DiskState, NodeStatus};
 
 /// The status of a node.
@@ -55,9 +55,18 @@ pub struct Metrics {
 
 impl Display for Metrics {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.write_node(f)?;
+        self.write_peers(f)?;
+        self.write_log_syncs(f)
+    }
+}
+
+impl Metrics {
+    fn write_node(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Status { node, applied, saved, is_saving, saves, .. } = &self.status;
-        let (raft, counters) = (&node.raft, &node.counters);
+        let NodeStatus { raft, counters, .. } = node;
         let leads = raft.role == RoleKind::Leader;
+
         for (name, help, value) in [
             ("is_leader", "Whether this node leads", leads.into()),
             ("has_leader", "Whether this node knows a leader", raft.leader.is_some().into()),
@@ -80,18 +89,27 @@ impl Display for Metrics {
             describe(f, name, help)?;
             writeln!(f, "raft_{name} {value}")?;
         }
+        Ok(())
+    }
+
+    fn write_peers(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let raft = &self.status.node.raft;
         let lag = |matched: Index| raft.last.index.get().saturating_sub(matched.get());
         let lags = raft.peers.iter().map(|peer| (peer.id, lag(peer.matched)));
         per_peer(f, "peer_lag_entries", "Entries that a follower lacks", lags)?;
+
         let peers = || self.network.peers.iter();
         let connected = peers().map(|(id, it)| (*id, it.connected.into()));
         per_peer(f, "peer_connected", "Whether a peer is connected", connected)?;
         let sent = peers().map(|(id, it)| (*id, it.sent_bytes));
-        per_peer(f, "peer_sent_bytes_total", "Bytes sent to a peer", sent)?;
+        per_peer(f, "peer_sent_bytes_total", "Bytes sent to a peer", sent)
+    }
 
+    fn write_log_syncs(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let name = "raft_log_sync_seconds";
         writeln!(f, "# HELP {name} The time to write and sync a batch of the log.")?;
         writeln!(f, "# TYPE {name} histogram")?;
+
         let mut count = 0;
         for (bound, in_bucket) in self.log_syncs.counts() {
             count += in_bucket;

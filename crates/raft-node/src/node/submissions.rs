@@ -18,7 +18,7 @@ use std::collections::btree_map::OccupiedEntry;
 
 use raft_core::Term;
 
-use crate::member::Tag;
+use super::member::Tag;
 
 /// The attempts of this node whose outcome is unknown. `J` is their request.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(super) struct Submissions<J> {
 pub(super) struct Attempt<J> {
     pub(super) job: J,
     term: Term,
-    /// Rule 3.
+    /// Whether a snapshot may have applied the attempt unseen (rule 3).
     pub(super) may_be_in_snapshot: bool,
 }
 
@@ -49,6 +49,7 @@ impl<J> Submissions<J> {
         if term < self.term {
             return None;
         }
+
         self.term = term;
         self.last_number += 1;
         self.attempts.insert(self.last_number, Attempt { job, term, may_be_in_snapshot: false });

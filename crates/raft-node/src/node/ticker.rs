@@ -1,10 +1,13 @@
 //! [`Ticker`]: decides when a leader proposes a tick for the results of a typed state.
+//!
+//! A typed state keeps a table of idempotency keys and their results. A tick is a log entry that
+//! tells all nodes how much time has passed, so that they expire the same keys.
 
 use std::time::Duration;
 
 use raft_core::Time;
 
-use crate::typed_hooks::TICK_INTERVAL;
+use crate::state::typed_hooks::TICK_INTERVAL;
 
 #[derive(Debug, Default)]
 pub(super) struct Ticker {
@@ -15,7 +18,7 @@ pub(super) struct Ticker {
     /// When this leader's last tick was proposed. The time before its first tick does not count:
     /// keys that were added beside a member of version 0.1.2 would suddenly age by all of it.
     last_at: Option<Time>,
-    /// What that tick has said.
+    /// Whether the last tick has said that the table is full.
     was_full: Option<bool>,
 }
 
@@ -31,11 +34,13 @@ impl Ticker {
         let has_command = std::mem::take(&mut self.has_command);
         let is_wanted = has_command || self.is_full || self.was_full == Some(true);
         let has_news = elapsed >= TICK_INTERVAL || self.was_full != Some(self.is_full);
-        (is_wanted && has_news).then(|| {
-            self.last_at = Some(now);
-            self.was_full = Some(self.is_full);
-            (elapsed, self.is_full)
-        })
+        if !(is_wanted && has_news) {
+            return None;
+        }
+
+        self.last_at = Some(now);
+        self.was_full = Some(self.is_full);
+        Some((elapsed, self.is_full))
     }
 }
 

@@ -121,15 +121,22 @@ impl ApplyBacklog {
         self.is_reported = true;
         let queued_bytes = self.submitted_bytes.saturating_sub(applied_bytes);
         if applied_bytes != self.applied_bytes || queued_bytes == 0 {
-            (self.applied_bytes, self.progress_at) = (applied_bytes, now);
+            self.applied_bytes = applied_bytes;
+            self.progress_at = now;
         }
+
+        // One position of the queue is timed until it is applied, and then the current end.
         let awaited = self.awaited.filter(|(bytes, _)| *bytes > applied_bytes);
         self.awaited = awaited.or((queued_bytes > 0).then_some((self.submitted_bytes, now)));
+
         self.behind_since = self.behind_since.or(Some(now)).filter(|_| is_behind);
         let since = self.behind_since.map_or(self.progress_at, |at| at.min(self.progress_at));
         self.lag = now.since(since);
-        let limit_bytes = self.limits.max_queued_bytes;
-        self.is_paused = queued_bytes > if self.is_paused { limit_bytes / 2 } else { limit_bytes };
+
+        // A paused queue resumes only when it is half empty, so that it does not flap.
+        let max_bytes = self.limits.max_queued_bytes;
+        let limit_bytes = if self.is_paused { max_bytes / 2 } else { max_bytes };
+        self.is_paused = queued_bytes > limit_bytes;
     }
 }
 
@@ -143,9 +150,11 @@ impl<A: Application> Replica<A> {
     /// applied since this replica was created. Call it in every iteration, or never: without it,
     /// the queue of a slow state machine is unbounded, and a leader that hangs remains the leader.
     pub fn note_applied(&mut self, now: Time, applied_bytes: u64, effects: &mut Vec<Effect<A>>) {
-        let (was_paused, was_slow) = (self.backlog.is_paused, self.backlog.is_slow());
+        let was_paused = self.backlog.is_paused;
+        let was_slow = self.backlog.is_slow();
         let is_behind = self.raft.handed_out() < self.raft.commit().min(self.raft.durable());
         self.backlog.update(now, applied_bytes, is_behind);
+
         if self.backlog.is_slow() != was_slow {
             self.update_campaign_delay();
         }

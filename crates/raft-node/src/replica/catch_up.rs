@@ -105,6 +105,7 @@ impl CatchUp {
             transfer.sent_bytes_when_asked = transfer.sent_bytes;
             return false;
         }
+
         let transfer = Transfer { log_bytes_before: log.written_bytes(), ..Transfer::default() };
         let member = Member { keep_after: request.at_least, stage: Stage::Receiving(transfer) };
         self.members.insert(request.to, member);
@@ -130,6 +131,7 @@ impl CatchUp {
         if transfer.is_abandoned {
             return None;
         }
+
         transfer.sent_bytes = sent_bytes;
         let growth = log.written_bytes() - transfer.log_bytes_before;
         let max_bytes = budget.max_bytes(sent_bytes.saturating_mul(GROWTH_PER_SENT_BYTE));
@@ -163,11 +165,14 @@ impl CatchUp {
         budget: Budget,
     ) -> bool {
         self.next_review = now + REVIEW_INTERVAL;
+
         let count = self.members.len();
         self.members.retain(|id, member| {
             let Some(peer) = peers.iter().find(|peer| peer.id == *id) else { return false };
             member.keep_after = member.keep_after.max(peer.matched);
             let Stage::Gaining { min_backlog_bytes } = &mut member.stage else { return true };
+
+            // After the transfer, the log is kept only while the member is gaining (rule 3).
             let backlog_bytes = log.bytes_after(member.keep_after);
             *min_backlog_bytes = backlog_bytes.min(*min_backlog_bytes);
             peer.matched < stored

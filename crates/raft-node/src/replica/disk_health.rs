@@ -30,9 +30,10 @@ use super::full_disk_budget::{Account, Classify, DiskShortage, FullDiskBudget};
 use super::{CommandClass, successor};
 
 /// The first and the longest pause between two rounds of attempts to transfer leadership.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_mins(1);
 
-/// How many election timeouts a node refuses to lead after its disk has stalled.
+/// How many election timeouts a node declines to lead after its disk has stalled.
 const DECLINE_TIMEOUTS: u32 = 20;
 
 /// The shortest time between two warnings about a slow disk.
@@ -59,11 +60,11 @@ pub(crate) struct DiskHealth {
     /// Until this time, the disk counts as too small for the snapshot that this node needs.
     lacks_snapshot_until: Time,
     /// Writes that the log has not confirmed, and when each was submitted.
-    under_way: VecDeque<(PersistId, Time)>,
+    in_flight: VecDeque<(PersistId, Time)>,
     /// The time of the last confirmation.
     confirmed_at: Time,
     election_timeout: Duration,
-    /// Until this time the node refuses to lead, because its disk has stalled.
+    /// Until this time the node declines to lead, because its disk has stalled.
     declines_until: Time,
     next_warning: Time,
     transfer: TransferAttempts,
@@ -82,7 +83,7 @@ struct TransferAttempts {
 
 impl Default for TransferAttempts {
     fn default() -> Self {
-        Self { asked: Vec::new(), next: Time::ZERO, pause: PAUSES.0 }
+        Self { asked: Vec::new(), next: Time::ZERO, pause: FIRST_PAUSE }
     }
 }
 
@@ -131,7 +132,7 @@ impl DiskHealth {
             log_room: Room::Ample,
             state_waits: false,
             lacks_snapshot_until: Time::ZERO,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             confirmed_at: Time::ZERO,
             election_timeout,
             declines_until: Time::ZERO,
@@ -164,12 +165,12 @@ impl DiskHealth {
         self.lacks_snapshot_until = if had_room { Time::ZERO } else { now + REPORTED_FOR };
     }
 
-    /// Returns how long the oldest write has been under way.
+    /// Returns how long the oldest write has been in flight.
     fn oldest_wait(&self, now: Time) -> Duration {
-        self.under_way.front().map_or(Duration::ZERO, |(_, since)| now.since(*since))
+        self.in_flight.front().map_or(Duration::ZERO, |(_, since)| now.since(*since))
     }
 
-    /// Returns how long the log has confirmed no write although one is under way.
+    /// Returns how long the log has confirmed no write although one is in flight.
     fn stalled_for(&self, now: Time) -> Duration {
         self.oldest_wait(now).min(now.since(self.confirmed_at))
     }
@@ -187,6 +188,7 @@ impl DiskHealth {
     fn on_change(&mut self, change: impl FnOnce(&mut Self)) -> Option<DiskNotice> {
         let was_full = self.is_full();
         change(self);
+
         match (was_full, self.is_full()) {
             (false, true) => Some(DiskNotice::Full),
             (true, false) => {
@@ -200,7 +202,7 @@ impl DiskHealth {
 
     /// Notes a write that is submitted to the log in this term.
     pub(crate) fn on_persist(&mut self, now: Time, write: &Write, term: Term, class: Classify<'_>) {
-        self.under_way.push_back((write.id, now));
+        self.in_flight.push_back((write.id, now));
         if let Some(shortage) = self.shortage() {
             self.account.spend(&write.entries, (term, shortage), class);
         }
@@ -226,7 +228,8 @@ impl DiskHealth {
         let took = self.stalled_for(now);
         self.confirmed_at = now;
         // The log writes in order, so one confirmation covers all earlier writes.
-        while self.under_way.pop_front_if(|(write, _)| *write <= id).is_some() {}
+        while self.in_flight.pop_front_if(|(write, _)| *write <= id).is_some() {}
+
         if took <= self.election_timeout || now < self.next_warning {
             return None;
         }
@@ -289,18 +292,22 @@ impl DiskHealth {
         if now < self.transfer.next {
             return None;
         }
+
         let target = successor(&status(), &self.transfer.asked);
         if let Some(target) = target {
             self.transfer.asked.push(target);
             // The core ends a transfer that fails within an election timeout, so the next voter can
             // be asked after that.
-            self.transfer.next = now + PAUSES.0.max(self.election_timeout * 2);
+            self.transfer.next = now + FIRST_PAUSE.max(self.election_timeout * 2);
         } else {
             // Every voter was asked, and none took over: the next round begins after a longer
             // pause.
             let pause = self.transfer.pause;
-            let (next, pause) = (now + pause, (pause * 2).min(PAUSES.1));
-            self.transfer = TransferAttempts { asked: Vec::new(), next, pause };
+            self.transfer = TransferAttempts {
+                asked: Vec::new(),
+                next: now + pause,
+                pause: (pause * 2).min(MAX_PAUSE),
+            };
         }
         target
     }

@@ -5,7 +5,7 @@
 //!
 //! 1. A node does this only until it hears from a leader or takes part in a vote.
 //! 2. It campaigns when it is connected to a majority, itself included. If the cluster has a
-//!    leader, a majority has heard from it and refuses the pre-votes, so the campaign disturbs
+//!    leader, a majority has heard from it and rejects the pre-votes, so the campaign disturbs
 //!    nothing.
 //! 3. Nodes campaign in the order of their ids, one heartbeat apart, because simultaneous campaigns
 //!    can split the votes. So the first one usually wins, unless it is down or lacks entries.
@@ -50,8 +50,8 @@ impl FirstElection {
     pub(crate) fn on_connected(&mut self, now: Time, peer: NodeId, cluster: &ClusterConfig) {
         self.connected.insert(peer);
         if self.campaign_at.is_none() && self.reaches_majority(cluster) {
-            // The voter with the lowest id campaigns at once, and the next one a heartbeat later:
-            // by then it has heard from the first one, if that has won.
+            // The voter with the lowest id campaigns immediately, and the next one a heartbeat
+            // later: by then it has heard from the first one, if that has won.
             let before = cluster.voters.iter().take_while(|id| **id < self.own).count();
             let heartbeats = u32::try_from(before).unwrap_or(u32::MAX);
             self.campaign_at = Some(now + self.heartbeat_interval.saturating_mul(heartbeats));

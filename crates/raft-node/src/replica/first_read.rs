@@ -25,8 +25,11 @@ pub(super) struct FirstRead<A: Application> {
 }
 
 impl<A: Application> FirstRead<A> {
+    /// Makes a scheduled retry due immediately, because a leader may be known now.
     pub(super) fn on_role_changed(&mut self) {
-        self.read_at = self.read_at.map(|_| Time::ZERO);
+        if let Some(read_at) = &mut self.read_at {
+            *read_at = Time::ZERO;
+        }
     }
 }
 

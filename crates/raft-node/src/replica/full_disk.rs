@@ -43,8 +43,9 @@ impl<A: Application> Replica<A> {
         command: Command,
         effects: &mut Vec<Effect<A>>,
     ) {
-        // The writes before it keep their order, and use up their part of the budget first.
+        // Earlier writes are proposed first: they keep their order, and their part of the budget.
         self.propose(now, effects);
+
         if !self.has_reserve_for(&command) {
             self.fail(waiter, self.no_space(), effects);
         } else if self.backlog.is_overloaded() {
@@ -66,6 +67,7 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    /// Returns true if the command may use the reserved space, and enough of that is left.
     fn has_reserve_for(&self, command: &Command) -> bool {
         let class = self.application.classify(command);
         let entry = Entry { at: self.raft.last(), payload: Payload::Command(command.clone()) };
@@ -80,13 +82,15 @@ impl<A: Application> Replica<A> {
     #[cold]
     pub(super) fn review_full_disks(&mut self, now: Time, effects: &mut Vec<Effect<A>>) {
         let is_full = self.disk.is_full();
-        let space =
-            match self.disk.has_budget_for(DELETIONS_IN_FLIGHT_BYTES, CommandClass::Deletion) {
-                _ if !is_full => Space::Everything,
-                true => Space::Deletions,
-                false => Space::Maintenance,
-            };
+        let space = if !is_full {
+            Space::Everything
+        } else if self.disk.has_budget_for(DELETIONS_IN_FLIGHT_BYTES, CommandClass::Deletion) {
+            Space::Deletions
+        } else {
+            Space::Maintenance
+        };
         effects.extend(self.full_peers.review(now, &self.raft.status(), space).map(Effect::Send));
+
         if is_full && now >= self.next_compaction {
             self.next_compaction = now + COMPACTION_INTERVAL;
             self.compact(now, effects);

@@ -71,8 +71,11 @@ pub(crate) struct Account {
 /// The bytes that are left of each budget.
 #[derive(Clone, Copy, Debug)]
 struct Balance {
+    /// For any command, while only the state file has no space (rule 1).
     held: usize,
+    /// For commands of earlier terms (rule 2).
     earlier: usize,
+    /// For commands that free space (rule 3).
     last: usize,
     /// The part of `last` that deletions cannot use.
     for_maintenance: usize,
@@ -83,7 +86,7 @@ pub(crate) type Classify<'a> = &'a dyn Fn(&[u8]) -> CommandClass;
 
 impl Account {
     pub(crate) fn new(budget: FullDiskBudget) -> Self {
-        let (held, earlier) = (budget.held_bytes, budget.earlier_bytes);
+        let FullDiskBudget { held_bytes: held, earlier_bytes: earlier } = budget;
         let last = held / LAST_DIVISOR;
         let balance = Balance { held, earlier, last, for_maintenance: last / 2 };
         Self { budget, balance, held: VecDeque::new() }
@@ -123,8 +126,9 @@ impl Account {
             while let Some((_, bytes)) = self.held.pop_back_if(|(at, _)| *at >= entry.at.index) {
                 self.balance.held += bytes;
             }
+
             let before = self.balance.held;
-            // An entry beyond the budget was already under way when the disk became full.
+            // An entry beyond the budget was already in flight when the disk became full.
             self.balance.try_spend(entry, term, shortage, classify);
             if self.balance.held < before {
                 self.held.push_back((entry.at.index, before - self.balance.held));
@@ -137,7 +141,8 @@ impl Account {
         while let Some((_, bytes)) = self.held.pop_front_if(|(at, _)| *at <= upto) {
             self.balance.held += bytes;
         }
-        // That frees memory, but not the log's reserve.
+
+        // Storing the state frees memory, but not the log's reserve.
         if shortage != Some(DiskShortage::Log) {
             self.balance.last = self.budget.held_bytes / LAST_DIVISOR;
         }
@@ -156,6 +161,7 @@ impl Balance {
         // A leader needs its noop and changes of the members, and they are small.
         let Payload::Command(command) = &entry.payload else { return true };
         let bytes = entry.size_bytes();
+
         // The budgets for special commands come last, so that they are left for the time when the
         // log has no space either.
         self.try_hold(bytes, shortage)
@@ -180,9 +186,13 @@ impl Balance {
 
 /// Subtracts `bytes` if at least `floor` remains.
 fn try_subtract(left: &mut usize, bytes: usize, floor: usize) -> bool {
-    let rest = left.checked_sub(bytes).filter(|rest| *rest >= floor);
-    *left = rest.unwrap_or(*left);
-    rest.is_some()
+    match left.checked_sub(bytes) {
+        Some(rest) if rest >= floor => {
+            *left = rest;
+            true
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]

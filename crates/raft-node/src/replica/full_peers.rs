@@ -42,8 +42,13 @@ pub(super) struct FullPeers {
 
 impl FullPeers {
     pub(super) fn new(election_timeout: Duration) -> Self {
-        let (expiries, spent) = Default::default();
-        Self { election_timeout, expiries, spent, blocker: None, sent: None }
+        Self {
+            election_timeout,
+            expiries: BTreeMap::new(),
+            spent: BTreeSet::new(),
+            blocker: None,
+            sent: None,
+        }
     }
 
     /// Returns true if the message is a report.
@@ -58,6 +63,7 @@ impl FullPeers {
             && report.term == raft.term()
             && raft.cluster().is_member(report.from)
         {
+            // A report of `Space::Everything` expires immediately.
             let timeouts = if index == Index::ZERO { 0 } else { EXPIRY_TIMEOUTS };
             self.expiries.insert(report.from, now + self.election_timeout * timeouts);
             if index.get() >= Space::Maintenance as u64 {
@@ -92,26 +98,34 @@ impl FullPeers {
     pub(super) fn review(&mut self, now: Time, status: &Status, space: Space) -> Option<Message> {
         self.expiries.retain(|_, expiry| now < *expiry);
         self.spent.retain(|id| self.expiries.contains_key(id));
+
         let is_full = space != Space::Everything;
         let leads = status.role == RoleKind::Leader;
         self.blocker = if leads { self.find_blocker(now, status, is_full) } else { None };
-        // Already with its vote: waiting writes reach a new leader before any later report does.
+
+        // A node reports to the candidate that it has voted for, because waiting writes reach a new
+        // leader before any later report does.
         let Some(leader) = status.leader.or(status.vote).filter(|id| *id != status.id) else {
             self.sent = None;
             return None;
         };
+
         let pause = self.election_timeout / REPORTS_PER_TIMEOUT;
         let is_due = match self.sent {
             Some((sent, term, at)) => sent != space || term != status.term || now >= at + pause,
             None => is_full,
         };
-        is_due.then(|| {
-            self.sent = is_full.then_some((space, status.term, now));
-            let body = Body::ReadIndexReply { id: REPORT_ID, index: Index::new(space as u64) };
-            Message { from: status.id, to: leader, term: status.term, body }
-        })
+        if !is_due {
+            return None;
+        }
+
+        self.sent = is_full.then_some((space, status.term, now));
+        let body = Body::ReadIndexReply { id: REPORT_ID, index: Index::new(space as u64) };
+        Some(Message { from: status.id, to: leader, term: status.term, body })
     }
 
+    /// Returns a voter with a full disk, if the voters with space are no majority. A joint
+    /// configuration needs a majority of both its sets.
     fn find_blocker(&self, now: Time, status: &Status, is_full: bool) -> Option<NodeId> {
         let has_space = |id: &&NodeId| match status.peers.iter().find(|peer| peer.id == **id) {
             // The space of a node that is down commits nothing.
@@ -124,6 +138,7 @@ impl FullPeers {
             let has_majority = 2 * voters.iter().filter(has_space).count() > voters.len();
             voters.iter().copied().find(|id| !has_majority && self.expiries.contains_key(id))
         };
+
         std::iter::once(&status.cluster.voters).chain(&status.cluster.outgoing).find_map(blocker)
     }
 }

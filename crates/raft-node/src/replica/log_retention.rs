@@ -54,9 +54,11 @@ impl LogRetention {
         let within_bytes = size.start_of_last(self.bytes);
         let connected = status.peers.iter().filter(|peer| peer.heard_at >= heard_since);
         let slowest = connected.map(|peer| peer.matched).min().unwrap_or(stored);
+
         // Keep the log for the slowest connected follower, but not beyond the size limit, and never
         // remove an entry that is not in the durable state.
         let upto = stored.min(slowest.max(within_bytes));
+
         let tail = status.commit.get().saturating_sub(size.start_of_last(tail_bytes).get());
         let keep = self.entries.min(tail);
         Input::Compact { upto, keep }
@@ -66,7 +68,7 @@ impl LogRetention {
 /// The distance between two samples of the log's size, in bytes.
 pub(super) const STEP_BYTES: u64 = 1 << 20;
 
-/// The most samples: enough for 64 GiB of entries.
+/// The maximum number of samples: enough for 64 GiB of entries.
 const MAX_SAMPLES: usize = 1 << 16;
 
 /// The approximate size of the log behind each index. Entries that were not added count as empty,
@@ -90,10 +92,12 @@ impl LogSize {
     pub(super) fn add_bytes(&mut self, last: Index, bytes: u64) {
         // Entries that replace others are counted too: the files still hold both.
         self.written_bytes += bytes;
+
         // A new leader may have replaced the end of the log: samples behind it are outdated.
         while self.samples.back().is_some_and(|(index, _)| *index >= last) {
             self.samples.pop_back();
         }
+
         let sampled = self.samples.back().map_or(0, |(_, bytes)| *bytes);
         if self.written_bytes - sampled >= STEP_BYTES {
             self.samples.push_back((last, self.written_bytes));

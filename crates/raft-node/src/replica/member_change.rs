@@ -35,7 +35,7 @@ impl MemberChange {
                 status.check_removal(id)?;
                 Ok(ConfigChange::Remove(id))
             }
-            // After a repetition, the new node has the vote already, and the core answers so.
+            // If `new` votes already, this is a retry, and the core responds to it.
             Self::Replace { old, new }
                 if !members.voters.contains(&old) && !members.voters.contains(&new) =>
             {
@@ -49,9 +49,11 @@ impl MemberChange {
 /// Returns the change that replaces `old` with `new`. If `old` has already been removed, `new` is
 /// simply promoted.
 pub fn replacement(members: &ClusterConfig, old: NodeId, new: NodeId) -> ConfigChange {
-    let (mut voters, mut learners) = (members.voters.clone(), members.learners.clone());
+    let mut voters = members.voters.clone();
     voters.remove(&old);
     voters.insert(new);
+
+    let mut learners = members.learners.clone();
     learners.remove(&new);
     ConfigChange::Replace { voters, learners }
 }

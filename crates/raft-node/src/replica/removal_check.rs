@@ -27,7 +27,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Ready,
-    /// A moment will tell.
+    /// The voter has not shown yet that it stores this leader's entries.
     Unproven,
     Full,
     Lagging {
@@ -54,20 +54,29 @@ pub(super) struct RemovalCheck {
 impl RemovalCheck {
     pub(super) fn new(heartbeat_interval: Duration) -> Self {
         let patience = SILENCE.max(2 * heartbeat_interval);
-        let (first, overdue) = (Index::ZERO, Index::ZERO);
-        Self { patience, first, overdue, next: (Index::ZERO, Time::ZERO), recorded: None }
+        Self {
+            patience,
+            first: Index::ZERO,
+            overdue: Index::ZERO,
+            next: (Index::ZERO, Time::ZERO),
+            recorded: None,
+        }
     }
 
     /// A new leader does not know yet what its followers have.
     pub(super) fn on_role_changed(&mut self, last: Index) {
         self.first = last;
-        (self.overdue, self.next, self.recorded) = (Index::ZERO, (Index::ZERO, Time::ZERO), None);
+        self.overdue = Index::ZERO;
+        self.next = (Index::ZERO, Time::ZERO);
+        self.recorded = None;
     }
 
+    /// Samples the end of the log, which becomes overdue after `patience`.
     pub(super) fn observe(&mut self, now: Time, last: Index) {
         let (index, due_at) = self.next;
         if now >= due_at {
-            (self.overdue, self.next) = (index, (last, now + self.patience));
+            self.overdue = index;
+            self.next = (last, now + self.patience);
         }
     }
 
@@ -79,13 +88,14 @@ impl RemovalCheck {
         if !voters.contains(&removed) {
             return true;
         }
+
         self.recorded.take_if(|(id, _)| !voters.contains(id));
         let (_, record) = *self.recorded.get_or_insert((removed, status.commit));
         let stricter = Self { first: self.first.max(record), ..*self };
         stricter.check(removed, status, &BTreeSet::new()).is_ok()
     }
 
-    /// `full` are the members whose disks are full.
+    /// Checks that the other voters can commit without `removed`. The disks of `full` are full.
     pub(super) fn check(
         &self,
         removed: NodeId,
@@ -96,21 +106,25 @@ impl RemovalCheck {
         if !voters.contains(&removed) {
             return Ok(());
         }
+
+        // Full disks do not count if the removed voter is down or full itself (rule 4).
         let leaving = self.condition(removed, status, full);
         let nobody = BTreeSet::new();
         let full = if leaving.is_none() || full.contains(&removed) { &nobody } else { full };
+
         let mut running: Vec<(Condition, NodeId)> = voters
             .iter()
             .filter(|id| **id != removed)
             .filter_map(|id| Some((self.condition(*id, status, full)?, *id)))
             .collect();
         running.sort_unstable();
-        // The last one that the best majority needs.
+
+        // The result depends on the least reliable voter that the best majority needs.
         let others = voters.len() - 1;
         let (node, behind) = match running.get(others / 2).copied() {
             Some((Condition::Ready, _)) => return Ok(()),
             Some((Condition::Unproven, node)) => (node, 0),
-            // It may turn out to be down.
+            // The removed voter may turn out to be down, and then full disks do not count.
             Some((Condition::Full, _)) if leaving == Some(Condition::Unproven) => (removed, 0),
             Some((Condition::Full, node)) => return Err(RequestError::PeerHasNoSpace(node)),
             Some((Condition::Lagging { behind }, node)) => (node, behind),
@@ -131,6 +145,7 @@ impl RemovalCheck {
             let peer = status.peers.iter().find(|peer| peer.id == id).filter(responds)?;
             (peer.matched, peer.state == PeerState::Probing)
         };
+
         Some(if stored < self.overdue {
             Condition::Lagging { behind: status.last.index.since(stored) }
         } else if stored < self.first || is_probed {

@@ -1,4 +1,4 @@
-//! Requests of clients: accepts or refuses them, and continues them after consensus.
+//! Client requests: accepts or rejects them, and continues them after consensus.
 
 use std::time::Duration;
 
@@ -30,21 +30,24 @@ impl<A: Application> Replica<A> {
     ) {
         let Request { waiter, timeout, mut call } = request;
         let timeout = timeout.min(LONGEST_TIMEOUT);
-        let refusal = if self.stop_by.is_some() {
+
+        let admission = if self.stop_by.is_some() {
             Err(self.application.explain(RequestError::ShuttingDown))
         } else if self.pending.is_full(self.committed.len()) {
             Err(self.application.explain(RequestError::Busy))
         } else {
-            let (raft, counters, disk) =
-                (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
+            // The status borrows single fields, because the application is borrowed mutably.
+            let counters = (&self.counters, self.leaders_seen.0);
             let peers = (self.removals, &self.full_peers);
-            self.application.check(&mut call, &|| status(raft, counters, disk, peers, now))
+            self.application
+                .check(&mut call, &|| status(&self.raft, counters, &self.disk, peers, now))
         };
-        if let Err(error) = refusal {
+        if let Err(error) = admission {
             return effects.push(Effect::Fail(waiter, error));
         }
+
         match call {
-            // Only a leader answers that its disk is full. On a follower, the core refuses the
+            // Only a leader responds that its disk is full. On a follower, the core rejects the
             // write because another node leads.
             Call::Write(command) if self.was_leader && self.lacks_space() => {
                 self.on_write_without_space(now, (waiter, timeout), command, effects);
@@ -74,7 +77,7 @@ impl<A: Application> Replica<A> {
             Call::Local(query) => {
                 self.query(now, waiter, query, Deadline::new(now, timeout), effects);
             }
-            // The core knows this too, but on a follower the checks below would refuse the request
+            // The core knows this too, but on a follower the checks below would reject the request
             // for other reasons.
             Call::ChangeMembers(_) | Call::TransferLeadership(..) if !self.was_leader => {
                 let leader = self.raft.status().leader;
@@ -115,14 +118,16 @@ impl<A: Application> Replica<A> {
         if self.traces.is_full() {
             return self.fail(waiter, RequestError::Busy, effects);
         }
+
         let ticket = self.pending.add(waiter, now, timeout, RequestKind::Trace(query));
-        // The writes before it keep their order.
+        // Earlier writes of this iteration are proposed first, to keep the order.
         self.propose(now, effects);
         let index = self.raft.status().last.index.next();
         self.traces.begin(ticket, index, now);
         self.step(now, Input::ProposeOne(ticket, command), effects);
     }
 
+    /// Queues a query for the apply thread, behind the entries that it must see.
     pub(super) fn query(
         &self,
         now: Time,
@@ -131,11 +136,9 @@ impl<A: Application> Replica<A> {
         deadline: Deadline,
         effects: &mut Vec<Effect<A>>,
     ) {
-        let (raft, counters, disk) =
-            (&self.raft, (&self.counters, self.leaders_seen.0), &self.disk);
-        let peers = (self.removals, &self.full_peers);
-        self.application.complete(&mut query, &|| status(raft, counters, disk, peers, now));
-        let term = raft.term().get();
+        self.application.complete(&mut query, &|| self.status(now));
+
+        let term = self.raft.term().get();
         let query = PendingQuery { waiter, query, term, deadline };
         effects.push(Effect::Apply(ApplyWork::Query(query)));
     }
@@ -153,6 +156,7 @@ impl<A: Application> Replica<A> {
         {
             return;
         }
+
         // The old voters are needed until the joint configuration has been left.
         if let Some((joint, committed_at)) = &mut self.joint_change
             && *joint == ticket
@@ -161,7 +165,8 @@ impl<A: Application> Replica<A> {
             *committed_at = Some(at.index);
             return;
         }
-        // A request that has timed out was answered and removed before.
+
+        // A request that has timed out has had its response, and is not pending any more.
         let Some(PendingRequest { waiter, kind, deadline, .. }) = self.pending.take(ticket) else {
             return;
         };
@@ -185,6 +190,7 @@ impl<A: Application> Replica<A> {
             }
             (TicketOutcome::Rejected(why), _) => RequestError::Rejected(why),
         };
+
         self.traces.forget(ticket);
         self.fail(waiter, error, effects);
     }
@@ -196,6 +202,7 @@ impl<A: Application> Replica<A> {
         let Some((ticket, Some(joint))) = self.joint_change else { return };
         let mut configs = entries.iter().filter(|it| matches!(it.payload, Payload::Config(_)));
         let Some(left) = configs.find(|it| it.at.index > joint) else { return };
+
         self.joint_change = None;
         if let Some(request) = self.pending.take(ticket) {
             let place = self.committed.partition_point(|(index, _)| *index < left.at.index);
@@ -214,7 +221,7 @@ impl<A: Application> Replica<A> {
         status(&self.raft, counters, &self.disk, (self.removals, &self.full_peers), now)
     }
 
-    /// Answers a request with an error.
+    /// Responds to a request with an error.
     pub(super) fn fail(&self, waiter: A::Waiter, why: RequestError, effects: &mut Vec<Effect<A>>) {
         effects.push(Effect::Fail(waiter, self.application.explain(why)));
     }

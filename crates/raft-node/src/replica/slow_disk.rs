@@ -25,11 +25,12 @@ const SLOW_WRITE: Duration = Duration::from_millis(20);
 
 const SLOWER_BY: u32 = 4;
 
-/// The fewest writes in a window.
+/// The minimum number of writes in a window.
 const MIN_WRITES: u32 = 8;
 
 /// The shortest duration of a window: at first, and after many attempts.
-const WINDOWS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_mins(10));
+const FIRST_WINDOW: Duration = Duration::from_secs(3);
+const MAX_WINDOW: Duration = Duration::from_mins(10);
 
 /// After this long without an attempt, the window is as short as at first.
 const FORGOTTEN_AFTER: Duration = Duration::from_hours(1);
@@ -74,8 +75,12 @@ impl SlowDisk {
         if self.timed.is_none()
             && let Some(last) = write.entries.last_position()
         {
-            let (id, last) = (write.id, last.index);
-            self.timed = Some(TimedWrite { id, last, begun: now, committed_after: None });
+            self.timed = Some(TimedWrite {
+                id: write.id,
+                last: last.index,
+                begun: now,
+                committed_after: None,
+            });
         }
     }
 
@@ -85,10 +90,14 @@ impl SlowDisk {
         let took = now.since(write.begun);
         let is_slow = took >= SLOW_WRITE
             && write.committed_after.is_some_and(|commit| took > commit * SLOWER_BY);
+
+        // Each recent attempt doubles the length of the window (rule 3).
         if now.since(self.attempted_at) > FORGOTTEN_AFTER {
             self.attempts = 0;
         }
-        let length = WINDOWS.0.saturating_mul(2_u32.saturating_pow(self.attempts)).min(WINDOWS.1);
+        let length =
+            FIRST_WINDOW.saturating_mul(2_u32.saturating_pow(self.attempts)).min(MAX_WINDOW);
+
         let window = &mut self.window;
         if window.writes == 0 {
             window.begun = write.begun;
@@ -98,6 +107,7 @@ impl SlowDisk {
         if window.writes < MIN_WRITES || now.since(window.begun) < length {
             return;
         }
+
         let Window { writes, slow_writes, .. } = std::mem::take(window);
         // A disk that has just recovered keeps leadership.
         self.found_slow = (is_slow && slow_writes >= writes - writes / 4).then_some(took);
@@ -111,6 +121,7 @@ impl<A: Application> Replica<A> {
         if let Some(took) = self.slow_disk.found_slow.take() {
             self.transfer_to_faster(now, took, effects);
         }
+
         let SlowDisk { timed: Some(write), window, faster, .. } = &mut self.slow_disk else {
             return;
         };
@@ -118,6 +129,7 @@ impl<A: Application> Replica<A> {
             return;
         }
         write.committed_after = Some(now.since(write.begun));
+
         // The status is too expensive for every write of a healthy leader.
         if window.slow_writes > window.writes / 2 {
             let status = self.raft.status();
@@ -132,7 +144,9 @@ impl<A: Application> Replica<A> {
         let SlowDisk { faster, attempts, attempted_at, .. } = &mut self.slow_disk;
         // A voter may decline, so each attempt asks another one.
         let Some(&target) = faster.iter().cycle().nth(*attempts as usize) else { return };
-        (*attempts, *attempted_at) = (*attempts + 1, now);
+        *attempts += 1;
+        *attempted_at = now;
+
         effects.push(Effect::Disk(DiskNotice::Slow(took)));
         effects.push(Effect::Disk(DiskNotice::TransfersLeadership(target)));
         self.transfer(now, TRANSFER_OF_APPLICATION, target, effects);

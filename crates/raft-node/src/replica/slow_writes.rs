@@ -54,8 +54,10 @@ impl SlowWrites {
         {
             return;
         }
-        let (status, mut stages) = (status(), Vec::new());
+
+        let status = status();
         let index = status.commit.next();
+        let mut stages = Vec::new();
         note_stages(&mut stages, index, waited, &status);
         self.followed = Some(SlowWrite { index, begun, followed_after: waited, stages });
     }
@@ -65,6 +67,7 @@ impl SlowWrites {
     pub(super) fn observe(&mut self, now: Time, status: &Status) -> Option<SlowWrite> {
         let write = self.followed.as_mut()?;
         let waited = now.since(write.begun);
+
         // On a follower, the index may belong to an entry of another leader.
         if status.role == RoleKind::Leader {
             note_stages(&mut write.stages, write.index, waited, status);
@@ -72,6 +75,7 @@ impl SlowWrites {
                 return None;
             }
         }
+
         let write = self.followed.take().filter(|_| waited >= self.limit)?;
         self.quiet_until = now + PAUSE;
         Some(write)

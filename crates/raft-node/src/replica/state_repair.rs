@@ -66,11 +66,15 @@ impl StateRepair {
     }
 
     pub(super) fn on_connected(&mut self, peer: NodeId) {
-        self.fetch.iter_mut().for_each(|fetch| _ = fetch.peers.insert(peer));
+        if let Some(fetch) = &mut self.fetch {
+            fetch.peers.insert(peer);
+        }
     }
 
     pub(super) fn on_installed(&mut self, is_done: bool) {
-        self.fetch.iter_mut().for_each(|fetch| fetch.has_state = is_done);
+        if let Some(fetch) = &mut self.fetch {
+            fetch.has_state = is_done;
+        }
     }
 
     /// Returns true if the core must not send this member a snapshot now.
@@ -96,11 +100,14 @@ impl<A: Application> Replica<A> {
             return;
         };
         fetch.next_request = now + self.election_timeout_max;
+
+        // When the donor's time is up, the peer with the next id takes its turn.
         if fetch.donor.is_none_or(|(_, until)| now >= until) {
             let last = fetch.donor.map(|(donor, _)| donor);
             let next = fetch.peers.iter().find(|id| Some(**id) > last).or(fetch.peers.first());
             fetch.donor = next.map(|id| (*id, now + 2 * self.election_timeout_max));
         }
+
         let log = self.raft.status();
         if let Some((donor, _)) = fetch.donor.filter(|_| !fetch.has_state && !log.recovering) {
             effects.push(self.repair_message(donor, REQUEST_ID, log.start.index));
@@ -125,6 +132,7 @@ impl<A: Application> Replica<A> {
         }
     }
 
+    /// Promises a copy of the state to `to` if this node can give one, and begins to send it.
     fn on_state_request(
         &mut self,
         now: Time,
@@ -140,6 +148,7 @@ impl<A: Application> Replica<A> {
         {
             return;
         }
+
         effects.push(self.repair_message(to, PROMISE_ID, at_least));
         if copy != Some(Transfer::Sending) && self.catch_up.receivers().all(|id| id != to) {
             self.repair.copies.insert(to, Transfer::Sending);
@@ -151,9 +160,10 @@ impl<A: Application> Replica<A> {
 
     /// Notes the end of a transfer. Returns false if it was one that the core had asked for.
     pub(super) fn end_copy(&mut self, now: Time, to: NodeId) -> bool {
-        let copy = self.repair.copies.get_mut(&to).filter(|copy| **copy == Transfer::Sending);
-        let end = now + self.election_timeout_max * PAUSE_TIMEOUTS;
-        copy.map(|copy| *copy = Transfer::PausedUntil(end)).is_some()
+        let Some(copy @ Transfer::Sending) = self.repair.copies.get_mut(&to) else { return false };
+
+        *copy = Transfer::PausedUntil(now + self.election_timeout_max * PAUSE_TIMEOUTS);
+        true
     }
 
     /// Installs a copy that has arrived, if this node needs it and the log can follow it.
@@ -162,6 +172,7 @@ impl<A: Application> Replica<A> {
             !self.raft.status().recovering
                 && (at.index > self.raft.commit() || self.raft.term_at(at.index) == Some(at.term))
         };
+
         match (message.body, &mut self.repair.fetch) {
             (Body::Snapshot(snapshot), Some(fetch)) if !fetch.has_state && fits(snapshot.at) => {
                 fetch.has_state = true;

@@ -68,6 +68,7 @@ impl<A: Application> Replica<A> {
         if status.transfer_to.is_some() {
             return;
         }
+
         let asked = &mut self.step_aside.asked;
         let ready = status.peers.iter().filter(|peer| {
             status.cluster.voters.contains(&peer.id)
@@ -75,6 +76,7 @@ impl<A: Application> Replica<A> {
                 && peer.matched >= status.commit.max(raft_core::Index::new(1))
                 && now.since(peer.heard_at) <= self.election_timeout_max / RESPONSIVE_PARTS
         });
+
         if let Some(target) = ready.max_by_key(|peer| peer.matched).map(|peer| peer.id) {
             asked.push(target);
             self.transfer(now, TRANSFER_OF_APPLICATION, target, effects);

@@ -1,8 +1,8 @@
-//! [`Traces`]: writes that are followed on their way through the cluster, for people who want to
-//! see it.
+//! [`Traces`]: records when a write reaches each disk, is committed and is applied, for a client
+//! that has asked for a trace.
 //!
 //! All times are by the clock of the leader, from the moment when it proposes the write. A follower
-//! answers when the write is on its disk, so its time includes the way there and back.
+//! responds when the write is on its disk, so its time includes the round trip.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use raft_core::{Index, NodeId, Status, Ticket, Time};
 
 use super::Deadline;
 
-/// The most writes that are followed at a time. Each costs something in every iteration.
+/// The maximum number of concurrent traces. Each costs time in every iteration.
 const MAX_TRACES: usize = 16;
 
-/// When a write that was never applied is forgotten. Its client has its answer by then.
+/// When a write that was never applied is forgotten. Its client has its response by then.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
 
 /// A stage of a write.
@@ -87,7 +87,7 @@ impl<W, Q> Traces<W, Q> {
         }
     }
 
-    /// Forgets a write that was not committed, or whose client has its answer.
+    /// Forgets a write that was not committed, or whose client has its response.
     pub(super) fn forget(&mut self, ticket: Ticket) {
         self.traces.retain(|trace| trace.ticket != ticket);
     }
@@ -103,6 +103,7 @@ impl<W, Q> Traces<W, Q> {
         for trace in &mut self.traces {
             note_stages(&mut trace.stages, trace.index, now.since(trace.begun), status);
         }
+
         let done = self.traces.extract_if(.., |trace| trace.is_done(now, grace, status));
         done.filter_map(|trace| Some((trace.client?, trace.index, trace.stages))).collect()
     }
@@ -118,7 +119,8 @@ impl<W, Q> Trace<W, Q> {
         let applied = self.stages.iter().find(|stage| stage.event == StageEvent::Applied);
         // A write that another leader has replaced in the log is never applied.
         let Some(applied) = applied else { return now.since(self.begun) >= FORGET_AFTER };
-        // A follower that is down never has it, and a node that leads no more does not learn of it.
+
+        // The wait is limited: a follower may be down, and a former leader hears from none.
         let everywhere = status.peers.iter().all(|peer| peer.matched >= self.index);
         everywhere || now.since(self.begun) >= applied.after + grace
     }
@@ -134,6 +136,7 @@ pub(super) fn note_stages(stages: &mut Vec<Stage>, index: Index, after: Duration
         .collect();
     events.extend((status.commit >= index).then_some(StageEvent::Committed));
     events.extend((status.handed_out >= index).then_some(StageEvent::Applied));
+
     for event in events {
         if stages.iter().all(|stage| stage.event != event) {
             stages.push(Stage { event, after });

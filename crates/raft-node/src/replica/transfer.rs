@@ -24,7 +24,7 @@ pub(super) struct Transfers {
     requested: Option<Requested>,
     /// The latest request that named no target, and the voters that were chosen for it.
     untargeted: Option<(Ticket, Vec<NodeId>)>,
-    /// The latest transfer fails by its timeout at this time. An earlier failure is a refusal.
+    /// When the latest transfer times out. An earlier failure means that its target has declined.
     times_out_at: Time,
     /// The voters that this leader has asked without a request.
     asked: Vec<NodeId>,
@@ -87,6 +87,7 @@ impl<A: Application> Replica<A> {
             let outcome = Outcome::Rejected(Rejection::TransferUnderWay { to });
             return self.on_resolved(now, ticket, outcome, effects);
         }
+
         let status = self.raft.status();
         let target = to.or_else(|| successor(&status, &[])).unwrap_or(status.id);
         if to.is_none() && status.transfer_to.is_none() {
@@ -113,6 +114,7 @@ impl<A: Application> Replica<A> {
         let Some(next) = successor(&self.raft.status(), chosen).filter(|_| may_retry) else {
             return false;
         };
+
         chosen.push(next);
         self.await_target(now, ticket, next);
         true
@@ -124,6 +126,7 @@ impl<A: Application> Replica<A> {
         if let Some(requested) = self.transfers.requested {
             self.advance_requested(now, requested, effects);
         }
+
         if self.transfers.of_stop == StopTransfer::Due {
             self.transfers.of_stop = StopTransfer::InProgress;
             if !self.ask_next_voter(now, TRANSFER_OF_STOPPING, effects) {
@@ -133,6 +136,7 @@ impl<A: Application> Replica<A> {
             && self.application.must_transfer_leadership(now)
             && !self.ask_next_voter(now, TRANSFER_OF_APPLICATION, effects)
         {
+            // Every voter was asked, so the next round begins.
             self.transfers.asked.clear();
             self.ask_next_voter(now, TRANSFER_OF_APPLICATION, effects);
         }
@@ -149,6 +153,7 @@ impl<A: Application> Replica<A> {
             let silence = now.since(peer.heard_at);
             peer.matched >= commit && silence <= self.election_timeout_max / RESPONSIVE_PARTS
         });
+
         if is_ready {
             self.transfers.requested = None;
             self.transfer(now, ticket, to, effects);
@@ -184,6 +189,7 @@ impl<A: Application> Replica<A> {
         {
             self.step(now, Input::ProposeOne(OWN_COMMAND, command), effects);
         }
+
         self.transfers.times_out_at = now + self.raft.progress_timeout();
         self.step(now, Input::TransferLeadership(ticket, to), effects);
     }
@@ -195,13 +201,13 @@ impl<A: Application> Replica<A> {
     }
 
     /// Declines the leader's request to take over. The protocol has no message for that, so this
-    /// refuses a vote, which a leader of an earlier release ignores.
+    /// denies a vote, which a leader of an earlier release ignores.
     #[cold]
     pub(super) fn decline_transfer(&self, request: &Message, effects: &mut Vec<Effect<A>>) {
         if request.term == self.raft.term() && self.raft.role() == RoleKind::Follower {
-            let (from, to, term) = (request.to, request.from, request.term);
             let body = Body::VoteReply { granted: false };
-            effects.push(Effect::Send(Message { from, to, term, body }));
+            let reply = Message { from: request.to, to: request.from, term: request.term, body };
+            effects.push(Effect::Send(reply));
         }
     }
 }

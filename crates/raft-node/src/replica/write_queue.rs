@@ -153,22 +153,30 @@ impl<W> WriteQueue<W> {
     /// Notes that the state machine has got the entries up to `last`.
     pub(super) fn on_handed_out(&mut self, now: Time, last: Index) {
         if let Some((_, begun)) = self.sampled.take_if(|(index, _)| *index <= last) {
-            self.commit_times.truncate(3);
-            self.commit_times.push_front(now.since(begun));
-            let shortest = self.commit_times.iter().min().copied().unwrap_or_default();
-            self.growth = (1..MAX_GROWTH)
-                .find(|it| USUAL_COMMIT_TIME * *it >= shortest)
-                .unwrap_or(MAX_GROWTH);
+            self.adapt_window(now.since(begun));
         }
+
         while let Some(&(_, bytes)) = self.in_log.front().filter(|(index, _)| *index <= last) {
             self.in_log.pop_front();
             self.logged_bytes -= bytes;
         }
     }
 
+    /// Sizes the window for the shortest of the last four commit times, including this one.
+    fn adapt_window(&mut self, commit_time: Duration) {
+        self.commit_times.truncate(3);
+        self.commit_times.push_front(commit_time);
+
+        let shortest = self.commit_times.iter().min().copied().unwrap_or_default();
+        let sufficient = (1..MAX_GROWTH).find(|factor| USUAL_COMMIT_TIME * *factor >= shortest);
+        self.growth = sufficient.unwrap_or(MAX_GROWTH);
+    }
+
     pub(super) fn on_role_changed(&mut self) {
         self.in_log.clear();
-        (self.logged_bytes, self.sampled, self.extra) = (0, None, None);
+        self.logged_bytes = 0;
+        self.sampled = None;
+        self.extra = None;
     }
 
     /// Returns true if a small write without a backlog need not wait for the window, which would
@@ -205,12 +213,14 @@ impl<A: Application> Replica<A> {
             }
             _ => None,
         };
+
         let (flow, waiter, command, timeout) = match (flow, request) {
             (Some(flow), Request { waiter, timeout, call: Call::Write(command) }) => {
                 (flow, waiter, command, timeout)
             }
             (_, request) => return self.on_request(now, request, effects),
         };
+
         let cost_bytes = self.cost_bytes(&waiter, &command);
         let deadline = Deadline::new(now, timeout.min(LONGEST_TIMEOUT));
         let bytes = command.len() + WRITE_OVERHEAD_BYTES;
@@ -253,12 +263,15 @@ impl<A: Application> Replica<A> {
             self.write_queue.pace = QueuePace::default();
             return;
         }
+
+        // Writes can expire anywhere in the queue, which is searched only at intervals.
         if now >= self.write_queue.next_check {
             self.write_queue.next_check = now + CHECK_INTERVAL;
             for write in self.write_queue.waiting.take_if(|it| it.has_expired(now)) {
                 self.time_out(now, write, effects);
             }
         }
+
         while !self.is_window_full()
             && let Some(write) = self.write_queue.waiting.pop()
         {
@@ -279,6 +292,7 @@ impl<A: Application> Replica<A> {
             let timeout = deadline.expires_at.since(now);
             self.on_request(now, Request { waiter, timeout, call: Call::Write(command) }, effects);
         }
+
         // The client with the largest backlog pays for an overflow, not the one that came last.
         let max_bytes = self.raft.config().limits.max_uncommitted_bytes;
         while self.write_queue.waiting.bytes() > max_bytes
@@ -286,6 +300,7 @@ impl<A: Application> Replica<A> {
         {
             self.fail(write.waiter, RequestError::Busy, effects);
         }
+
         let is_applying = self.backlog.queued_bytes() > 0;
         let queue = &mut self.write_queue;
         let wake = if is_applying { now + POLL_INTERVAL } else { queue.next_check };

@@ -17,14 +17,14 @@ use serde::de::DeserializeOwned;
 
 use self::decoding::decode;
 use self::results::{Identity, Limits, Results, Saved, Tick, fingerprint_of};
-use crate::digest::{digest_of, has_empty_some, length_of};
+use crate::node::settings::Settings;
+use crate::node::start_error::StartError;
 use crate::node::{Node, Pending};
-use crate::pending_digest::PendingDigest;
 use crate::replica::RequestError;
-use crate::settings::Settings;
-use crate::start_error::StartError;
-use crate::state_machine::{StateMachine, View};
-use crate::typed_hooks::{Inspection, TICK_INTERVAL, TypedHooks, Writer};
+use crate::state::digest::{digest_of, has_empty_some, length_of};
+use crate::state::machine::{StateMachine, View};
+use crate::state::pending_digest::PendingDigest;
+use crate::state::typed_hooks::{Inspection, TICK_INTERVAL, TypedHooks, Writer};
 
 /// The first byte of a command. It begins neither MessagePack nor UTF-8.
 const MARK: u8 = 0xc1;
@@ -284,12 +284,14 @@ impl<T: TypedState> StateMachine for Typed<T> {
     }
 
     fn restore(file: &mut impl Read) -> io::Result<Self> {
-        // The limit only counts what is read.
+        // `take` serves only to count the bytes that are read.
         let mut file = file.take(u64::MAX);
         let saved: Saved<T, T::Output> =
             rmp_serde::from_read(&mut file).map_err(io::Error::other)?;
         let read_bytes = u64::MAX - file.limit();
-        // Not an error: the fields may be unused, or skipped on purpose.
+
+        // A state that encodes to fewer bytes has ignored fields. That is no error: they may be
+        // unused, or skipped on purpose.
         if saved.version() == Some(T::VERSION)
             && length_of(|file| write(file, &saved)).is_ok_and(|length| length < read_bytes)
         {
@@ -299,6 +301,7 @@ impl<T: TypedState> StateMachine for Typed<T> {
                  others: check with `compare_states`"
             );
         }
+
         let (state, results) = saved.into_parts(Self::limits());
         Ok(Self { state, results })
     }
@@ -350,7 +353,7 @@ impl<T: TypedState> Node<Typed<T>> {
     ///
     /// See [`start`](Self::start).
     pub fn start_typed(mut settings: Settings, empty: T) -> Result<Self, StartError> {
-        // Those releases have no typed states.
+        // Version 0.1.1 has no typed states, so no member can run it.
         settings.may_have_old_members = false;
         Self::start(settings, Typed::new(empty))
     }
@@ -435,7 +438,8 @@ mod tests {
             type Output = ();
             fn apply(&mut self, (): ()) {}
         }
-        let (keys, mut saved) = (Keys::from([((vec![1], Some(2)), 3)]), Vec::new());
+        let keys = Keys::from([((vec![1], Some(2)), 3)]);
+        let mut saved = Vec::new();
         Typed::new(Map(keys.clone())).save(&mut saved).unwrap();
         assert_eq!(Typed::<Map>::restore(&mut &saved[..]).unwrap().0, keys);
     }
@@ -452,7 +456,8 @@ mod tests {
                 amount
             }
         }
-        let (mut sum, mut saved) = (Typed::new(Sum::default()), Vec::new());
+        let mut sum = Typed::new(Sum::default());
+        let mut saved = Vec::new();
         _ = sum.apply(&Typed::<Sum>::tick(Duration::ZERO, false).unwrap());
         add(&mut sum, "key", 5).unwrap();
         sum.save(&mut saved).unwrap();

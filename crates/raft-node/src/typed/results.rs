@@ -20,7 +20,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use crate::digest::{Hasher, length_of};
+use crate::state::digest::{Hasher, length_of};
 
 /// The memory of a row besides its key and its result.
 const ROW_BYTES: usize = 128;
@@ -136,7 +136,7 @@ pub(super) struct Results<O> {
     forgotten: usize,
     /// How many of the oldest rows have given up their result.
     bare_rows: usize,
-    /// The size of the others.
+    /// The total size of the rows that still have their result.
     size_bytes: usize,
     /// `None` before the first tick.
     clock: Option<Clock>,
@@ -144,8 +144,14 @@ pub(super) struct Results<O> {
 
 impl<O: Clone + Serialize> Results<O> {
     pub(super) fn new() -> Self {
-        let (rows, numbers) = Default::default();
-        Self { rows, numbers, forgotten: 0, bare_rows: 0, size_bytes: 0, clock: None }
+        Self {
+            rows: VecDeque::new(),
+            numbers: HashMap::new(),
+            forgotten: 0,
+            bare_rows: 0,
+            size_bytes: 0,
+            clock: None,
+        }
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Row<O>> {
@@ -232,11 +238,15 @@ impl<O: Clone + Serialize> Results<O> {
         self.rows.push_back(row);
     }
 
+    /// Removes the `count` oldest keys.
     fn forget(&mut self, count: usize) {
-        for (place, row) in self.rows.drain(..count).enumerate() {
+        for (position, row) in self.rows.drain(..count).enumerate() {
             self.numbers.remove(&row.key);
-            self.size_bytes -= if place < self.bare_rows { 0 } else { row.size_bytes() };
+            if position >= self.bare_rows {
+                self.size_bytes -= row.size_bytes();
+            }
         }
+
         self.bare_rows = self.bare_rows.saturating_sub(count);
         self.forgotten = self.forgotten.wrapping_add(count);
     }
@@ -288,6 +298,7 @@ impl<T, O: Clone + Serialize> Saved<T, O> {
                 row.output = Output::Lost;
             }
         }
+
         let mut results = Results { clock, ..Results::new() };
         for row in rows {
             results.push(row);
@@ -301,7 +312,8 @@ impl<T, O: Clone + Serialize> Saved<T, O> {
 
 impl<O: Serialize> Serialize for Row<O> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (key, checksum) = (&*self.key, self.identity.checksum);
+        let key = &*self.key;
+        let checksum = self.identity.checksum;
         match &self.output {
             // Version 0.1.2 decodes each result, so it gets what it would have saved itself.
             Output::Value(value) | Output::Volatile(value) if self.output_bytes > 0 => {
@@ -323,6 +335,7 @@ impl<'de, O> Deserialize<'de> for Row<O> {
         let (key, checksum, value) = <(String, u32, rmpv::Value)>::deserialize(deserializer)?;
         let mut bytes = Vec::new();
         rmpv::encode::write_value(&mut bytes, &value).map_err(de::Error::custom)?;
+
         Ok(Self {
             key: key.into(),
             identity: Identity { checksum, fingerprint: None },
@@ -358,8 +371,10 @@ mod tests {
         fn no_key_is_forgotten_early_and_the_size_is_bounded(
             steps in prop::collection::vec((0..40_u64, 0..600_usize, 0..4_usize), 0..100),
         ) {
-            let (mut leader, mut other) = (Results::new(), Results::new());
-            let (mut now, mut added) = (0, Vec::new());
+            let mut leader = Results::new();
+            let mut other = Results::new();
+            let mut now = 0;
+            let mut added = Vec::new();
             for (elapsed_millis, size, in_flight) in steps {
                 now += elapsed_millis;
                 let tick = Tick { is_full: leader.is_full(LIMITS), ..tick(elapsed_millis) };

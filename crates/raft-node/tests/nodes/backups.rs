@@ -19,7 +19,8 @@ pub(crate) fn restored<S: StateStore>(
     let mut cluster = Cluster::unstarted(3, empty);
     for id in 1..=3 {
         cluster.start_node(id, |settings| {
-            (settings.cluster, settings.timeout) = ("restored".to_owned(), TIMEOUT);
+            "restored".clone_into(&mut settings.cluster);
+            settings.timeout = TIMEOUT;
             raft_node::restore(backup, settings).unwrap();
         });
     }
@@ -49,7 +50,8 @@ fn a_backup_becomes_a_new_cluster_whose_members_can_rejoin() {
 fn a_backup_is_not_restored_if_it_is_damaged_or_could_mix_two_clusters() {
     let cluster = Cluster::start(1);
     cluster.write("text");
-    let (backup, elsewhere) = (cluster.dir.path().join("backup"), cluster.dir(7));
+    let backup = cluster.dir.path().join("backup");
+    let elsewhere = cluster.dir(7);
     let nowhere = cluster.nodes[&1].backup(elsewhere.join("backup")).unwrap_err();
     assert!(nowhere.to_string().contains("7/backup"), "{nowhere}");
     cluster.nodes[&1].backup(&backup).unwrap();
@@ -78,7 +80,8 @@ fn overlapping_backups_leave_one_intact_file_for_its_owner() {
         let closed: Vec<_> = controls.iter().map(|it| it.save.close()).collect();
         for (id, controls) in (1..=2).zip(&controls) {
             controls.saves_in_background.store(true, Ordering::Relaxed);
-            let (node, backup) = (&cluster.nodes[&id], &backup);
+            let node = &cluster.nodes[&id];
+            let backup = &backup;
             scope.spawn(move || node.backup(backup).unwrap());
         }
         wait_until("each writes a file of its own", || unfinished() == 2);
@@ -117,7 +120,8 @@ fn a_survivor_is_recovered_with_its_whole_log() {
     old.write("all of it ");
     old.write_everywhere();
     let logged = old.nodes[&1].status().unwrap().node.raft.last;
-    let (text, backup) = (old.nodes[&1].read_local(|text| text.0.clone()), old.dir(9));
+    let text = old.nodes[&1].read_local(|text| text.0.clone());
+    let backup = old.dir(9);
     let recover = |old: &Cluster| raft_node::recover(old.dir(1), Text::default(), &backup);
     assert!(recover(&old).is_err(), "the node is running");
     old.nodes.clear();
@@ -136,7 +140,8 @@ fn damage_to_commands_that_the_state_has_loses_none_of_the_later_ones() {
     let mut cluster = Cluster::start(1);
     cluster.write("saved ");
     cluster.stop(1);
-    let (state, segment) = (cluster.dir(1).join("state"), cluster.dir(1).join("00000001.log"));
+    let state = cluster.dir(1).join("state");
+    let segment = cluster.dir(1).join("00000001.log");
     let saved = std::fs::read(&state).unwrap();
     cluster.start_node(1, |_| {});
     cluster.write("logged");

@@ -86,7 +86,8 @@ impl<const IS_DURABLE: bool> StateStore for Probe<IS_DURABLE> {
     }
 
     fn view(&self) -> io::Result<View<'_>> {
-        let (count, controls) = (self.count, Arc::clone(&self.controls));
+        let count = self.count;
+        let controls = Arc::clone(&self.controls);
         let write = move |file: &mut dyn io::Write| {
             controls.save.pass();
             if controls.is_disk_full.load(Ordering::SeqCst) {

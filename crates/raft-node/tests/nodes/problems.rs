@@ -47,7 +47,8 @@ fn a_panic_in_apply_halts_the_node_without_saving_its_state() {
 fn a_node_whose_files_are_gone_writes_no_state_that_would_prevent_its_rejoin() {
     let (handler, _problems) = without_exit();
     let (mut cluster, _) = probes(1, |settings| {
-        (settings.problems, settings.save_after_bytes) = (handler.clone(), u64::MAX);
+        settings.problems = handler.clone();
+        settings.save_after_bytes = u64::MAX;
     });
     cluster.nodes[&1].propose(b"x").unwrap();
     std::fs::rename(cluster.dir(1), cluster.dir(9)).unwrap();
@@ -83,7 +84,8 @@ fn propose_twice(node: Arc<Node<Text>>, over: Sender<()>) {
 fn callbacks_retry_and_drop_their_node_without_a_deadlock() {
     let mut cluster = Cluster::start_with(3, |it| it.never_leads = it.id.get() == 3);
     cluster.write_everywhere();
-    let (node, (sender, over)) = (Arc::new(cluster.nodes.remove(&3).unwrap()), channel());
+    let node = Arc::new(cluster.nodes.remove(&3).unwrap());
+    let (sender, over) = channel();
     let changes = node.changes();
     (0..5000).for_each(|_| propose_twice(Arc::clone(&node), sender.clone()));
     propose_twice(node, sender);
@@ -100,7 +102,8 @@ pub(crate) fn leave_behind<const IS_DURABLE: bool>(
 ) -> u64 {
     cluster.nodes[&3].submit(b"x").wait().unwrap();
     cluster.stop(3);
-    let (mut count, before) = (0, cluster.leader().status().unwrap().node.raft.last.index);
+    let mut count = 0;
+    let before = cluster.leader().status().unwrap().node.raft.last.index;
     wait_until("the logs are cut", || {
         count = cluster.nodes[&1].submit([0; 2000]).wait().unwrap().0;
         cluster.nodes.values().all(|it| it.status().unwrap().node.raft.start.index > before)
@@ -111,7 +114,8 @@ pub(crate) fn leave_behind<const IS_DURABLE: bool>(
 #[test]
 fn a_snapshot_that_cannot_be_restored_is_sent_again() {
     let (mut cluster, controls) = probes(3, |settings| settings.timeout = TIMEOUT);
-    let (count, (handler, problems)) = (leave_behind(&mut cluster), without_exit());
+    let count = leave_behind(&mut cluster);
+    let (handler, problems) = without_exit();
     controls[2].fails_next_load.store(true, Ordering::Relaxed);
     cluster.start_node(3, |settings| settings.problems = handler);
     wait_until("it catches up", || cluster.nodes[&3].read_local(|it| it.count) == Ok(count));
@@ -143,7 +147,8 @@ fn a_leader_whose_saved_state_is_damaged_or_gone_saves_it_again() {
 #[test]
 fn a_snapshot_that_cancels_the_save_after_a_full_disk_ends_the_wait_for_space() {
     let (cluster, controls) = probes(3, |settings| {
-        (settings.timeout, settings.never_leads) = (TIMEOUT, settings.id.get() == 3);
+        settings.timeout = TIMEOUT;
+        settings.never_leads = settings.id.get() == 3;
     });
     let status = || cluster.nodes[&3].status().unwrap();
     let write = |size| _ = cluster.leader().propose(vec![0; size]);

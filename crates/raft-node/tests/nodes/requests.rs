@@ -17,12 +17,14 @@ use crate::{Cluster, TIMEOUT, Text, wait_until};
 fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
     let (cluster, _) = probes(3, |settings| {
         // With a snapshot, the outcome of a command could be unknown.
-        (settings.timeout, settings.save_after_bytes) = (TIMEOUT, u64::MAX);
+        settings.timeout = TIMEOUT;
+        settings.save_after_bytes = u64::MAX;
     });
     let is_over = AtomicBool::new(false);
     let mut results: Vec<_> = std::thread::scope(|scope| {
         let client = |id| {
-            let (node, is_over) = (&cluster.nodes[&id], &is_over);
+            let node = &cluster.nodes[&id];
+            let is_over = &is_over;
             scope.spawn(move || {
                 let mut results = Vec::new();
                 while !is_over.load(Ordering::Relaxed) {
@@ -56,7 +58,8 @@ fn commands_and_reads_at_all_nodes_succeed_once_while_leadership_moves() {
 #[test]
 fn a_command_that_the_leader_never_responds_to_is_applied_once() {
     let (mut cluster, _) = probes(3, |settings| {
-        (settings.timeout, settings.save_after_bytes) = (TIMEOUT, u64::MAX);
+        settings.timeout = TIMEOUT;
+        settings.save_after_bytes = u64::MAX;
         settings.problems = raft_node::ProblemHandler::without_exit(|_| {});
     });
     cluster.nodes[&1].submit(b"x").wait().unwrap();
@@ -132,7 +135,8 @@ async fn a_task_follows_the_leader_and_the_members_until_the_node_stops() {
         cluster.change(|leader| leader.transfer_leadership(Some(NodeId::new(2))));
         cluster
     });
-    let (one, two) = (NodeId::new(1), NodeId::new(2));
+    let one = NodeId::new(1);
+    let two = NodeId::new(2);
     let mut seen = changes.changed().await.unwrap();
     while seen.leader != Some(two) || seen.voters != [one, two].into() {
         seen = changes.changed().await.unwrap();
@@ -168,7 +172,8 @@ fn firewall(outside: TcpListener, inside: SocketAddr, command: &'static [u8]) ->
     let generation = Arc::new(AtomicU64::new(0));
     let current = Arc::clone(&generation);
     let relay = move |mut from: &TcpStream, mut to: &TcpStream, current: &AtomicU64| {
-        let (mut bytes, mut used_in) = (vec![0; 1 << 16], None);
+        let mut bytes = vec![0; 1 << 16];
+        let mut used_in = None;
         while let Ok(length @ 1..) = from.read(&mut bytes) {
             let now = current.load(Ordering::SeqCst);
             // The first byte of a frame's body tells forwarded commands from those in an append.

@@ -14,7 +14,8 @@ use crate::{TIMEOUT, wait_until};
 fn the_commands_for_a_slow_follower_wait_on_its_disk() {
     const COMMANDS: u64 = 100;
     let (cluster, controls) = probes(3, |settings| {
-        (settings.max_queued_bytes, settings.save_after_bytes) = (1 << 20, u64::MAX);
+        settings.max_queued_bytes = 1 << 20;
+        settings.save_after_bytes = u64::MAX;
         settings.never_leads = settings.id.get() == 3;
         settings.timeout = TIMEOUT;
     });
@@ -104,7 +105,8 @@ fn a_node_that_always_has_work_saves_and_compacts_its_log() {
     }
     // This waits at the end of the queue, which therefore is never empty.
     let end = std::sync::Arc::new(crate::probe::Gate::default());
-    let (_end_is_closed, waiting) = (end.close(), std::sync::Arc::clone(&end));
+    let _end_is_closed = end.close();
+    let waiting = std::sync::Arc::clone(&end);
     let _read = node.read_local_async(move |_| waiting.pass());
     node.status().unwrap();
     drop(closed);
@@ -150,7 +152,8 @@ fn nodes_save_after_different_entries() {
 #[test]
 fn requests_time_out_and_the_status_responds_while_a_save_blocks() {
     let (cluster, controls) = probes(1, |settings| settings.timeout = Duration::from_millis(300));
-    let (node, (sender, outcome)) = (&cluster.nodes[&1], channel());
+    let node = &cluster.nodes[&1];
+    let (sender, outcome) = channel();
     let _closed = controls[0].save.close();
     wait_until("it saves", || {
         _ = node.propose(vec![0; 2000]);

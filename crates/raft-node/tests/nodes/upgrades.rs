@@ -146,7 +146,8 @@ fn new_commands_wait_for_the_last_member_and_then_shut_the_old_version_out() {
 #[test]
 fn a_proposal_just_before_an_election_is_checked_too() {
     let mut site = Site::new();
-    let (old, new) = ([1, 2].map(|id| site.start::<Old>(id, true)), site.start::<New<1>>(3, true));
+    let old = [1, 2].map(|id| site.start::<Old>(id, true));
+    let new = site.start::<New<1>>(3, true);
     old[0].execute(&OldCommand::Pay { amount: 1 }).wait().unwrap();
     let command = Typed::<New<1>>::encode(None, &NewCommand::Clear).unwrap();
     std::thread::scope(|scope| {

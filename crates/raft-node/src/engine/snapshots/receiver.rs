@@ -11,8 +11,11 @@ use raft_core::{Body, Message, Position, Snapshot, Term};
 use raft_net_tcp::SnapshotSink;
 
 use super::backoff::SnapshotBackoff;
-use crate::backend::{Backend, SnapshotError, SnapshotFiles};
+use crate::engine::backend::{Backend, SnapshotError, SnapshotFiles};
 use crate::replica::Event;
+
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::snapshots::receiver";
 
 /// How often a snapshot that waits for installation checks whether this node stops.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -31,10 +34,10 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct SnapshotReceiver<B: Backend> {
     files: B::SnapshotFiles,
     notify: Box<dyn Fn(Event<B::Application>) + Send + Sync>,
-    state: Mutex<State<B::SnapshotFiles>>,
+    state: Mutex<ReceiverState<B::SnapshotFiles>>,
 }
 
-struct State<F: SnapshotFiles> {
+struct ReceiverState<F: SnapshotFiles> {
     /// The number of the last offer.
     offer_number: u64,
     stage: Stage<F>,
@@ -72,8 +75,11 @@ impl<B: Backend> SnapshotReceiver<B> {
         files: B::SnapshotFiles,
         notify: impl Fn(Event<B::Application>) + Send + Sync + 'static,
     ) -> Self {
-        let state =
-            State { offer_number: 0, stage: Stage::Idle, backoff: SnapshotBackoff::default() };
+        let state = ReceiverState {
+            offer_number: 0,
+            stage: Stage::Idle,
+            backoff: SnapshotBackoff::default(),
+        };
         Self { files, notify: Box::new(notify), state: Mutex::new(state) }
     }
 
@@ -81,7 +87,7 @@ impl<B: Backend> SnapshotReceiver<B> {
     ///
     /// # Errors
     ///
-    /// A sentence, if the snapshot is refused.
+    /// The reason as text, if the snapshot is rejected.
     pub(crate) fn open(
         self: &Arc<Self>,
         message: Message,
@@ -89,7 +95,9 @@ impl<B: Backend> SnapshotReceiver<B> {
         let Body::Snapshot(snapshot) = message.body.clone() else {
             return Err("this is not a snapshot".to_owned());
         };
-        let (term, mut state) = (message.term, self.lock());
+        let term = message.term;
+
+        let mut state = self.lock();
         match &state.stage {
             Stage::Busy | Stage::Arrived { .. } => {
                 return Err("another snapshot is being installed: try again".to_owned());
@@ -104,17 +112,21 @@ impl<B: Backend> SnapshotReceiver<B> {
         if let Some(why) = state.backoff.refusal(Instant::now()) {
             return Err(why.to_owned());
         }
+
+        // Drop an incomplete snapshot before the file of the new one is created.
         state.stage = Stage::Idle;
         let partial = match self.files.begin() {
             Ok(partial) => partial,
             Err(error) => {
                 self.remove_partial();
-                return Err(self.refuse(state, error));
+                return Err(self.reject(state, error));
             }
         };
         state.stage = Stage::Receiving { term, partial };
         state.offer_number += 1;
-        let (receiver, offer_number) = (Arc::clone(self), state.offer_number);
+
+        let receiver = Arc::clone(self);
+        let offer_number = state.offer_number;
         Ok(Box::new(InboundSnapshot { receiver, offer_number, next_piece: 0, message, snapshot }))
     }
 
@@ -166,35 +178,36 @@ impl<B: Backend> SnapshotReceiver<B> {
 
     fn remove_partial(&self) {
         if let Err(error) = self.files.remove_partial() {
-            warn!("cannot remove a partial snapshot: {error}");
+            warn!(target: LOG_TARGET, "cannot remove a partial snapshot: {error}");
         }
     }
 
-    /// Returns the reason for refusing a snapshot: a sentence for the logs of both nodes. Notifies
-    /// the loop if the disk has no space. The lock is released before, because the loop may
-    /// need it.
-    fn refuse(
+    /// Returns the reason for rejecting a snapshot, for the logs of both nodes. If the disk is
+    /// full, this notifies the event loop, after releasing the lock that the loop may need.
+    fn reject(
         &self,
-        mut state: MutexGuard<'_, State<B::SnapshotFiles>>,
+        mut state: MutexGuard<'_, ReceiverState<B::SnapshotFiles>>,
         error: SnapshotError,
     ) -> String {
         let (file, source) = match error {
             SnapshotError::NoRoom { file, source } => (file, source),
             SnapshotError::Refused(why) => return why,
         };
+
         let why = format!(
             "not enough disk space for it in {}: {source}; free some disk space, and the leader \
              will retry; the existing state is unchanged",
             file.display()
         );
         state.backoff.failed(Instant::now(), why.clone());
+
         drop(state);
         (self.notify)(Event::SnapshotHasNoRoom);
         why
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<B::SnapshotFiles>> {
-        // The state is whole between any two statements.
+    fn lock(&self) -> MutexGuard<'_, ReceiverState<B::SnapshotFiles>> {
+        // Poisoning is ignored: the state is valid between any two statements.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -222,13 +235,14 @@ impl<B: Backend> SnapshotSink for InboundSnapshot<B> {
             }
             _ => return Err("a newer snapshot has replaced it".to_owned()),
         };
-        self.next_piece = taken.map_err(|error| self.receiver.refuse(state, error))?;
+        self.next_piece = taken.map_err(|error| self.receiver.reject(state, error))?;
         Ok(())
     }
 
     fn finish(self: Box<Self>, is_stopping: &(dyn Fn() -> bool + Sync)) -> Result<(), String> {
         let outcome = self.verify()?;
         (self.receiver.notify)(Event::SnapshotArrived(self.message.clone()));
+
         loop {
             match outcome.recv_timeout(STOP_CHECK_INTERVAL) {
                 Ok(outcome) => return outcome,
@@ -251,6 +265,8 @@ impl<B: Backend> InboundSnapshot<B> {
         {
             return Err("a newer snapshot has replaced it".to_owned());
         }
+
+        // The verification runs without the lock. `Busy` keeps other snapshots out meanwhile.
         let before = std::mem::replace(&mut state.stage, Stage::Busy);
         drop(state);
         let Stage::Receiving { partial, .. } = before else {
@@ -258,12 +274,13 @@ impl<B: Backend> InboundSnapshot<B> {
         };
         let finished = self.receiver.files.finish(partial, &self.snapshot);
         let complete =
-            finished.map_err(|error| self.receiver.refuse(self.receiver.lock(), error))?;
+            finished.map_err(|error| self.receiver.reject(self.receiver.lock(), error))?;
+
         let (sender, outcome) = sync_channel(1);
         let mut state = self.receiver.lock();
         state.backoff.clear();
-        let (at, sender) = (self.snapshot.at, InstallOutcome(sender));
-        state.stage = Stage::Arrived { at, complete, outcome: sender };
+        state.stage =
+            Stage::Arrived { at: self.snapshot.at, complete, outcome: InstallOutcome(sender) };
         Ok(outcome)
     }
 }

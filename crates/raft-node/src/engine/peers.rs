@@ -1,4 +1,4 @@
-//! The connections to the other nodes, and what follows from what they say of this one.
+//! Starts the network, and halts the node if its peers show that it must not take part.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -13,11 +13,14 @@ use raft_core::NodeId;
 use raft_lifecycle::{Rejections, Verdict};
 use raft_net_tcp::{Discovery, Finding, Introduction, NetEvent, Network, RefusalCode, StartError};
 
-use crate::markers::Markers;
+use crate::lifecycle::markers::Markers;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ClusterVersion, Event};
 
-/// The shortest time between two warnings that a peer refuses this node although it continues.
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::peers";
+
+/// The minimum time between two warnings that a peer rejects this node although it continues.
 const REFUSAL_PAUSE: Duration = Duration::from_mins(10);
 
 /// How long the members have to learn of a new one before it counts as removed.
@@ -36,7 +39,7 @@ pub struct PeerSettings {
     pub longest_round_trip: Duration,
 }
 
-/// Locks the set of peers, which is whole between any two statements.
+/// Locks the set of peers. Poisoning is ignored: the set is valid between any two statements.
 pub(crate) fn lock(peers: &Mutex<BTreeSet<NodeId>>) -> MutexGuard<'_, BTreeSet<NodeId>> {
     peers.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -56,29 +59,35 @@ pub(crate) fn start<A: Application>(
     let monitor = AdmissionMonitor {
         has_history,
         peers: peers_now,
-        state: Arc::new(Mutex::new((Rejections::default(), LogThrottle::new(REFUSAL_PAUSE)))),
+        responses: Arc::new(Mutex::new(PeerResponses {
+            rejections: Rejections::default(),
+            warnings: LogThrottle::new(REFUSAL_PAUSE),
+        })),
         problems: problems.clone(),
     };
-    let (to_loop, of_findings) = (inside.clone(), monitor.clone());
-    let on_finding = move |finding| of_findings.found(finding);
+
+    let to_loop = inside.clone();
+    let finding_monitor = monitor.clone();
+    let on_finding = move |finding| finding_monitor.on_finding(finding);
     let on_event = move |event| {
         // An error means that the loop has stopped; then the event is not needed.
         let _ = match event {
             NetEvent::Message(message) => peers.send(Event::Message(message)),
             NetEvent::Unreachable(peer) => inside.send(Event::Unreachable(peer)),
             NetEvent::Connected { peer, client_address } => {
-                monitor.accepted(peer);
+                monitor.on_accepted(peer);
                 inside.send(Event::Connected { peer, client_address })
             }
             NetEvent::SnapshotSent { to, arrived } => {
                 inside.send(Event::SnapshotSent { to, arrived })
             }
             NetEvent::PeerRefused { peer, refusal } => {
-                monitor.refused(peer, refusal.code);
+                monitor.on_rejected(peer, refusal.code);
                 Ok(())
             }
         };
     };
+
     let mut introduction = Introduction::new(feature_level);
     introduction.timeline = cluster.timeline.or(discovery.marks.timeline);
     let network = Network::start_discovering(
@@ -89,6 +98,7 @@ pub(crate) fn start<A: Application>(
         on_event,
         on_finding,
     )?;
+
     network.require_feature_level(cluster.feature_level);
     network.on_introduction(move |peer, introduction| {
         let feature_level = introduction.feature_level;
@@ -101,18 +111,28 @@ pub(crate) fn start<A: Application>(
     Ok(network)
 }
 
-/// Halts the node if the other nodes refuse its data directory.
+/// Halts the node if the other nodes reject its data directory.
 #[derive(Clone)]
 struct AdmissionMonitor {
     has_history: Arc<AtomicBool>,
     /// The other nodes to which this one connects.
     peers: Arc<Mutex<BTreeSet<NodeId>>>,
-    state: Arc<Mutex<(Rejections, LogThrottle)>>,
+    responses: Arc<Mutex<PeerResponses>>,
     problems: ProblemHandler,
 }
 
+/// How the peers have responded to this node's handshakes.
+struct PeerResponses {
+    rejections: Rejections,
+    warnings: LogThrottle,
+}
+
+fn lock_responses(responses: &Mutex<PeerResponses>) -> MutexGuard<'_, PeerResponses> {
+    responses.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl AdmissionMonitor {
-    fn found(&self, finding: Finding) {
+    fn on_finding(&self, finding: Finding) {
         match finding {
             Finding::EarlierFounding { peer, address } => self.give_way(peer, &address),
             Finding::Removed { peer } => self.problems.halt(&Problem::Removed { peer }),
@@ -135,38 +155,46 @@ impl AdmissionMonitor {
         self.problems.halt_as_superseded(&problem, address);
     }
 
-    fn accepted(&self, peer: NodeId) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).0.accepted(peer);
+    fn on_accepted(&self, peer: NodeId) {
+        lock_responses(&self.responses).rejections.accepted(peer);
     }
 
     /// Halts the node if this node is still no member for most others after [`GRACE`]: a new
-    /// member is not known everywhere at once.
+    /// member is not known everywhere immediately.
     fn stop_later(&self, peer: NodeId, members: usize) {
-        let (state, problems) = (Arc::clone(&self.state), self.problems.clone());
+        let responses = Arc::clone(&self.responses);
+        let problems = self.problems.clone();
         let check = move || {
             thread::sleep(GRACE);
-            if state.lock().unwrap_or_else(PoisonError::into_inner).0.is_removed(members) {
+            if lock_responses(&responses).rejections.is_removed(members) {
                 problems.halt(&Problem::Removed { peer });
             }
         };
+
         if let Err(error) = thread::Builder::new().name("removed".into()).spawn(check) {
-            log::warn!("this node may no longer be a member, but cannot verify that: {error}");
+            log::warn!(
+                target: LOG_TARGET,
+                "this node may no longer be a member, but cannot verify that: {error}"
+            );
         }
     }
 
-    fn refused(&self, peer: NodeId, code: RefusalCode) {
+    fn on_rejected(&self, peer: NodeId, code: RefusalCode) {
         let has_history = self.has_history.load(Ordering::Relaxed);
         if code == RefusalCode::Cluster && !has_history {
             self.problems.report(&Problem::OtherCluster { peer });
         }
-        // The peers, and this node.
-        let (members, now) = (lock(&self.peers).len() + 1, Instant::now());
+
+        // The members are the peers and this node.
+        let members = lock(&self.peers).len() + 1;
+        let now = Instant::now();
         if code == RefusalCode::Sender && has_history {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            if state.0.unknown(peer, members) {
+            let mut responses = lock_responses(&self.responses);
+            if responses.rejections.unknown(peer, members) {
                 self.stop_later(peer, members);
             }
         }
+
         if code != RefusalCode::Directory {
             return;
         }
@@ -178,8 +206,9 @@ impl AdmissionMonitor {
         if !lock(&self.peers).contains(&peer) {
             return;
         }
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (rejections, warnings) = &mut *state;
+
+        let mut responses = lock_responses(&self.responses);
+        let PeerResponses { rejections, warnings } = &mut *responses;
         match rejections.replaced(peer, members) {
             // This node may have acknowledged entries or votes that are not in this directory.
             Verdict::Stop => self.problems.halt(&Problem::RefusedByMajority { peer }),

@@ -1,4 +1,4 @@
-//! The event loop: takes events, lets the replica handle them, and carries out its effects. An
+//! The event loop: takes events, lets the replica handle them, and executes its effects. An
 //! iteration never waits for a disk or a socket.
 //!
 //! Three queues lead into the loop. Events from this process's own threads have an unbounded queue,
@@ -10,6 +10,7 @@
 //! iteration.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,19 +18,22 @@ use crossbeam_channel::Receiver;
 use handoff::{Parker, Sender};
 use log::{Level, debug, info, log, warn};
 use pacing::LogThrottle;
-use raft_core::{Event as TraceEvent, NodeId, Write};
+use raft_core::{Event as TraceEvent, NodeId, Time, Write};
 
-use crate::clock::Clock;
-use crate::log_messages;
-use crate::observer::Observer;
+use super::clock::Clock;
+use super::log_messages;
+use super::observer::Observer;
+use super::runtime::Runtime;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{Application, ApplyWork, Effect, Event, Pace, Replica};
-use crate::runtime::Runtime;
 
-/// The most events that wait from clients or from peers; a batch of requests counts as one.
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::event_loop";
+
+/// The capacity of the queues from clients and peers. A batch of requests counts as one event.
 const MAX_WAITING: usize = 1024;
 
-/// The most events of each queue that one iteration handles.
+/// The maximum number of events of each queue that one iteration handles.
 const EVENTS_PER_ITERATION: usize = 256;
 
 /// The shortest time between two warnings about messages of a faulty peer.
@@ -81,29 +85,33 @@ pub struct Inbox<A: Application> {
     idle_wait: Duration,
     /// In a paced loop: the time between two iterations that handle messages of peers.
     pace: Option<Duration>,
+    /// In a paced loop: when messages of peers are handled next.
     next_peers: Instant,
     observer: Option<Box<dyn Observer<A>>>,
 }
 
 /// Creates the queues of the loop.
 pub fn queues<A: Application>(timing: LoopTiming) -> (EventSenders<A>, Inbox<A>) {
-    queues_with(timing, true)
+    queues_with(timing, Some(MAX_WAITING))
 }
 
 /// Like [`queues`], but clients never wait. The caller must limit the number of their requests.
 pub(crate) fn unbounded_queues<A: Application>() -> (EventSenders<A>, Inbox<A>) {
-    queues_with(LoopTiming::default(), false)
+    queues_with(LoopTiming::default(), None)
 }
 
 fn queues_with<A: Application>(
     timing: LoopTiming,
-    do_clients_wait: bool,
+    client_capacity: Option<usize>,
 ) -> (EventSenders<A>, Inbox<A>) {
     let parker = Parker::new();
     let (inside_in, inside) = parker.unbounded();
-    let (clients_in, clients) =
-        if do_clients_wait { parker.bounded(MAX_WAITING) } else { parker.unbounded() };
+    let (clients_in, clients) = match client_capacity {
+        Some(capacity) => parker.bounded(capacity),
+        None => parker.unbounded(),
+    };
     let (peers_in, peers) = parker.bounded(MAX_WAITING);
+
     let inbox = Inbox {
         hints: parker.unbounded(),
         parker,
@@ -132,13 +140,18 @@ impl<A: Application> Inbox<A> {
     fn take(&mut self, events: &mut Vec<Event<A>>) {
         events.extend(self.inside.try_iter().take(EVENTS_PER_ITERATION));
         events.extend(self.clients.try_iter().take(EVENTS_PER_ITERATION));
+
         if self.pace.is_none() || Instant::now() >= self.next_peers {
             let others = events.len();
             events.extend(self.peers.try_iter().take(EVENTS_PER_ITERATION));
-            if let (Some(pace), true) = (self.pace, events.len() > others) {
+            if let Some(pace) = self.pace
+                && events.len() > others
+            {
                 self.next_peers = Instant::now() + pace;
             }
         }
+
+        // An observer may drop messages.
         if let Some(observer) = &mut self.observer {
             events.retain(|event| !matches!(event, Event::Message(it) if !observer.receive(it)));
         }
@@ -149,6 +162,7 @@ impl<A: Application> Inbox<A> {
         if !(self.inside.is_empty() && self.clients.is_empty() && self.hints.1.is_empty()) {
             return;
         }
+
         let mut until = deadline.min(Instant::now() + self.idle_wait);
         if !self.peers.is_empty() {
             until = until.min(self.next_peers);
@@ -214,30 +228,14 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         loop {
             self.inbox.take(&mut events);
             let now = self.clock.now();
-            for event in events.drain(..) {
-                self.replica.handle(now, event, &mut self.effects);
-            }
-            // After the messages, because the last ones from a leader would cancel the suspicion.
-            for hint in self.inbox.hints.1.try_iter() {
-                match hint {
-                    PeerHint::Dead(peer) => self.replica.suspect(now, peer),
-                    PeerHint::Arriving(peer) => {
-                        self.replica.note_arriving(now, peer, &mut self.effects);
-                    }
-                }
-            }
-            if let Some(applied_bytes) = self.runtime.applied_bytes() {
-                self.replica.note_applied(now, applied_bytes, &mut self.effects);
-            }
-            if now >= self.replica.deadline() {
-                self.replica.handle(now, Event::Wake, &mut self.effects);
-            }
-            self.replica.end_iteration(now, &mut self.effects);
+            self.feed_replica(now, &mut events);
+
             if self.has_halted() {
                 let effects = std::mem::take(&mut self.effects);
                 self.runtime.fail(self.replica.abandon(now, effects));
                 return (self.inbox, self.runtime);
             }
+
             if let Some(observer) = &mut self.inbox.observer {
                 observer.end_iteration(now, self.replica.raft(), &self.effects);
             }
@@ -246,14 +244,41 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 self.runtime.follow_members(members.insert(Arc::new(latest.clone())));
             }
             self.log_rollback();
-            if !self.carry_out() {
+
+            if self.execute_effects().is_break() {
                 return (self.inbox, self.runtime);
             }
             if self.replica.snapshot_receivers().next().is_some() {
                 self.pace_snapshots();
             }
+
             self.inbox.wait(self.clock.instant(self.replica.deadline()));
         }
+    }
+
+    /// Passes the input of one iteration to the replica, which appends to `self.effects`.
+    fn feed_replica(&mut self, now: Time, events: &mut Vec<Event<A>>) {
+        for event in events.drain(..) {
+            self.replica.handle(now, event, &mut self.effects);
+        }
+
+        // Hints follow the messages: a dead leader's last messages would cancel the suspicion.
+        for hint in self.inbox.hints.1.try_iter() {
+            match hint {
+                PeerHint::Dead(peer) => self.replica.suspect(now, peer),
+                PeerHint::Arriving(peer) => {
+                    self.replica.note_arriving(now, peer, &mut self.effects);
+                }
+            }
+        }
+
+        if let Some(applied_bytes) = self.runtime.applied_bytes() {
+            self.replica.note_applied(now, applied_bytes, &mut self.effects);
+        }
+        if now >= self.replica.deadline() {
+            self.replica.handle(now, Event::Wake, &mut self.effects);
+        }
+        self.replica.end_iteration(now, &mut self.effects);
     }
 
     /// Returns true if a fatal problem forbids the effects of this iteration.
@@ -271,9 +296,9 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         let awaited = raft.is_rolled_back().then(|| raft.awaited_members());
         if let Some(members) = awaited.as_ref().filter(|_| awaited != self.awaited) {
             if self.awaited.is_none() {
-                warn!("{} {}", self.own, log_messages::ROLLED_BACK);
+                warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::ROLLED_BACK);
             }
-            warn!("{} {}", self.own, log_messages::awaited(members));
+            warn!(target: LOG_TARGET, "{} {}", self.own, log_messages::awaited(members));
         }
         self.awaited = awaited;
     }
@@ -288,6 +313,7 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Some(Pace::Exempt(bytes)) => sender.exempt_from_rate(to, bytes),
                 Some(Pace::Abandon(log_bytes)) => {
                     warn!(
+                        target: LOG_TARGET,
                         "{} aborts the snapshot for {to}: the log grew by {log_bytes} bytes while \
                          {} were sent; check the network and the disks, reduce the write load, or \
                          retain more of the log",
@@ -300,10 +326,12 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
         }
     }
 
-    /// Carries out the effects of an iteration. Returns false if the replica has stopped.
-    fn carry_out(&mut self) -> bool {
-        let (mut works, mut failures) = (Vec::new(), Vec::new());
-        let mut goes_on = true;
+    /// Executes the effects of an iteration. Breaks if the replica has stopped.
+    fn execute_effects(&mut self) -> ControlFlow<()> {
+        let mut apply_work = Vec::new();
+        let mut failures = Vec::new();
+        let mut flow = ControlFlow::Continue(());
+
         for effect in self.effects.drain(..) {
             show_progress(self.own, &effect);
             match effect {
@@ -312,10 +340,10 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Effect::ReadLog(read) => self.runtime.read_log(read),
                 Effect::Compact(upto) => self.runtime.compact(upto),
                 Effect::FreeLogRoom => self.runtime.free_log_room(),
-                Effect::Apply(work) => works.push(work),
+                Effect::Apply(work) => apply_work.push(work),
                 Effect::DiscardSnapshot => self.runtime.discard_snapshot(),
                 Effect::FollowCluster(cluster) => {
-                    info!("{}", log_messages::cluster(&cluster));
+                    info!(target: LOG_TARGET, "{}", log_messages::cluster(&cluster));
                     self.runtime.follow_cluster(cluster);
                 }
                 Effect::FollowPeers(peers) => self.runtime.follow_peers(peers),
@@ -323,23 +351,27 @@ impl<A: Application, R: Runtime<A>> EventLoop<A, R> {
                 Effect::RoleChanged(change) => {
                     // One line for each leader change: an election has many steps, and may fail.
                     let level = if change.leader.is_some() { Level::Info } else { Level::Debug };
-                    log!(level, "{} {}", self.own, log_messages::role(&change, self.own));
+                    log!(
+                        target: LOG_TARGET,
+                        level, "{} {}", self.own, log_messages::role(&change, self.own)
+                    );
                 }
                 Effect::Trace(event) => trace(self.own, &event, &mut self.warnings),
-                Effect::Disk(notice) => warn!("{} {notice}", self.own),
-                Effect::SlowWrite(write) => warn!("{} {write}", self.own),
-                Effect::Stop => goes_on = false,
+                Effect::Disk(notice) => warn!(target: LOG_TARGET, "{} {notice}", self.own),
+                Effect::SlowWrite(write) => warn!(target: LOG_TARGET, "{} {write}", self.own),
+                Effect::Stop => flow = ControlFlow::Break(()),
             }
         }
+
         // Messages and log writes go first, because a commit waits for them. The order within the
         // apply queue stays the same.
-        for work in works {
+        for work in apply_work {
             self.runtime.apply(work);
         }
         if !failures.is_empty() {
             self.runtime.fail(failures);
         }
-        goes_on
+        flow
     }
 }
 
@@ -349,13 +381,13 @@ fn show_progress<A: Application>(own: NodeId, effect: &Effect<A>) {
         Effect::Persist(Write { entries, .. }) => {
             if let Some(last) = entries.last_position() {
                 let count = log_messages::entries(entries.len(), "");
-                debug!("{own} writes {count} to its log, up to {last}");
+                debug!(target: LOG_TARGET, "{own} writes {count} to its log, up to {last}");
             }
         }
         Effect::Apply(ApplyWork::Entries { entries, .. }) => {
             if let Some(last) = entries.last_position() {
                 let count = log_messages::entries(entries.len(), "committed ");
-                debug!("{own} applies {count}, up to {last}");
+                debug!(target: LOG_TARGET, "{own} applies {count}, up to {last}");
             }
         }
         _ => {}
@@ -369,5 +401,5 @@ fn trace(own: NodeId, event: &TraceEvent, warnings: &mut LogThrottle) {
         TraceEvent::MessageDropped { .. } if warnings.is_due((), Instant::now()) => Level::Warn,
         _ => Level::Debug,
     };
-    log!(level, "{own} {}", log_messages::event(event));
+    log!(target: LOG_TARGET, level, "{own} {}", log_messages::event(event));
 }

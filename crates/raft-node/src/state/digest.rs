@@ -115,13 +115,14 @@ impl Hasher {
     }
 }
 
+/// The hash of a value, or of one of its parts.
 pub(crate) struct Part {
     hash: u64,
     /// Whether a derived `Default` could return it: it is zero, empty, or a first unit variant.
     is_blank: bool,
 }
 
-/// The numbers enter the hashes.
+/// The type of a value. The discriminants enter the hashes, so they must not change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Nothing = 0,
@@ -314,6 +315,7 @@ impl<'a> Serializer for &'a Hasher {
         let name = std::any::type_name::<I>().split('<').next().unwrap_or_default();
         let is_unordered = !name.contains('[') && (name.ends_with("Set") || name.ends_with("Heap"));
         let kind = if is_unordered { Kind::Unordered } else { Kind::Sequence };
+
         let mut compound = Compound::new(self, kind, None);
         items.into_iter().try_for_each(|item| compound.add_element(&item))?;
         Ok(compound.finish())
@@ -456,7 +458,8 @@ mod tests {
         enum Order {
             Buy { items: Vec<(String, i8)>, tags: HashSet<char>, price: Option<f32>, paid: bool },
         }
-        let (items, tags) = (vec![("tea".to_owned(), -2)], ['a', 'b'].into());
+        let items = vec![("tea".to_owned(), -2)];
+        let tags = ['a', 'b'].into();
         assert_eq!(
             digest(&Order::Buy { items, tags, price: Some(0.5), paid: true }),
             14_815_448_399_507_695_204

@@ -1,4 +1,4 @@
-//! [`Runtime`]: what the event loop does to the world.
+//! [`Runtime`]: the event loop's interface to the log, the network and the apply thread.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -259,6 +259,7 @@ impl Records {
         if peers.is_empty() {
             peers.clone_from(started_with);
         }
+
         peers.extend(self.0.iter().map(|(id, record)| (*id, record.member.clone())));
         peers.retain(|id, _| *id != own && *id != TIMELINE);
         peers.into_iter().map(|(id, member)| (id, member.address)).collect()

@@ -7,9 +7,9 @@ use raft_core::{Entries, Index, Write};
 use raft_storage::thread::LogStore;
 use raft_storage::{FileDisk, Log, ReadError, Room, WriteError};
 
-use crate::histogram::Histogram;
-use crate::log_reader::WaitingReads;
-use crate::sync_times::SyncTimes;
+use super::histogram::Histogram;
+use super::log_reader::WaitingReads;
+use super::sync_times::SyncTimes;
 
 /// A log that measures how long it takes to write and sync a batch.
 #[derive(Debug)]
@@ -25,6 +25,7 @@ impl LogStore for TimedLog {
         let began = Instant::now();
         self.log.append(writes)?;
         let took = began.elapsed();
+
         self.syncs.add(took);
         if let Some(first) = writes.iter().find_map(|write| write.entries.first()) {
             self.latest.add(first.at.index..=self.log.last().index, took);
@@ -37,6 +38,7 @@ impl LogStore for TimedLog {
     }
 
     fn compact(&mut self, upto: Index) -> Result<(), WriteError> {
+        // A `LogReader` wakes this thread with a compaction that removes nothing.
         self.reads.serve(&mut self.log);
         self.log.compact(upto)
     }

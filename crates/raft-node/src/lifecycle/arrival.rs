@@ -11,8 +11,8 @@ use raft_core::NodeId;
 use raft_lifecycle::{Caller, Contents, Intent, Marks, Plan, Reason};
 use raft_net_tcp::{Roster, Security};
 
-use crate::inquirer::Inquirer;
-use crate::rejoin::RejoinError;
+use super::inquirer::Inquirer;
+use super::rejoin::RejoinError;
 
 /// A node that starts with an empty data directory.
 #[derive(Clone, Debug)]
@@ -45,8 +45,16 @@ impl Arrival {
         peers: BTreeMap<NodeId, String>,
         heartbeat_interval: Duration,
     ) -> Self {
-        let (adopts_at, contacts, source, security) = Default::default();
-        Self { id, cluster_id, adopts_at, peers, contacts, source, security, heartbeat_interval }
+        Self {
+            id,
+            cluster_id,
+            adopts_at: None,
+            peers,
+            contacts: BTreeSet::new(),
+            source: None,
+            security: Security::default(),
+            heartbeat_interval,
+        }
     }
 
     /// Returns true if this node was a member of a running cluster and must therefore
@@ -60,7 +68,9 @@ impl Arrival {
         listen: impl FnOnce() -> io::Result<TcpListener>,
     ) -> io::Result<bool> {
         let listener = self.peers.is_empty().then(listen).transpose()?;
-        let (mut inquirer, intent) = (self.inquirer(listener.as_ref())?, self.intent());
+        let mut inquirer = self.inquirer(listener.as_ref())?;
+        let intent = self.intent();
+
         loop {
             let decision = inquirer.decide(&intent, Contents::Empty, &Marks::default());
             if decision.plan != Plan::Wait(Reason::Asking) {
@@ -79,9 +89,11 @@ impl Arrival {
     ///
     /// If the timeout expires or the node is not a member.
     pub fn await_members(&mut self, timeout: Option<Duration>) -> Result<(), RejoinError> {
-        let (mut inquirer, mut intent, begun) =
-            (self.inquirer(None)?, self.intent(), Instant::now());
+        let mut inquirer = self.inquirer(None)?;
+        let mut intent = self.intent();
         intent.rejoins = true;
+
+        let begun = Instant::now();
         loop {
             let reason = match inquirer.decide(&intent, Contents::Empty, &Marks::default()).plan {
                 Plan::Rejoin(place, _) => {
@@ -96,6 +108,7 @@ impl Arrival {
                 Plan::Wait(reason) if timeout.is_some_and(|it| begun.elapsed() >= it) => reason,
                 _ => continue,
             };
+
             let error = RejoinError::of(&reason, timeout.unwrap_or_default());
             return Err(error.unwrap_or_else(|| io::Error::other(reason.to_string()).into()));
         }

@@ -1,7 +1,5 @@
 //! Restores a node from its log.
 
-use std::fmt;
-
 use raft_core::{Boot, ClusterConfig, HardState, NodeId, Position};
 use raft_storage::{Damage, FileDisk, Log, OpenError, Options, Recovered, RepairError, Repaired};
 
@@ -34,6 +32,7 @@ pub fn open_log(
     if !has_peers {
         return Err(OpenLogError::Damaged(damage));
     }
+
     // A damaged log is read-only, and it holds the lock that the repair needs.
     drop(log);
     let repaired = raft_storage::repair(disk, options)?;
@@ -45,6 +44,7 @@ pub fn open_log(
 /// everything up to `applied` and has these members.
 pub fn boot(recovered: &Recovered, members: ClusterConfig, applied: Position) -> Boot {
     let mut boot = recovered.boot(members, applied);
+
     // The node may have installed a snapshot right after the first message of a new leader, and
     // lost power before the log had the new term. It has not voted in that term, because a vote is
     // written to the log before it is sent.
@@ -62,14 +62,20 @@ pub fn seed(node: NodeId) -> u64 {
 }
 
 /// The reason why a log cannot be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenLogError {
     /// It is corrupt, and there is no other member to recover the lost entries from.
+    #[error(
+        "{0}. Entries that this node acknowledged may be lost, and there is no other member to get \
+         them from"
+    )]
     Damaged(Damage),
     /// It cannot be opened.
+    #[error("{0}")]
     Open(OpenError),
     /// It cannot be repaired.
+    #[error("{0}")]
     Repair(RepairError),
 }
 
@@ -84,19 +90,3 @@ impl From<RepairError> for OpenLogError {
         Self::Repair(error)
     }
 }
-
-impl fmt::Display for OpenLogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Damaged(damage) => write!(
-                f,
-                "{damage}. Entries that this node acknowledged may be lost, and there is no other \
-                 member to get them from"
-            ),
-            Self::Open(error) => error.fmt(f),
-            Self::Repair(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for OpenLogError {}

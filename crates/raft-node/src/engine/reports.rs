@@ -20,19 +20,22 @@ impl Reports {
 
     /// Returns the durable index if it has grown by at least `step` since the last returned one.
     pub fn newly_stored(&mut self, stored: Index, step: u64) -> Option<Index> {
-        let is_due = stored.get() - self.stored.get() >= step;
-        is_due.then(|| {
-            self.stored = stored;
-            stored
-        })
+        if stored.get() - self.stored.get() < step {
+            return None;
+        }
+
+        self.stored = stored;
+        Some(stored)
     }
 
     /// Returns the version of the cluster if it differs from the last returned one.
     pub fn changed_version(&mut self, version: ClusterVersion) -> Option<ClusterVersion> {
-        (version != self.version).then(|| {
-            self.version = version;
-            version
-        })
+        if version == self.version {
+            return None;
+        }
+
+        self.version = version;
+        Some(version)
     }
 
     /// Records that a snapshot replaced the state, and that the event loop knows its last index.

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use raft_core::{BootError, NodeId};
 
-use crate::rejoin::RejoinError;
-use crate::startup::OpenLogError;
+use crate::lifecycle::rejoin::RejoinError;
+use crate::lifecycle::startup::OpenLogError;
 
 /// The reason why a node failed to start.
 #[derive(Debug)]

@@ -4,9 +4,9 @@ use std::io::{self, Read};
 
 use raft_core::Index;
 
-use crate::pending_digest::{PendingDigest, custom_digest, default_digest};
-use crate::state_machine::{StateMachine, View};
-use crate::typed_hooks::TypedHooks;
+use super::machine::{StateMachine, View};
+use super::pending_digest::{PendingDigest, custom_digest, default_digest};
+use super::typed_hooks::TypedHooks;
 
 /// The general form of a replicated state, which a [`Node`](crate::Node) runs. Every
 /// [`StateMachine`] is one. Implement it directly for a state that

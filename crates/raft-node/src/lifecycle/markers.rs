@@ -66,11 +66,13 @@ pub fn resolve(dir: impl AsRef<Path>, resolution: Resolution) -> io::Result<()> 
             "no node is waiting for this in that directory: use the one in the node's message";
         return Err(io::Error::new(ErrorKind::NotFound, why));
     }
+
     let mut marks = markers.marks()?;
     marks.resolution = Some(resolution);
     if resolution != Resolution::Separate {
         return markers.store(&marks);
     }
+
     marks.former = None;
     markers.store(&marks)?;
     markers.remove(SUPERSEDED)
@@ -160,12 +162,13 @@ impl Markers {
         if marks.former.as_ref().map(cluster) == Some(cluster(&former)) {
             return Ok(());
         }
+
         marks.former = Some(former);
         self.store(&marks)
     }
 
-    /// The same for evidence from a round of inquiries that began with the marks `before`. If the
-    /// operator has used [`resolve`] since then, that overrules the evidence.
+    /// Like [`remember`](Self::remember), for evidence from a round of inquiries that began with
+    /// the marks `before`. A call of [`resolve`] since then overrules the evidence.
     pub fn remember_since(&self, before: &Marks, former: Former) -> io::Result<()> {
         if is_overruled(before, &self.marks()?) { Ok(()) } else { self.remember(former) }
     }
@@ -189,9 +192,14 @@ impl Markers {
 
     /// Stores under which id the node joins, or that it is a founder.
     pub fn set_joined(&self, id: Option<u64>) -> io::Result<()> {
-        id.map_or_else(|| self.remove(JOINED), |id| self.replace(JOINED, &format!("{id}\n")))
+        match id {
+            Some(id) => self.replace(JOINED, &format!("{id}\n")),
+            None => self.remove(JOINED),
+        }
     }
 
+    /// Returns true if a rejoin is unfinished.
+    ///
     /// If the marker cannot be checked, the normal start fails for the same reason and reports it.
     pub(crate) fn is_rejoining(&self) -> bool {
         self.dir.join(REJOINING).exists()

@@ -19,7 +19,7 @@ use raft_lifecycle::{Contents, Former, Intent, Marks};
 use raft_net_tcp::{ADDRESSES_FILE, PEERS_FILE};
 use raft_storage::{Log, META_FILE, Options, Tree};
 
-use crate::markers::{Markers, SUPERSEDED, SUPERSEDED_BY, exists};
+use super::markers::{Markers, SUPERSEDED, SUPERSEDED_BY, exists};
 
 /// The size of one read of the log.
 const READ_BYTES: usize = 1 << 20;
@@ -151,17 +151,21 @@ impl Markers {
     }
 }
 
+/// Returns true if the log holds a client's command or a membership change, or may have held one.
 fn is_written(disk: Tree, is_of_client: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
     let Some(identity) = raft_storage::identity(&disk).map_err(io::Error::other)? else {
         return Ok(false);
     };
+
     let mut options = Options::new(identity.node_id, identity.cluster_id, identity.description);
     options.background = false;
     let (mut log, recovered) = Log::open(disk, &options).map_err(io::Error::other)?;
     if recovered.damage.is_some() || recovered.start.index > Index::ZERO {
         return Ok(true);
     }
-    let (mut next, last) = (Index::new(1), recovered.last.index);
+
+    let last = recovered.last.index;
+    let mut next = Index::new(1);
     while next <= last {
         for entry in log.read(next, last, READ_BYTES).map_err(io::Error::other)?.iter() {
             match &entry.payload {

@@ -1,4 +1,7 @@
-//! The apply thread: owns the [`Backend`], and carries out its work in order.
+//! The apply thread: owns the [`Backend`], and executes its work in order.
+//!
+//! The thread works in rounds. After each round it flushes the backend, and tells the event loop
+//! how much of the state is durable, so that the log can be compacted.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,11 +15,14 @@ use log::{error, info};
 use raft_core::{Position, ReadLog, SendSnapshot, Snapshot};
 use raft_net_tcp::{Progress, SnapshotSender};
 
-use crate::backend::Backend;
+use super::backend::Backend;
+use super::reports::Reports;
+use super::snapshots::SnapshotReceiver;
 use crate::problem::{Problem, ProblemHandler};
 use crate::replica::{ApplyWork, Event};
-use crate::reports::Reports;
-use crate::snapshots::SnapshotReceiver;
+
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::apply";
 
 /// How many more entries must be durable in the state before the loop is notified again.
 const STORED_STEP: u64 = 1024;
@@ -41,7 +47,7 @@ pub(crate) struct Applier<B: Backend> {
     thread: JoinHandle<()>,
 }
 
-/// The surroundings of the thread.
+/// The apply thread's connections to the other threads of the node.
 pub(crate) struct Surroundings<B: Backend> {
     /// Sends events to the loop.
     pub(crate) events: Sender<Event<B::Application>>,
@@ -72,6 +78,7 @@ impl<B: Backend> Applier<B> {
             bytes_when_reported: 0,
             snapshot_requests: Vec::new(),
         };
+
         let thread = thread.finish_with(move || worker.run(&work));
         Ok(Self { queue, applied_bytes, thread })
     }
@@ -92,11 +99,12 @@ impl<B: Backend> Applier<B> {
     pub(crate) fn stop(self) {
         drop(self.queue);
         if self.thread.join().is_err() {
-            error!("the apply thread panicked");
+            error!(target: LOG_TARGET, "the apply thread panicked");
         }
     }
 }
 
+/// The data that the apply thread owns.
 struct Worker<B: Backend> {
     backend: B,
     reports: Reports,
@@ -120,6 +128,7 @@ impl<B: Backend> Worker<B> {
         if let Err(problem) = served {
             self.surroundings.problems.halt(&problem);
         }
+
         if self.surroundings.problems.fatal().is_some() {
             self.backend.stop_after_halt();
         } else {
@@ -127,7 +136,7 @@ impl<B: Backend> Worker<B> {
         }
     }
 
-    /// Carries out work until the queue is closed, or the node has halted.
+    /// Executes work until the queue is closed, or the node has halted.
     fn serve(&mut self, work: &Receiver<ApplyWork<B::Application>>) -> Result<(), Problem> {
         while let Some(first) = self.next(work)? {
             let round_end = self.applied_bytes.load(Ordering::Relaxed) + ROUND_BYTES;
@@ -142,6 +151,7 @@ impl<B: Backend> Worker<B> {
                     break;
                 }
             }
+
             self.flush()?;
             let bytes = self.applied_bytes.load(Ordering::Relaxed) - self.bytes_when_reported;
             let may_wait = self.backend.is_storing() && bytes < STORED_STEP_BYTES;
@@ -172,7 +182,7 @@ impl<B: Backend> Worker<B> {
     }
 
     fn flush(&mut self) -> Result<(), Problem> {
-        // First, so that no client or notice of the backend is ahead of the loop.
+        // The version goes first, so that no response or notice is ahead of the event loop.
         if let Some(version) = self.reports.changed_version(self.backend.version()) {
             self.notify(Event::ClusterChanged(version));
         }
@@ -180,14 +190,16 @@ impl<B: Backend> Worker<B> {
             self.surroundings.progress.note_names(names);
         }
         self.surroundings.progress.note_unwritten(self.backend.is_unwritten());
+
         self.backend.flush()?;
-        // Only now has the backend reported the members up to there.
+        // The network learns the position only after the flush has reported its members.
         if let Some(applied) = self.unreported.take() {
             self.surroundings.progress.note_applied(applied);
         }
         self.send_snapshots()
     }
 
+    /// Tells the event loop what is durable, if that has advanced by at least `step` entries.
     fn report_stored(&mut self, step: u64) {
         if let Some(stored) = self.reports.newly_stored(self.backend.stored(), step) {
             self.bytes_when_reported = self.applied_bytes.load(Ordering::Relaxed);
@@ -229,6 +241,7 @@ impl<B: Backend> Worker<B> {
         if self.snapshot_requests.is_empty() {
             return Ok(());
         }
+
         for request in std::mem::take(&mut self.snapshot_requests) {
             if !self.backend.prepare_snapshot(&request)? {
                 self.snapshot_requests.push(request);
@@ -239,7 +252,7 @@ impl<B: Backend> Worker<B> {
                     self.surroundings.snapshots.send(request.message(snapshot), source);
                 }
                 Err(why) => {
-                    error!("cannot send a snapshot to {}: {why}", request.to);
+                    error!(target: LOG_TARGET, "cannot send a snapshot to {}: {why}", request.to);
                     self.notify(Event::SnapshotSent { to: request.to, arrived: None });
                 }
             }
@@ -251,15 +264,19 @@ impl<B: Backend> Worker<B> {
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), Problem> {
         let at = snapshot.at;
         let Some((complete, outcome)) = self.surroundings.receiver.take_arrived(at) else {
-            error!("cannot install the snapshot that ends at {at}: it was discarded");
+            error!(
+                target: LOG_TARGET,
+                "cannot install the snapshot that ends at {at}: it was discarded"
+            );
             self.notify(Event::SnapshotInstalled(None));
             return Ok(());
         };
+
         match self.backend.install(complete) {
             Ok(()) => {
                 self.unreported = Some(at);
                 self.reports.replaced(self.backend.stored());
-                info!("this node has installed a snapshot up to {}", at.index);
+                info!(target: LOG_TARGET, "this node has installed a snapshot up to {}", at.index);
                 self.notify(Event::SnapshotInstalled(Some(at.index)));
                 outcome.report(Ok(()));
             }

@@ -1,4 +1,4 @@
-//! [`Backend`]: a replicated state that keeps its own files, and answers its clients by itself.
+//! [`Backend`]: a replicated state that keeps its own files, and responds to its clients itself.
 
 use std::collections::BTreeMap;
 use std::io;

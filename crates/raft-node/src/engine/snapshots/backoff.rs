@@ -1,13 +1,14 @@
-//! [`SnapshotBackoff`]: refuses snapshots for a while after the disk had no space for one.
+//! [`SnapshotBackoff`]: rejects snapshots for a while after the disk had no space for one.
 //!
-//! A leader offers the next snapshot at once. Without a pause, each would use up the space that the
-//! log and the state of this node need, until it fails as well, and waste network bandwidth.
+//! A leader offers the next snapshot immediately. Without a pause, each would use up the space that
+//! the log and the state of this node need, until it fails as well, and waste network bandwidth.
 
 use std::time::{Duration, Instant};
 
-/// The first and the longest pause. After space was freed, a snapshot is accepted at most this much
-/// later.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+
+/// After space was freed, a snapshot is accepted at most this much later.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// Exponential backoff for incoming snapshots. Each consecutive failure doubles the delay.
 #[derive(Debug, Default)]
@@ -23,8 +24,10 @@ struct Pause {
 impl SnapshotBackoff {
     /// Starts a backoff after a snapshot failed for lack of disk space. `why` is the message.
     pub fn failed(&mut self, now: Instant, why: String) {
-        let longer = |pause: &Pause| (pause.length * 2).min(PAUSES.1);
-        let length = self.0.as_ref().map_or(PAUSES.0, longer);
+        let length = match &self.0 {
+            Some(previous) => (previous.length * 2).min(MAX_PAUSE),
+            None => FIRST_PAUSE,
+        };
         self.0 = Some(Pause { until: now + length, length, why });
     }
 

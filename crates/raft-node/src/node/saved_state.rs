@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
 
-use crate::backend::{SnapshotError, SnapshotFiles};
-use crate::member::{self, Records};
+use super::member::{self, Records};
+use crate::engine::backend::{SnapshotError, SnapshotFiles};
 use crate::replica::ClusterVersion;
 
 /// The version of this format.
@@ -139,12 +139,11 @@ impl StateFile {
     /// Returns the saved state for another node. `is_damaged` is set if reading it fails.
     pub(crate) fn pieces(&self, is_damaged: Arc<AtomicBool>) -> io::Result<(Snapshot, Pieces)> {
         let reader = self.open_existing()?;
-        let (frames, file) = (FrameReader::new(MAX_FRAME_BYTES), reader.file.into_inner());
-        // The open file stays what it is, even if another one takes its place.
+        // The open file keeps its contents, even if a later save replaces it.
         let pieces = Pieces {
             path: self.path.clone(),
-            file,
-            frames,
+            file: reader.file.into_inner(),
+            frames: FrameReader::new(MAX_FRAME_BYTES),
             next_to_check: 0,
             is_complete: false,
             is_damaged,
@@ -188,12 +187,12 @@ pub(crate) struct Checkpoint {
     /// The last applied position, and the members there.
     pub(crate) at: Snapshot,
     pub(crate) records: Records,
-    /// `None` in a file of an earlier release.
+    /// `None` in a file of a release before 0.1.2.
     pub(crate) cluster_id: Option<u64>,
     pub(crate) feature_level: u32,
     /// Whether a node may replay the whole log, because that describes the first state.
     pub(crate) is_first_state_logged: bool,
-    /// The database with which the cluster began. Earlier releases do not keep this.
+    /// The database with which the cluster began. Releases up to 0.2.0 do not keep this.
     pub(crate) first_database: Option<StateSummary>,
 }
 
@@ -208,11 +207,10 @@ impl Checkpoint {
     /// The checkpoint of a new cluster with these members.
     pub(crate) fn at_the_beginning(cluster_id: u64, members: ClusterConfig) -> Self {
         let at = Snapshot { at: Position::ORIGIN, cluster: Arc::new(members) };
-        let (records, cluster_id) = (Records::default(), Some(cluster_id));
         Self {
             at,
-            records,
-            cluster_id,
+            records: Records::default(),
+            cluster_id: Some(cluster_id),
             feature_level: 0,
             is_first_state_logged: false,
             first_database: None,
@@ -239,6 +237,7 @@ impl Checkpoint {
             ids(&cluster.learners),
             self.records.to_rows(),
         );
+
         let mut bytes = Vec::new();
         // Earlier releases ignore what follows the header.
         let all = (header, self.cluster_id, self.feature_level, self.is_first_state_logged);
@@ -257,6 +256,8 @@ impl Checkpoint {
                 "it has format {version}, but this program supports only format 1"
             )));
         }
+
+        // Each release has appended fields, so an older file ends earlier.
         let ((cluster_id, feature_level), rest) = if rest.is_empty() {
             ((None, 0), rest)
         } else {
@@ -267,6 +268,7 @@ impl Checkpoint {
             [] | [_] => None,
             [_, summary @ ..] => Some(codec::decode(summary).map_err(invalid)?.0),
         };
+
         let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
         let cluster = ClusterConfig {
             voters: ids(voters),
@@ -309,6 +311,7 @@ impl StateWriter {
         self.write_frame(&DATA, &piece)?;
         self.piece = piece;
         self.piece.clear();
+
         if self.length_bytes > 0 && self.length_bytes.is_multiple_of(SYNC_BYTES) {
             self.file.get_ref().sync()?;
         }
@@ -325,8 +328,8 @@ impl StateWriter {
 
 impl Write for StateWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = PIECE_BYTES - self.piece.len();
-        let taken = room.min(bytes.len());
+        let free_bytes = PIECE_BYTES - self.piece.len();
+        let taken = free_bytes.min(bytes.len());
         self.piece.extend_from_slice(&bytes[..taken]);
         if self.piece.len() == PIECE_BYTES {
             self.end_piece()?;
@@ -346,6 +349,7 @@ pub(crate) struct StateReader {
     file: BufReader<File>,
     frames: FrameReader,
     piece: Vec<u8>,
+    /// The offset of the first unread byte in `piece`.
     start: usize,
     length_bytes: u64,
     is_over: bool,
@@ -378,7 +382,8 @@ impl StateReader {
         match codec::decode(&frame).map_err(invalid)? {
             (DATA, piece) => {
                 self.length_bytes += piece.len() as u64;
-                (self.piece, self.start) = (piece.to_vec(), 0);
+                self.piece = piece.to_vec();
+                self.start = 0;
             }
             (END, length) => {
                 let length: u64 = codec::decode_all(length).map_err(invalid)?;
@@ -398,6 +403,7 @@ impl Read for StateReader {
         while self.start == self.piece.len() && !self.is_over {
             self.next_piece()?;
         }
+
         let rest = &self.piece[self.start..];
         let count = rest.len().min(to.len());
         to[..count].copy_from_slice(&rest[..count]);
@@ -407,15 +413,14 @@ impl Read for StateReader {
 }
 
 fn next_frame(frames: &mut FrameReader, file: &mut impl Read) -> io::Result<Vec<u8>> {
-    // Borrowing a frame in the loop would borrow it for the whole function.
-    let mut frame = None;
-    while frame.is_none() {
-        frame = frames.next_frame().map_err(invalid)?.map(<[u8]>::to_vec);
-        if frame.is_none() && frames.fill(file)? == 0 {
+    loop {
+        if let Some(frame) = frames.next_frame().map_err(invalid)? {
+            return Ok(frame.to_vec());
+        }
+        if frames.fill(file)? == 0 {
             return Err(invalid("it is truncated"));
         }
     }
-    Ok(frame.unwrap_or_default())
 }
 
 fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -449,7 +454,8 @@ impl Pieces {
             }
         }
         piece.truncate(length);
-        // Pieces are sent again after a broken connection.
+
+        // Each piece is checked only once, although it is read again after a broken connection.
         if number == self.next_to_check {
             self.next_to_check += 1;
             self.check(&piece)?;
@@ -461,6 +467,7 @@ impl Pieces {
         if piece.is_empty() && !self.is_complete {
             return Err(invalid("it is truncated"));
         }
+
         while !piece.is_empty() {
             self.frames.fill(&mut piece)?;
             while let Some(frame) = self.frames.next_frame().map_err(invalid)? {
@@ -494,24 +501,26 @@ impl SnapshotFiles for StateFile {
     type Complete = ();
 
     fn begin(&self) -> Result<Arriving, SnapshotError> {
-        let file = File::create(self.incoming()).map_err(|error| self.refuse(error))?;
+        let file = File::create(self.incoming()).map_err(|error| self.snapshot_error(error))?;
         Ok(Arriving { file, next_piece: 0 })
     }
 
     fn take(&self, arriving: &mut Arriving, piece: &[u8]) -> Result<u64, SnapshotError> {
-        arriving.file.write_all(piece).map_err(|error| self.refuse(error))?;
+        arriving.file.write_all(piece).map_err(|error| self.snapshot_error(error))?;
         arriving.next_piece += 1;
         Ok(arriving.next_piece)
     }
 
     fn finish(&self, arriving: Arriving, announced: &Snapshot) -> Result<(), SnapshotError> {
-        arriving.file.sync_all().map_err(|error| self.refuse(error))?;
-        let reader = StateReader::open(&self.incoming()).map_err(|error| self.refuse(error))?;
+        arriving.file.sync_all().map_err(|error| self.snapshot_error(error))?;
+
+        let reader =
+            StateReader::open(&self.incoming()).map_err(|error| self.snapshot_error(error))?;
         let at = reader.checkpoint.at.clone();
-        reader.finish().map_err(|error| self.refuse(error))?;
+        reader.finish().map_err(|error| self.snapshot_error(error))?;
+
         if at != *announced {
-            let (at, announced) = (at.at, announced.at);
-            let why = format!("it ends at {at}, but was announced as {announced}");
+            let why = format!("it ends at {}, but was announced as {}", at.at, announced.at);
             return Err(SnapshotError::Refused(why));
         }
         Ok(())
@@ -523,7 +532,7 @@ impl SnapshotFiles for StateFile {
 }
 
 impl StateFile {
-    fn refuse(&self, error: io::Error) -> SnapshotError {
+    fn snapshot_error(&self, error: io::Error) -> SnapshotError {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 SnapshotError::NoRoom { file: self.incoming(), source: Arc::new(error) }

@@ -9,11 +9,11 @@ use raft_core::{ClusterConfig, Config, NodeId};
 use raft_lifecycle::{Bootstrap, Intent};
 use raft_net_tcp::Security;
 
-use crate::inquirer::network_timing;
-use crate::member::Member;
+use super::member::Member;
+use crate::lifecycle::inquirer::network_timing;
+use crate::lifecycle::startup::seed;
 use crate::problem::ProblemHandler;
 use crate::replica::LogRetention;
-use crate::startup::seed;
 
 /// The settings of a [`Node`](crate::Node).
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::digest::digest_of_bytes;
-use crate::pending_digest::{PendingDigest, custom_digest, default_digest};
-use crate::typed_hooks::TypedHooks;
+use super::digest::digest_of_bytes;
+use super::pending_digest::{PendingDigest, custom_digest, default_digest};
+use super::typed_hooks::TypedHooks;
 
 /// An in-memory state machine. It is identical on every node, because each applies the same
 /// commands in the same order.

@@ -13,7 +13,7 @@ const LIMITS: usize = 18;
 /// A histogram of durations. Any thread can record one, without blocking or allocating.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// The last one counts what is beyond all limits.
+    /// The count of each bucket. The last bucket is for durations beyond all limits.
     counts: [AtomicU64; LIMITS + 1],
     total_nanos: AtomicU64,
 }

@@ -1,4 +1,32 @@
-//! [`Engine`]: the running parts of a node. Starts them, and stops them in order.
+//! [`Engine`]: starts the threads of a node, connects them, and shuts them down gracefully.
+//!
+//! The engine does the I/O for a [`Replica`], which makes the decisions. The library's `Node` and
+//! `kv-server` both run on it, each with its own [`Backend`].
+//!
+//! | thread | modules | job |
+//! | --- | --- | --- |
+//! | event loop | [`event_loop`], [`runtime`] | feeds the replica, and distributes its effects |
+//! | log | [`timed_log`], [`log_reader`] | writes, syncs and reads log entries |
+//! | apply | [`apply`], [`backend`] | applies committed entries to the state |
+//! | network | [`peers`], [`snapshots`] | exchanges messages and snapshots with the peers |
+//!
+//! The engine does not decide which cluster a node belongs to: `lifecycle` has done so before.
+
+mod apply;
+pub(crate) mod backend;
+pub(crate) mod clock;
+pub(crate) mod event_loop;
+pub(crate) mod histogram;
+mod log_messages;
+pub(crate) mod log_reader;
+pub(crate) mod observer;
+pub(crate) mod peers;
+pub(crate) mod reports;
+pub(crate) mod reserved_thread;
+pub(crate) mod runtime;
+pub(crate) mod snapshots;
+pub(crate) mod sync_times;
+mod timed_log;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,22 +43,22 @@ use raft_net_tcp::{Discovery, Network, Progress, Requests, SnapshotSender, Stats
 use raft_storage::thread::{LogEvent, LogRequest, LogThread};
 use raft_storage::{FileDisk, Log};
 
-use crate::apply::{Applier, Surroundings};
-use crate::backend::Backend;
-use crate::clock::Clock;
-use crate::event_loop::{EventLoop, EventSenders, Inbox, PeerHint};
-use crate::histogram::Histogram;
-use crate::log_reader::WaitingReads;
-use crate::peers::{self, PeerSettings};
+use self::apply::{Applier, Surroundings};
+use self::backend::Backend;
+use self::clock::Clock;
+use self::event_loop::{EventLoop, EventSenders, Inbox, PeerHint};
+use self::histogram::Histogram;
+use self::log_reader::WaitingReads;
+use self::peers::PeerSettings;
+use self::runtime::Runtime;
+use self::snapshots::SnapshotReceiver;
+use self::sync_times::SyncTimes;
+use self::timed_log::TimedLog;
+use crate::lifecycle::rejoin::FIRST_BOOTS;
 use crate::problem::{Problem, ProblemHandler};
-use crate::rejoin::FIRST_BOOTS;
 use crate::replica::{Application, ApplyWork, ClusterVersion, Event, Replica, Request};
-use crate::runtime::Runtime;
-use crate::snapshots::SnapshotReceiver;
-use crate::sync_times::SyncTimes;
-use crate::timed_log::TimedLog;
 
-/// Answers requests that have failed.
+/// Sends the error responses of failed requests.
 type Fail<A> = Box<dyn Fn(Vec<(<A as Application>::Waiter, <A as Application>::Error)>) + Send>;
 
 /// The components from which an [`Engine`] is started.
@@ -79,7 +107,7 @@ pub struct Meters {
     pub log_syncs: Arc<Histogram>,
 }
 
-/// The threads and queues that carry out the work of the event loop.
+/// The threads and queues that execute the effects of the event loop.
 struct Threads<B: Backend> {
     log: LogThread<TimedLog>,
     applier: Applier<B>,
@@ -140,10 +168,11 @@ impl<B: Backend> Runtime<B::Application> for Threads<B> {
     fn follow_peers(&self, peers: BTreeMap<NodeId, String>) {
         let mut known = peers::lock(&self.peers);
         for gone in known.iter().filter(|id| !peers.contains_key(id)) {
-            // Its data directory stays on record. That does no harm, because ids are not used
-            // again, and the loop must not wait for the disk.
+            // The peer's data directory stays on record, because the loop must not wait for the
+            // disk. That does no harm: node ids are never reused.
             self.network.remove_peer(*gone);
         }
+
         for (id, address) in &peers {
             if let Err(error) = self.network.set_peer(*id, address.clone()) {
                 error!("cannot connect to {id} at {address}: {error}");
@@ -214,18 +243,24 @@ impl<B: Backend> Engine<B> {
         replica.note_records(log.record_sizes());
         let dir = peers.network.directory.as_ref().map(|directory| directory.path.clone());
         let problems = problems.for_new_node(dir);
-        let thread = |source| raft_net_tcp::StartError::Thread { source };
-        // Threads that submit requests have their own senders. The inbox ends with the last one.
+        // Threads that submit requests have their own senders. The inbox closes with the last one.
         let EventSenders { inside, clients: _, peers: from_peers } = senders;
+
+        // Start the log thread.
         let log_syncs = Arc::new(Histogram::default());
         let sync_times = Arc::new(SyncTimes::default());
-        let (syncs, latest) = (Arc::clone(&log_syncs), Arc::clone(&sync_times));
         let reads = WaitingReads::new();
-        let log = TimedLog { log, syncs, latest, reads: reads.clone() };
-        let log = start_log(log, inside.clone(), problems.clone()).map_err(thread)?;
+        let log = TimedLog {
+            log,
+            syncs: Arc::clone(&log_syncs),
+            latest: Arc::clone(&sync_times),
+            reads: reads.clone(),
+        };
+        let log = start_log(log, inside.clone(), problems.clone()).map_err(thread_error)?;
+
+        // Start the network. A recovering node counts as one with history: it does not vote before
+        // it has all entries, so a peer's rejection need not stop it as it stops an empty node.
         let status = replica.raft().status();
-        // A node that recovers does not vote before it has all entries, so a refusal need not stop
-        // it as it stops a node with a new directory.
         let has_history = status.last.index > Index::ZERO || status.recovering;
         let has_history = Arc::new(AtomicBool::new(has_history));
         let known = peers.network.peers.iter().map(|(id, _)| *id).collect();
@@ -243,16 +278,17 @@ impl<B: Backend> Engine<B> {
             Arc::clone(&known),
             &problems,
         )?;
-        let hints = inbox.hints();
-        network.on_dead_peer(move |peer| _ = hints.send(PeerHint::Dead(peer)));
-        let hints = inbox.hints();
-        network.on_arriving(move |peer| _ = hints.send(PeerHint::Arriving(peer)));
+        forward_hints(&network, &inbox);
+
+        // Accept snapshots from the leader.
         let to_loop = inside.clone();
         // An error means that the loop has stopped; then the event is not needed.
         let notify = move |event| _ = to_loop.send(event);
         let receiver = Arc::new(SnapshotReceiver::new(snapshot_files, notify));
         let receiving = Arc::clone(&receiver);
         network.receive_snapshots(move |offer| receiving.open(offer));
+
+        // Start the apply thread.
         let log_requests = log.requests().clone();
         let surroundings = Surroundings {
             events: inside.clone(),
@@ -262,19 +298,23 @@ impl<B: Backend> Engine<B> {
             progress: network.progress(),
             problems: problems.clone(),
         };
-        let mut backend = backend(network.snapshots(), sync_times).map_err(thread)?;
+        let mut backend = backend(network.snapshots(), sync_times).map_err(thread_error)?;
         backend.attach_log(reads.reader(log.requests().clone()));
-        let applier = Applier::start(backend, surroundings).map_err(thread)?;
+        let applier = Applier::start(backend, surroundings).map_err(thread_error)?;
+
+        // Start the event loop last, because it takes ownership of the other threads.
         let raft_address = network.local_address();
         let meters = Meters { network: network.stats_reader(), log_syncs };
-        let (progress, requests) = (network.progress(), network.requests());
+        let progress = network.progress();
+        let requests = network.requests();
         let threads =
             Threads { log, applier, network, progress, receiver, has_history, peers: known, fail };
         let event_loop = EventLoop::new(replica, inbox, clock, threads, problems.clone());
         let the_loop = std::thread::Builder::new()
             .name("loop".into())
             .spawn(move || event_loop.run())
-            .map_err(thread)?;
+            .map_err(thread_error)?;
+
         Ok(Self { the_loop, inside, raft_address, meters, requests, problems })
     }
 
@@ -311,10 +351,12 @@ impl<B: Backend> Engine<B> {
         let ended = the_loop.join();
         drop(inside);
         close();
+
         let Ok((inbox, threads)) = ended else {
             return error!("the event loop panicked");
         };
         inbox.refuse_all(refuse);
+
         let Threads { log, applier, network, .. } = threads;
         network.shutdown();
         applier.stop();
@@ -325,6 +367,20 @@ impl<B: Backend> Engine<B> {
     }
 }
 
+fn thread_error(source: io::Error) -> raft_net_tcp::StartError {
+    raft_net_tcp::StartError::Thread { source }
+}
+
+/// Passes on to the event loop what the network notices about the peers.
+fn forward_hints<A: Application>(network: &Network, inbox: &Inbox<A>) {
+    let hints = inbox.hints();
+    network.on_dead_peer(move |peer| _ = hints.send(PeerHint::Dead(peer)));
+
+    let hints = inbox.hints();
+    network.on_arriving(move |peer| _ = hints.send(PeerHint::Arriving(peer)));
+}
+
+/// Starts the log thread, which reports to the event loop, and halts the node if the disk fails.
 fn start_log<A: Application>(
     log: TimedLog,
     inside: Sender<Event<A>>,
@@ -344,6 +400,7 @@ fn start_log<A: Application>(
             }
         };
     };
+
     // The queue is unbounded, because the loop must not wait for the disk. Its input is bounded
     // elsewhere: uncommitted entries of a leader, entries in messages to a follower.
     LogThread::spawn(log, None, on_event)

@@ -16,7 +16,10 @@ use raft_lifecycle::{
 };
 use raft_net_tcp::{Reception, RequestsError, Security, Timing, inquire_all};
 
-use crate::markers::is_overruled;
+use super::markers::is_overruled;
+
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::inquirer";
 
 /// The longest pause between two attempts to connect to a peer that is down.
 const MAX_REDIAL: Duration = Duration::from_millis(500);
@@ -47,6 +50,7 @@ pub struct Inquirer {
     marks: Option<Marks>,
     /// The maximum time for each step of an inquiry.
     pub timeout: Duration,
+    /// How long the node listens for callers before it may bootstrap a cluster.
     listening: Duration,
     listens_since: Instant,
     next_round_at: Instant,
@@ -90,15 +94,19 @@ impl Inquirer {
     pub fn decide(&mut self, intent: &Intent, contents: Contents, marks: &Marks) -> Decision {
         thread::sleep(self.next_round_at.saturating_duration_since(Instant::now()));
         self.next_round_at = Instant::now() + ROUND_PAUSE;
+
         self.follow(marks);
         if let Some(reception) = &self.reception {
             reception.respond_with(Response::before_start(intent, contents, marks));
         }
+
         let mut decision = decide(intent, contents, marks, &self.survey);
         if contents == Contents::Empty {
             self.ask(intent, marks);
             decision = decide(intent, contents, marks, &self.survey);
         }
+
+        // Shorten the pause if the listening ends earlier, or if the plan involves no waiting.
         let listening_end = self.listens_since + self.listening;
         if decision.plan == Plan::Wait(Reason::Asking) && Instant::now() < listening_end {
             self.next_round_at = self.next_round_at.min(listening_end);
@@ -115,32 +123,39 @@ impl Inquirer {
         }
     }
 
+    /// Runs one round of inquiries, and records the responses in the survey.
     fn ask(&mut self, intent: &Intent, marks: &Marks) {
         self.take_callers();
         let addresses = self.survey.addresses(intent, marks);
         let outcomes = inquire_all(addresses, &self.security, self.timeout);
-        let responses = outcomes.into_iter().map(|(address, outcome)| {
-            let response = match outcome {
-                Ok(response) => response,
-                Err(RequestsError::Unsupported) => Response::EarlierRelease,
-                Err(RequestsError::Tls(_)) if !self.security.dials_tls() => Response::Secured,
-                Err(RequestsError::Tls(why)) => {
-                    // Otherwise the operator would only learn that the node does not respond.
-                    if self.tls_failures.insert(address.clone()) {
-                        warn!("cannot connect to {address}: {why}");
-                    }
-                    self.probe_without_tls(&address)
-                }
-                Err(_) => Response::Silence,
-            };
-            (address, response)
-        });
-        let responses: Vec<_> = responses.collect();
+
+        let mut responses = Vec::with_capacity(outcomes.len());
+        for (address, outcome) in outcomes {
+            let response = outcome.unwrap_or_else(|error| self.interpret_failure(&address, error));
+            responses.push((address, response));
+        }
         self.survey.record(responses);
+
         if self.listens_since.elapsed() >= self.listening {
             self.survey.finish_listening();
         }
         self.take_callers();
+    }
+
+    /// Returns what a failed inquiry shows about the node at `address`.
+    fn interpret_failure(&mut self, address: &str, error: RequestsError) -> Response {
+        match error {
+            RequestsError::Unsupported => Response::EarlierRelease,
+            RequestsError::Tls(_) if !self.security.dials_tls() => Response::Secured,
+            RequestsError::Tls(why) => {
+                // Without this warning, the operator would only learn that the node is silent.
+                if self.tls_failures.insert(address.to_owned()) {
+                    warn!(target: LOG_TARGET, "cannot connect to {address}: {why}");
+                }
+                self.probe_without_tls(address)
+            }
+            _ => Response::Silence,
+        }
     }
 
     /// Tells a node with other TLS settings from a proxy that has nothing behind it. Both may just
@@ -149,7 +164,7 @@ impl Inquirer {
         let outcomes = inquire_all([address.to_owned()].into(), &Security::default(), self.timeout);
         match outcomes.first() {
             Some((_, Err(RequestsError::Failed(_)))) => Response::Silence,
-            // It is not authenticated, so it is only a reason to wait.
+            // A plaintext response is not authenticated, so it is only a reason to wait.
             _ => Response::Secured,
         }
     }

@@ -27,7 +27,8 @@ impl ReservedThread {
     pub fn start() -> io::Result<Self> {
         let (jobs, queue) = unbounded::<Job>();
         let run = move || queue.into_iter().for_each(|job| job());
-        Ok(Self { jobs, thread: std::thread::Builder::new().name("apply".into()).spawn(run)? })
+        let thread = std::thread::Builder::new().name("apply".into()).spawn(run)?;
+        Ok(Self { jobs, thread })
     }
 
     /// Runs a function on the thread, and waits for its result.

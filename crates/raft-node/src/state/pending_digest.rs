@@ -10,8 +10,8 @@ use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Write};
 
-use crate::digest::digest_of_bytes;
-use crate::task::Cancellation;
+use super::digest::digest_of_bytes;
+use super::task::Cancellation;
 
 /// The digest of a state at one moment, which another thread computes. See
 /// [`StateStore::pending_digest`](crate::StateStore::pending_digest).

@@ -1,4 +1,6 @@
-//! The first part of a start: inspects the data directory, decides, and executes the plan.
+//! The first part of a start: finds out which cluster the node belongs to.
+//!
+//! Each round inspects the data directory, lets `raft-lifecycle` decide, and executes its [`Plan`].
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -9,17 +11,20 @@ use raft_lifecycle::{Bootstrap, Contents, Marks, Plan, Reason};
 use raft_storage::Options;
 
 use super::envelope::Envelope;
+use super::member::{NodeCommand, TIMELINE};
+use super::saved_state::StateFile;
+use super::settings::Settings;
 use super::start::bind;
-use crate::inquirer::{Inquirer, network_timing};
-use crate::markers::{Markers, SUPERSEDED};
-use crate::member::{NodeCommand, TIMELINE};
-use crate::rejoin::{Rejoin, RejoinError};
-use crate::saved_state::StateFile;
-use crate::settings::Settings;
-use crate::start_error::StartError;
+use super::start_error::StartError;
+use crate::lifecycle::inquirer::{Inquirer, network_timing};
+use crate::lifecycle::markers::{Markers, SUPERSEDED};
+use crate::lifecycle::rejoin::{Rejoin, RejoinError};
+
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::node::arrive";
 
 /// How many of the longest election timeouts the other members have to respond to an empty node.
-const ANSWER_TIMEOUTS: u32 = 20;
+const RESPONSE_TIMEOUTS: u32 = 20;
 
 /// How long a node waits before it logs why, and between two such lines.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -36,7 +41,7 @@ pub(super) struct Start {
 }
 
 /// Returns when the node may open its log, or create one.
-pub(super) fn arrive(
+pub(super) fn find_cluster(
     settings: &Settings,
     file: &StateFile,
     listener: TcpListener,
@@ -44,7 +49,8 @@ pub(super) fn arrive(
     has_database: bool,
     feature_level: u32,
 ) -> Result<Start, StartError> {
-    let (dir, markers) = (&settings.dir, Markers::new(&settings.dir));
+    let dir = &settings.dir;
+    let markers = Markers::new(dir);
     let mut intent = settings.intent();
     let mut inquirer =
         Inquirer::start(Some(&listener), &settings.security, settings.heartbeat_interval)?;
@@ -52,14 +58,17 @@ pub(super) fn arrive(
         // A program that starts its nodes in turn has ports that listen, but do not respond yet.
         inquirer.timeout = 2 * network_timing(settings.heartbeat_interval).backoff_max;
     }
-    let timeout = ANSWER_TIMEOUTS * settings.election_timeout.1;
-    let (begun, mut reminders) = (Instant::now(), LogThrottle::new(REMINDER_PAUSE));
+
+    let timeout = RESPONSE_TIMEOUTS * settings.election_timeout.1;
+    let begun = Instant::now();
+    let mut reminders = LogThrottle::new(REMINDER_PAUSE);
     let enters = loop {
         let contents = markers.contents(is_of_client)?;
         // A database that was loaded from a restored state file may have been interrupted.
         if contents == Contents::Empty && has_database && !file.path().exists() {
             return Err(StartError::StateWithoutLog { dir: dir.clone() });
         }
+
         // The state is a restored one, unless another node knows of a log that belongs to it.
         let is_restored = contents == Contents::Empty && file.path().exists();
         let mut marks = markers.evidence(&intent)?;
@@ -67,44 +76,53 @@ pub(super) fn arrive(
             intent.bootstrap = Bootstrap::Majority;
             marks.former.take_if(|former| former.cluster_id != intent.cluster_id);
         }
+
         let decision = inquirer.decide(&intent, contents, &marks);
         if is_restored && (decision.former.is_some() || intent.rejoins) {
             return Err(RejoinError::StateIsThere { file: file.path().to_owned() }.into());
         }
         markers.store_evidence(&marks, &decision)?;
         if matches!(decision.plan, Plan::Found(_) | Plan::Enter(_)) {
-            // The cluster that it was rejoining has been replaced.
+            // If a rejoin was interrupted, its cluster has been replaced since.
             Rejoin::abandon(dir)?;
         }
 
         #[deny(clippy::wildcard_enum_match_arm, reason = "a new plan must not start the node")]
         let reason = match decision.plan {
             Plan::Found(mut place) | Plan::Enter(mut place) if is_restored => {
-                let unreadable = |source| StartError::State { file: file.path().into(), source };
-                let own = file.open_existing().map_err(unreadable)?.checkpoint.records.timeline();
-                if own.zip(place.marks.timeline).is_some_and(|(own, theirs)| own != theirs) {
-                    return Err(StartError::RestoredDifferently { dir: dir.clone() });
-                }
+                check_restored_timeline(settings, file, place.marks.timeline)?;
                 // The backup does not say which cluster this one replaces, only that it does.
                 place.marks.lineage.succeed(intent.cluster_id);
                 markers.store(&place.marks)?;
                 break false;
             }
-            Plan::Found(place) => break markers.store(&place.marks).map(|()| false)?,
-            Plan::Enter(place) => break markers.store(&place.marks).map(|()| true)?,
+            Plan::Found(place) => {
+                markers.store(&place.marks)?;
+                break false;
+            }
+            Plan::Enter(place) => {
+                markers.store(&place.marks)?;
+                break true;
+            }
             Plan::Rejoin(place, witnesses) => {
                 markers.store_keeping_former(place.marks)?;
                 let listen = listener.local_addr()?;
                 // The network that asks the others listens as well, and shuts its socket.
                 drop((inquirer, listener));
+
                 let network = settings.network(listen, witnesses);
-                if let Some(rejoin) = Rejoin::begin(dir, file.path(), true, true)? {
-                    let rejoin = rejoin.reached_at(settings.own_address());
-                    let rejoin = rejoin.secured(settings.security.clone());
-                    rejoin.finish(log_options, network, feature_level, timeout, |_| None)?;
+                let is_wanted = true;
+                let has_peers = true;
+                if let Some(rejoin) = Rejoin::begin(dir, file.path(), is_wanted, has_peers)? {
+                    rejoin
+                        .reached_at(settings.own_address())
+                        .secured(settings.security.clone())
+                        .finish(log_options, network, feature_level, timeout, |_| None)?;
                 }
+
                 markers.remove_former_members()?;
-                let (listener, marks) = (bind(&listen)?, markers.marks()?);
+                let listener = bind(&listen)?;
+                let marks = markers.marks()?;
                 return Ok(Start { listener, inquirer: None, marks, enters: false });
             }
             Plan::Discard => {
@@ -120,7 +138,7 @@ pub(super) fn arrive(
                 return Err(StartError::Superseded { marker: dir.join(SUPERSEDED) });
             }
             Plan::Reject(reason) if begun.elapsed() >= QUIET_TIME => {
-                return Err(error(&reason, timeout));
+                return Err(start_error(&reason, timeout));
             }
             Plan::Wait(reason) | Plan::Reject(reason) => reason,
             Plan::Resume => break false,
@@ -128,20 +146,16 @@ pub(super) fn arrive(
                 return Err(StartError::Undecided(format!("no setting of a node allows {plan:?}")));
             }
         };
+
         markers.note_waiting(&reason);
-        // The program has asked for these waits.
-        let is_wanted = matches!(
-            reason,
-            Reason::Asking
-                | Reason::FoundersSilent(_)
-                | Reason::NoCluster
-                | Reason::SeatUnconfirmed(_)
-        );
-        if !is_wanted && begun.elapsed() >= timeout {
-            return Err(error(&reason, timeout));
+        if !waits_indefinitely(&reason) && begun.elapsed() >= timeout {
+            return Err(start_error(&reason, timeout));
         }
         if begun.elapsed() >= QUIET_TIME && reminders.is_due((), Instant::now()) {
-            warn!("{} has an empty data directory, and is waiting: {reason}", settings.id);
+            warn!(
+                target: LOG_TARGET,
+                "{} has an empty data directory, and is waiting: {reason}", settings.id
+            );
         }
     };
 
@@ -149,12 +163,35 @@ pub(super) fn arrive(
     Ok(Start { listener, inquirer: Some(inquirer), marks: markers.marks()?, enters })
 }
 
+/// Fails if the other members run with another timeline than the restored state file has.
+fn check_restored_timeline(
+    settings: &Settings,
+    file: &StateFile,
+    of_cluster: Option<u64>,
+) -> Result<(), StartError> {
+    let unreadable = |source| StartError::State { file: file.path().into(), source };
+    let own = file.open_existing().map_err(unreadable)?.checkpoint.records.timeline();
+    if own.zip(of_cluster).is_some_and(|(own, theirs)| own != theirs) {
+        return Err(StartError::RestoredDifferently { dir: settings.dir.clone() });
+    }
+    Ok(())
+}
+
+/// Returns true for the waits that the program has asked for with its settings.
+fn waits_indefinitely(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::Asking | Reason::FoundersSilent(_) | Reason::NoCluster | Reason::SeatUnconfirmed(_)
+    )
+}
+
+/// Returns true for every command but the one with which the first leader names the timeline.
 fn is_of_client(command: &[u8]) -> bool {
     let (_, command) = Envelope::open(command);
     !matches!(NodeCommand::decode(command), Ok(NodeCommand::Record { id: TIMELINE, .. }))
 }
 
-fn error(reason: &Reason, timeout: Duration) -> StartError {
+fn start_error(reason: &Reason, timeout: Duration) -> StartError {
     RejoinError::of(reason, timeout)
         .map_or_else(|| StartError::Undecided(reason.to_string()), Into::into)
 }

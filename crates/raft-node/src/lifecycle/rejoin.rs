@@ -7,18 +7,18 @@
 //! took part:
 //!
 //! 1. Every vote that it gave to another node, and every entry that it acknowledged, was caused by
-//!    a member that had durably stored that term before. (A campaign of its own without any answer
+//!    a member that had durably stored that term before. (A campaign of its own without any reply
 //!    has no consequences, and one that it won had the votes of nodes that were in its term.)
 //! 2. So the highest *current* term of all other members is at least that term. All of them must
-//!    answer, because a missing one may be the one with that term. The exception is a member that
+//!    respond, because a missing one may be the one with that term. The exception is a member that
 //!    no other one has ever met, if it needed one of them for a majority.
 //! 3. The node stores a vote for itself in that term, so it cannot vote again in it or in earlier
 //!    ones. And it accepts the statement that its log is complete only from a leader of that term
 //!    or a later one; the proof of recovery (`raft-core/src/recovery.rs`) depends on this.
 //! 4. If the lost directory reappears, it has no effect: the other members register the new
-//!    directory before they answer, and refuse the old one from then on.
+//!    directory before they respond, and reject the old one from then on.
 //!
-//! If two members lost their directories, neither gets the other's answer, and both refuse to
+//! If two members lost their directories, neither gets the other's response, and both fail to
 //! start. The entries that only these two had are lost, and nothing can tell which ones those were.
 //!
 //! Registering the new directory cannot be undone. So a node first makes sure that all members
@@ -28,7 +28,6 @@
 //! start begins again, whether it is asked to or not.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -45,14 +44,17 @@ use raft_net_tcp::{
 };
 use raft_storage::{Disk, FileDisk, LOCK_FILE, Log, META_FILE, OpenError, Tree, is_file_of_log};
 
-use crate::markers::{Markers, REJOINING, SUPERSEDED, exists};
-use crate::startup::seed;
+use super::markers::{Markers, REJOINING, SUPERSEDED, exists};
+use super::startup::seed;
 
-/// How often a member without an answer is asked.
-const MOST_QUESTIONS: u32 = 240;
+/// Programs filter their logs by this name, so it is independent of the module's path.
+const LOG_TARGET: &str = "raft_node::rejoin";
+
+/// How many times a silent member is asked for its term before the timeout.
+const MAX_ATTEMPTS: u32 = 240;
 
 /// The start counter of the new directory is at least this large, and random. No earlier counter of
-/// this node gets that far, so a late answer to the lost directory never matches a request of the
+/// this node gets that far, so a late reply to the lost directory never matches a request of the
 /// new one.
 pub(crate) const FIRST_BOOTS: u64 = 1 << 19;
 
@@ -85,7 +87,10 @@ impl Rejoin {
         }
 
         if !is_unfinished && raft_storage::identity(&FileDisk::create(dir)?)?.is_some() {
-            info!("{} already contains a log: no need to rejoin", dir.display());
+            info!(
+                target: LOG_TARGET,
+                "{} already contains a log: no need to rejoin", dir.display()
+            );
             return Ok(None);
         }
         if !has_peers {
@@ -200,11 +205,12 @@ impl Rejoin {
         let id = DirectoryId::new(log.id());
         let term = highest_term(Directory { id, path: self.dir.path().to_owned(), rejoins: true })?;
 
-        begin_again(options.node_id, &mut log, recovered.hard_state, term)?;
+        write_recovering_state(options.node_id, &mut log, recovered.hard_state, term)?;
         drop(log);
         Markers::on(&self.dir).remove(REJOINING)?;
 
         warn!(
+            target: LOG_TARGET,
             "rejoining in term {term}: copying the data from the other members; this node will \
              not vote until it has caught up"
         );
@@ -246,7 +252,7 @@ fn remove_log(dir: &Tree) -> io::Result<()> {
 }
 
 /// Writes the state of a node that recovers and has voted for itself in this term.
-fn begin_again(
+fn write_recovering_state(
     own: NodeId,
     log: &mut Log<Tree>,
     before: HardState,
@@ -259,45 +265,56 @@ fn begin_again(
         boots: boots.max(before.boots),
         recovering: true,
     };
-    let (commit, entries) = (Index::ZERO, Entries::default());
-    let write = Write { id: PersistId::new(1), hard_state, commit, reset: None, entries };
+
+    let write = Write {
+        id: PersistId::new(1),
+        hard_state,
+        commit: Index::ZERO,
+        reset: None,
+        entries: Entries::default(),
+    };
     log.append(&[write]).map_err(|error| RejoinError::Io(io::Error::other(error.to_string())))
 }
 
-/// Asks every other member for its term, and returns the highest one. Before a member answers, it
+/// Asks every other member for its term, and returns the highest one. Before a member responds, it
 /// registers this directory in place of the lost one.
 fn ask_all(
     config: Config,
     discovery: Discovery,
     feature_level: u32,
-    answer_timeout: Duration,
+    timeout: Duration,
     later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
 ) -> Result<Term, RejoinError> {
     let (sender, events) = channel();
-    // An error means that the receiver has all answers.
+    // An error means that the receiver has all responses.
     let on_event = move |event| _ = sender.send(event);
-    let (own, address) = (config.node_id, config.listen);
-    let in_use = |source| StartError::Listen { address, source };
-    let listener = TcpListener::bind(address).map_err(in_use)?;
+
+    let own = config.node_id;
+    let address = config.listen;
+    let listener =
+        TcpListener::bind(address).map_err(|source| StartError::Listen { address, source })?;
     let terms = config.peers.iter().map(|(id, _)| (*id, None)).collect();
+
     let mut introduction = Introduction::new(feature_level);
     // Another cluster at a member's address must not register this directory.
     introduction.timeline = discovery.marks.timeline;
     let network =
         Network::start_discovering(listener, config, introduction, discovery, on_event, drop)?;
-    let answers = Answers { own, terms }.gather(&network, &events, answer_timeout, later_peers);
+
+    let highest = PeerTerms { own, terms }.gather(&network, &events, timeout, later_peers);
     network.shutdown();
-    answers
+    highest
 }
 
 /// The terms of the other members.
-struct Answers {
+struct PeerTerms {
     own: NodeId,
+    /// `None` until the member has responded.
     terms: BTreeMap<NodeId, Option<Term>>,
 }
 
-impl Answers {
-    /// Asks until all members have answered, and returns the highest term.
+impl PeerTerms {
+    /// Asks until all members have responded, and returns the highest term.
     fn gather(
         mut self,
         network: &Network,
@@ -305,13 +322,15 @@ impl Answers {
         timeout: Duration,
         mut later_peers: impl FnMut(&str) -> Option<BTreeMap<NodeId, String>>,
     ) -> Result<Term, RejoinError> {
-        let pause = timeout / MOST_QUESTIONS;
+        let pause = timeout / MAX_ATTEMPTS;
         let mut give_up = Instant::now() + timeout;
         let mut ask_at = Instant::now();
+
         loop {
             if let Some(terms) = self.terms.values().copied().collect::<Option<Vec<Term>>>() {
                 return Ok(terms.into_iter().max().unwrap_or(Term::ZERO));
             }
+
             let now = Instant::now();
             if now >= give_up {
                 return Err(self.silence(timeout));
@@ -320,14 +339,15 @@ impl Answers {
                 self.ask(network);
                 ask_at = now + pause;
             }
+
             match events.recv_timeout(ask_at.saturating_duration_since(now)) {
-                // This comes before the member's answer, so no member is missed.
+                // This event precedes the member's response, so no later member is missed.
                 Ok(NetEvent::Connected { client_address: Some(address), .. }) => {
                     let asked_at = Instant::now();
                     if let Some(peers) = later_peers(&address) {
                         self.follow(peers, network)?;
                     }
-                    // No answer was read meanwhile.
+                    // No response could be read during the callback, so its time does not count.
                     give_up += asked_at.elapsed();
                 }
                 Ok(event) => self.on_event(event)?,
@@ -337,7 +357,7 @@ impl Answers {
         }
     }
 
-    /// Waits for the answers of `peers` from now on.
+    /// Waits for the responses of `peers` from now on.
     fn follow(
         &mut self,
         peers: BTreeMap<NodeId, String>,
@@ -383,17 +403,27 @@ impl Answers {
 }
 
 /// The reason why a member cannot rejoin.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RejoinError {
     /// The directory has a state file but no log.
+    #[error(
+        "rejoining requires an empty data directory, but it contains {} without a log",
+        file.display()
+    )]
     StateIsThere {
         /// The state file.
         file: PathBuf,
     },
     /// The cluster has no other member from which the node could get its data.
+    #[error("there is no other member to get the data from")]
     Alone,
     /// Some members did not respond.
+    #[error(
+        "rejoining requires a response from every other member, but {} did not respond within \
+         {timeout:?}",
+        list(silent)
+    )]
     Unanswered {
         /// The members that did not respond.
         silent: Vec<NodeId>,
@@ -401,16 +431,22 @@ pub enum RejoinError {
         timeout: Duration,
     },
     /// A member is connected to another process with the id of this node.
+    #[error(
+        "{peer} is connected to another process with this node id: stop that process, or give this \
+         node its own id"
+    )]
     InUse {
         /// The member.
         peer: NodeId,
     },
     /// This node is not a member.
+    #[error("{peer} does not list this node as a member: it can only join with a new id")]
     NoMember {
         /// The member that reported this.
         peer: NodeId,
     },
     /// A member rejected this node.
+    #[error("{peer} rejected this node: {refusal}")]
     Refused {
         /// The member.
         peer: NodeId,
@@ -418,10 +454,13 @@ pub enum RejoinError {
         refusal: Refusal,
     },
     /// The log cannot be created.
+    #[error("{0}")]
     Log(OpenError),
     /// The network cannot be started.
+    #[error("{0}")]
     Network(StartError),
     /// A system call failed.
+    #[error("a system call failed: {0}")]
     Io(io::Error),
 }
 
@@ -462,39 +501,7 @@ impl From<io::Error> for RejoinError {
     }
 }
 
-impl fmt::Display for RejoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StateIsThere { file } => write!(
-                f,
-                "rejoining requires an empty data directory, but it contains {} without a log",
-                file.display()
-            ),
-            Self::Alone => write!(f, "there is no other member to get the data from"),
-            Self::Unanswered { silent, timeout } => {
-                let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
-                let silent = silent.join(", ");
-                write!(
-                    f,
-                    "rejoining requires a response from every other member, but {silent} did not \
-                     respond within {timeout:?}"
-                )
-            }
-            Self::InUse { peer } => write!(
-                f,
-                "{peer} is connected to another process with this node id: stop that process, or \
-                 give this node its own id"
-            ),
-            Self::NoMember { peer } => write!(
-                f,
-                "{peer} does not list this node as a member: it can only join with a new id"
-            ),
-            Self::Refused { peer, refusal } => write!(f, "{peer} rejected this node: {refusal}"),
-            Self::Log(error) => error.fmt(f),
-            Self::Network(error) => error.fmt(f),
-            Self::Io(error) => write!(f, "a system call failed: {error}"),
-        }
-    }
+fn list(nodes: &[NodeId]) -> String {
+    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    names.join(", ")
 }
-
-impl std::error::Error for RejoinError {}
