@@ -41,16 +41,20 @@ impl ChangeSearch {
         if !self.follow(&store.links, limit) {
             return;
         }
+
         while let Some((start, end)) = self.ranges.pop() {
             let span = end.as_ref().map_or(Span::From(&start), |end| Span::Between(&start, end));
             for (key, latest) in store.index.latest_records(span) {
                 self.steps += 1;
                 self.next_record = Some(latest);
                 if !self.follow(&store.links, limit) {
-                    // By key, because the index may change before the next slice.
-                    return self.ranges.push(([key, b"\0"].concat().into(), end.clone()));
+                    // Resume by key, because the index may change before the next slice.
+                    let next_key = [key, b"\0"].concat();
+                    self.ranges.push((next_key.into(), end.clone()));
+                    return;
                 }
             }
+
             limit = limit.saturating_sub(STEPS_PER_RANGE);
             if self.steps >= limit {
                 return;
@@ -70,6 +74,7 @@ impl ChangeSearch {
             }
             self.next_record = links.previous(seq);
         }
+
         self.next_record = None;
         self.steps < limit
     }

@@ -65,6 +65,7 @@ impl ChangedKeys {
             *count += more;
             return;
         }
+
         self.push(at, false, lowest).last_and_count = Some((highest.to_vec(), more));
     }
 
@@ -74,7 +75,9 @@ impl ChangedKeys {
         }
         let change = &mut self.changes[self.len];
         self.len += 1;
-        (change.revision, change.is_put) = (revision, is_put);
+
+        change.revision = revision;
+        change.is_put = is_put;
         key.clone_into(&mut change.key);
         change
     }

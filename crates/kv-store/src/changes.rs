@@ -1,4 +1,4 @@
-//! The place through which every change of a key passes, except for those of a
+//! The function through which every change of a key passes, except for those of a
 //! [large deletion](crate::sweep).
 
 use kv_proto::levels::COUNTED_DELETIONS_LEVEL;
@@ -12,39 +12,43 @@ use crate::store::Store;
 use crate::value_log::Record;
 use crate::value_log::values::Values;
 
-/// Part of the format: see [`COUNTED_DELETIONS_LEVEL`].
+/// After this many changes in a revision, the digest only counts deletions. All replicas must use
+/// the same number: see [`COUNTED_DELETIONS_LEVEL`].
 pub(crate) const DIGESTED_CHANGES: u32 = 1000;
 
 impl Store {
     /// The keys that the last entry has changed. Empty if the cluster never had a user or a role.
     pub fn changed_keys(&self) -> &[ChangedKey] {
-        self.changed_keys.as_slice()
+        self.local.changed_keys.as_slice()
     }
 
     /// Gives a key a new version: in the digest, the index, the keys of its lease and the value
     /// log.
     pub(crate) fn change(&mut self, id: KeyId, record: &Record<'_>) {
-        self.deletes += u64::from(record.put.is_none());
+        self.local.deletes += u64::from(record.put.is_none());
         if record.put.is_some() || record.sub < DIGESTED_CHANGES || !self.counts_deletions() {
-            digest_record(&mut self.digest, record);
+            digest_record(&mut self.replicated.digest, record);
         }
-        if self.auth.changes() > 0 {
-            self.changed_keys.add(record);
+        if self.replicated.auth.changes() > 0 {
+            self.local.changed_keys.add(record);
         }
         self.note_superseded(id, record.modified);
+
         let lease = record.put.and_then(|put| put.lease);
         // Most stores have no leases.
         if lease.is_some() || !self.leased_keys.is_empty() {
             let old = self.index.history(id).live().and_then(|(_, live)| live.lease);
             self.leased_keys.reattach(record.key, old, lease);
         }
+
         let version = Version::of(record, self.next_seq);
-        self.observer.notify(|| SizeChange {
+        self.local.observer.notify(|| SizeChange {
             number: self.next_seq,
             key: record.key,
             old_bytes: self.index.history(id).live().map(|(_, live)| live.value_bytes),
             new_bytes: version.live().map(|(_, live)| live.value_bytes),
         });
+
         self.index.set_latest(id, record.key, version, &mut self.links);
         self.values.add(self.next_seq, record);
         self.next_seq += 1;
@@ -53,7 +57,7 @@ impl Store {
     /// Returns whether a large deletion enters the digest by the number of its keys. To hash a
     /// million keys would stall every request.
     pub(crate) fn counts_deletions(&self) -> bool {
-        self.cluster.feature_level >= COUNTED_DELETIONS_LEVEL
+        self.replicated.cluster.feature_level >= COUNTED_DELETIONS_LEVEL
     }
 
     /// Notes for watches which record the next one supersedes, if the key exists.
@@ -71,6 +75,7 @@ pub(crate) fn digest_record(digest: &mut Digest, record: &Record<'_>) {
     digest.bytes(record.key);
     digest.number(record.modified.get());
     digest.number(u64::from(record.sub));
+
     match &record.put {
         None => digest.number(0),
         Some(put) => {

@@ -1,4 +1,4 @@
-//! Numbers in few bytes, and a cursor that reads them back from untrusted input.
+//! Varints, and a cursor that reads them from untrusted input.
 
 /// Appends a number in base 128, the lowest digits first: seven bits in each byte, and the eighth
 /// bit says that another byte follows. At most ten bytes.

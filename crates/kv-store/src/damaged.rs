@@ -51,16 +51,25 @@ pub fn leave_to_log(
         Err(error) if !error.is_damage() => return Err(error),
         _ => Draft::remove(&files)?,
     }
-    (*log.start() == 0).then(|| give_up(&files, *log.end())).transpose()
+
+    // Only a log that has every entry can rebuild the state from nothing.
+    if *log.start() > 0 {
+        return Ok(None);
+    }
+    discard_state(&files, *log.end()).map(Some)
 }
 
-fn give_up(files: &Files, log_end: u64) -> Result<Rebuilt, StoreError> {
-    let is_kept = stored_state(files).is_none_or(|(it, _)| it.checkpoint.position.index > log_end);
+/// Removes the state files, or renames them if they may have more than the log.
+fn discard_state(files: &Files, log_end: u64) -> Result<Rebuilt, StoreError> {
+    let is_kept =
+        stored_state(files).is_none_or(|(state, _)| state.checkpoint.position.index > log_end);
+
     if is_kept {
-        // Those of an earlier state would only take space.
+        // Files that were kept from an earlier damaged state would only take space.
         let mut earlier = files.names()?;
         earlier.retain(|name| name.strip_prefix(KEPT_PREFIX).is_some_and(crate::is_state_file));
         earlier.iter().try_for_each(|name| files.remove(name))?;
+
         let manifest = files.has(MANIFEST_FILE)?.then_some(MANIFEST_FILE);
         for name in files.segment_names()?.iter().map(String::as_str).chain(manifest) {
             files.rename(name, &format!("{KEPT_PREFIX}{name}"))?;

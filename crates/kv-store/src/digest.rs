@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_difference_outlives_everything_that_is_fed_alike() {
-        let (mut left, mut right) = (of(&[b"left"]), of(&[b"right"]));
+        let mut left = of(&[b"left"]);
+        let mut right = of(&[b"right"]);
         for number in 0..10_000 {
             left.number(number);
             right.number(number);

@@ -15,7 +15,7 @@ use crate::store::Applied;
 /// Nothing acknowledged is lost. The log, or another node, can rebuild the state.
 #[derive(Clone, Debug)]
 pub enum StoreError {
-    /// The operating system refused to read or write.
+    /// A read or write failed in the operating system.
     System {
         file: PathBuf,
         source: Arc<io::Error>,
@@ -192,33 +192,33 @@ impl std::error::Error for StoreError {
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// An error for the client. It is the same on all replicas.
-    Refused(kv_proto::RpcError),
-    /// A copy of the write came before, and this is its outcome.
-    Repeated(Box<Applied>),
+    Rejected(kv_proto::RpcError),
+    /// The write is a duplicate, and this is the outcome of the original.
+    Duplicate(Box<Applied>),
     /// The store of this node cannot continue.
     Broken(StoreError),
 }
 
 impl Failure {
-    /// Returns the answer to a read that has failed.
+    /// Returns the error that the client of a failed read receives.
     pub(crate) fn of_read(self) -> kv_proto::RpcError {
         match self {
-            Self::Refused(error) => error,
+            Self::Rejected(error) => error,
             Self::Broken(error) => kv_proto::RpcError::Internal { reason: error.to_string() },
-            Self::Repeated(_) => kv_proto::RpcError::malformed("a read with an identity"),
+            Self::Duplicate(_) => kv_proto::RpcError::malformed("a read with an identity"),
         }
     }
 }
 
 impl From<kv_proto::RpcError> for Failure {
     fn from(error: kv_proto::RpcError) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }
 
 impl From<kv_proto::Error> for Failure {
     fn from(error: kv_proto::Error) -> Self {
-        Self::Refused(error.into())
+        Self::Rejected(error.into())
     }
 }
 

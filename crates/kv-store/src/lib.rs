@@ -39,7 +39,7 @@
 //!   [`salvage`]: saves its intact keys if there is no other.
 //! * [`snapshot`]: the whole store in pieces, for another node or for a backup. `redaction` keeps
 //!   the signing keys out of backups and archived entries.
-//! * `digest`: one number to compare replicas. `codec`: numbers in few bytes.
+//! * `digest`: one number to compare replicas. `codec`: varints.
 //!
 //! # Invariants
 //!

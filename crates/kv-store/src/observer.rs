@@ -23,7 +23,7 @@ pub(crate) struct Observer(Option<Box<Listener>>);
 impl Store {
     /// Calls `listener` for every change from now on. It delays the entry, so it must be quick.
     pub fn on_change(&mut self, listener: impl Fn(SizeChange<'_>) + Send + Sync + 'static) {
-        self.observer.0 = Some(Box::new(listener));
+        self.local.observer.0 = Some(Box::new(listener));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Keeps the signing keys out of backups and archived log entries, without changing any result.
 //!
-//! With the key of tokens or that of an authority, the reader of a backup could become root. But
+//! With the token key or the key of a CA, the reader of a backup could become root. But
 //! later entries depend on those keys: a write is denied if another key has signed its token. So a
 //! backup has *stand-ins*, which have the ids of the keys and cannot sign. Only a store that
 //! [replays](Store::begin_replay) a log uses them, and no cluster starts from such a store.
@@ -35,6 +35,7 @@ pub fn redact(command: &[u8]) -> Result<Option<Vec<u8>>, Error> {
     else {
         return Ok(None);
     };
+
     // No wildcard: a new command does not compile until it is known to have no key.
     match &mut change {
         AuthCommand::ProvideTokenKey(key) => *key = stand_in(key),
@@ -67,6 +68,7 @@ pub fn redact(command: &[u8]) -> Result<Option<Vec<u8>>, Error> {
             | KeyringCommand::Advance { .. },
         ) => return Ok(None),
     }
+
     let mut redacted = command[..command.len() - inner.len()].to_vec();
     ClusterCommand::Auth(change).encode(&mut redacted)?;
     Ok(Some(redacted))
@@ -81,7 +83,8 @@ fn stand_in(key: &Secret) -> Secret {
 }
 
 fn remove_keys(authority: &mut Authority) {
-    (authority.nodes.1, authority.clients.1) = Default::default();
+    authority.nodes.1 = Secret::default();
+    authority.clients.1 = Secret::default();
 }
 
 /// Turns the tables of a state into those of its backup.
@@ -97,8 +100,10 @@ pub(crate) fn remove_secrets(tables: &mut Tables) {
     let token_key = Secret::from(String::from_utf8_lossy(tables.get(TOKEN_KEY)));
     let mut keyring = Keyring::decode(tables.get(KEYRING)).unwrap_or_default();
     let mut certificates = Certificates::decode(tables.get(CERTIFICATES)).unwrap_or_default();
+
     keyring.authorities.iter_mut().for_each(remove_keys);
-    let (token_key, keyring_bytes) = (stand_in(&token_key), keyring.encode());
+    let token_key = stand_in(&token_key);
+    let keyring_bytes = keyring.encode();
     let replaced = [token_key.expose().as_bytes(), &keyring_bytes, tables.get(CERTIFICATES)];
     let mut stand_ins = Vec::new();
     if replaced.iter().any(|table| !table.is_empty()) {
@@ -107,9 +112,11 @@ pub(crate) fn remove_secrets(tables: &mut Tables) {
         }
     }
     tables.set(STAND_INS, stand_ins);
-    // A restored cluster has no keyring, but must still reject what that has revoked.
+
+    // A restored cluster has no keyring, but must still reject the revoked certificates.
     certificates.revoked.extend(keyring.authorities.iter().flat_map(|it| &it.revoked));
     tables.set(CERTIFICATES, certificates.encode());
+
     tables.set(AUTHORITY_IDS, keyring.authority_ids().join(" ").into());
     tables.set(TOKEN_KEY, Vec::new());
     tables.set(KEYRING, Vec::new());
@@ -126,6 +133,7 @@ impl Store {
                 self.set_table(id, cursor.bytes()?.to_vec());
             }
         }
+
         for id in [STAND_INS, AUTHORITY_IDS, REVISION_TIME] {
             self.set_table(id, Vec::new());
         }

@@ -199,13 +199,17 @@ impl Salvage {
         }
         // Such a key, whose deletion is in a gap, would be a lock that nobody ever releases.
         for found in self.store.index.live(Span::From(b"")) {
-            if found.live.lease.is_some_and(|lease| self.store.timed.leases.get(lease).is_none()) {
+            if found
+                .live
+                .lease
+                .is_some_and(|lease| self.store.replicated.timed.leases.get(lease).is_none())
+            {
                 self.losses.keys.insert(found.key.to_vec(), Loss::LeaseEnded);
                 changes.insert(found.key.to_vec(), None);
             }
         }
         let Self { mut store, losses, .. } = self;
-        let modified = store.revision.next();
+        let modified = store.replicated.revision.next();
         for (sub, (key, value)) in (0..).zip(&changes) {
             let id = store.index.find_or_insert(key, None);
             let put = store.index.found(key, id).zip(value.as_deref()).map(|(old, value)| {
@@ -215,9 +219,9 @@ impl Salvage {
             store.change(id, &Record { modified, sub, key, put });
         }
         // A watch may begin at the compacted revision, and ask for the values before it.
-        store.revision = modified.next();
-        store.links.jump_to(store.revision);
-        store.forget(u64::MAX);
+        store.replicated.revision = modified.next();
+        store.links.jump_to(store.replicated.revision);
+        store.remove_old_versions(u64::MAX);
         // The response that is kept for a retry may have a placeholder as a previous value.
         store.remove_pairs_from_outcomes();
         store.end_entry()?;

@@ -43,68 +43,144 @@ use crate::tables::{
 use crate::value_log::values::Values;
 use crate::value_log::{
     self, Checkpoint, Defragmentation, Draft, Files, MANIFEST_FILE, MIN_SEGMENT_BYTES, Position,
-    ScrubProgress, State, StateDisk, StateFile, Steps, ValueLog,
+    ScrubProgress, StateDisk, StateFile, StateRow, Steps, ValueLog,
 };
 
-/// The best number of commands to [look ahead](Store::look_ahead) at once: as many cache misses as
-/// a processor can wait for at the same time, and few enough that the first is still cached at the
-/// end.
+/// The best batch size for [`Store::look_ahead`]: as many cache misses as a processor can overlap,
+/// and few enough that the first key is still cached after the last search.
 pub const AHEAD: usize = 32;
 
-/// The deleted keys to visit for each deletion that is removed. At least every fifth can go.
+/// How many deleted keys a purge visits per removed deletion. At least one in five can be purged.
 const PURGED_PER_DELETION: usize = 8;
 
 /// The state machine. See the [crate's documentation](crate) for its parts and invariants.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) limits: Limits,
+    pub(crate) replicated: ReplicatedState,
+    pub(crate) local: LocalState,
+
+    // The keys and their versions. The log determines their content, but each replica sweeps
+    // deleted keys and removes compacted versions at its own pace.
     pub(crate) index: Index,
-    /// Hints for the keys of the next commands, in their order.
-    pub(crate) ahead: vec::IntoIter<KeyHint>,
     /// How to find the older versions of the keys.
     pub(crate) links: Links,
+    pub(crate) leased_keys: LeasedKeys,
+
+    // How this replica stores all of that.
+    /// The encoded tables, as the manifest and snapshots carry them.
+    pub(crate) tables: Tables,
+    /// Encodes the changes of [`ReplicatedState::timed`] for the state file.
+    journal: Journal,
+    pub(crate) values: Values,
+    /// The sequence number of the next record in `values`.
+    pub(crate) next_seq: u64,
+}
+
+/// The state besides the keys that is equal on all replicas at the same log position.
+#[derive(Debug)]
+pub(crate) struct ReplicatedState {
+    /// Not set by the log: every replica must be opened with the same [`Options::limits`].
+    pub(crate) limits: Limits,
+    /// The last applied entry.
+    position: Position,
+    pub(crate) revision: Revision,
+    pub(crate) digest: Digest,
+    /// The clock, the leases and the write outcomes. [`Store::change_table`] changes them.
+    pub(crate) timed: TimedTables,
+
+    // Decoded copies of tables.
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) cluster: ClusterState,
+    pub(crate) alarms: Alarms,
+    pub(crate) member_records: Arc<MemberRecords>,
+}
+
+impl ReplicatedState {
+    /// Returns the state before the first log entry.
+    fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            position: Position::default(),
+            revision: Revision::FRESH,
+            digest: Digest::EMPTY,
+            timed: TimedTables::default(),
+            auth: Arc::default(),
+            cluster: ClusterState::default(),
+            alarms: Alarms::default(),
+            member_records: Arc::default(),
+        }
+    }
+}
+
+/// The settings, caches and counters of one replica. None of them is stored.
+#[derive(Debug)]
+pub(crate) struct LocalState {
+    // Lookups and reads.
+    /// Hints for the keys of the next commands, in their order.
+    pub(crate) key_hints: vec::IntoIter<KeyHint>,
     pub(crate) counts: Counts,
-    /// Deletions of more keys are [swept](Self::sweep) later.
-    pub(crate) deferred_above: usize,
-    /// See [`slice_reads`](Self::slice_reads).
+    /// See [`Store::slice_reads`].
     pub(crate) slice_keys: usize,
-    /// Whether there may be old versions to remove, for which no entry may come.
+
+    // Sweeping and compaction.
+    /// Deletions of more keys than this are [swept](Store::sweep) later.
+    pub(crate) deferred_above: usize,
+    /// Whether [`Store::sweep`] may have old versions to remove, in case no further entry does.
     pub(crate) owes_removal: bool,
-    /// The disk was short of space at the last [`sweep_compacted`](Self::sweep_compacted).
+    /// Whether the disk was short of space at the last [`Store::sweep_compacted`].
     pub(crate) is_short_of_space: bool,
     pins: Pins,
     retention: Retention,
     retention_by_log: Retention,
-    pub(crate) revision: Revision,
-    pub(crate) digest: Digest,
-    pub(crate) leased_keys: LeasedKeys,
-    pub(crate) lease_counts: LeaseCounts,
-    pub(crate) changed_keys: ChangedKeys,
-    pub(crate) observer: Observer,
-    pub(crate) values: Values,
-    pub(crate) next_seq: u64,
-    /// That number when the store was opened, and how many of the records since are deletions.
-    first_seq: u64,
-    pub(crate) deletes: u64,
-    position: Position,
-    pub(crate) tables: Tables,
-    /// The decoded users and roles.
-    pub(crate) auth: Arc<Auth>,
-    pub(crate) shared_auth: SharedAuth,
-    /// The clock and the leases. [`change_table`](Self::change_table) changes them.
-    pub(crate) timed: TimedTables,
-    journal: Journal,
-    pub(crate) cluster: ClusterState,
-    pub(crate) alarms: Alarms,
-    pub(crate) member_records: Arc<MemberRecords>,
-    /// How often the members, their records or the settings have changed since the store was
-    /// opened.
-    pub(crate) member_changes: u64,
+    /// See [`Store::limit_memory`].
     pub(crate) memory_limit_bytes: u64,
     pub(crate) memory_limit_member: u64,
-    /// See [`end_at`](Self::end_at).
+
+    // What the store reports to the rest of the node.
+    pub(crate) changed_keys: ChangedKeys,
+    pub(crate) observer: Observer,
+    /// The current users and roles, for watches.
+    pub(crate) shared_auth: SharedAuth,
+
+    // Counters since the store was opened.
+    pub(crate) lease_counts: LeaseCounts,
+    /// The initial value of [`Store::next_seq`].
+    first_seq: u64,
+    /// How many of the records from `first_seq` on are deletions.
+    pub(crate) deletes: u64,
+    /// How often the members, their records or the settings have changed.
+    pub(crate) member_changes: u64,
+
+    // A replay up to a revision: see `Store::end_at`.
     pub(crate) final_revision: Option<Revision>,
     pub(crate) is_cut_short: bool,
+}
+
+impl LocalState {
+    fn new(retention: Retention) -> Self {
+        Self {
+            key_hints: vec::IntoIter::default(),
+            counts: Counts::default(),
+            slice_keys: crate::read::scan::SLICE_KEYS,
+            deferred_above: usize::MAX,
+            owes_removal: false,
+            is_short_of_space: false,
+            pins: Pins::default(),
+            retention,
+            retention_by_log: Retention::BY_LOG,
+            memory_limit_bytes: u64::MAX,
+            memory_limit_member: 0,
+            changed_keys: ChangedKeys::default(),
+            observer: Observer::default(),
+            shared_auth: SharedAuth::default(),
+            lease_counts: LeaseCounts::default(),
+            first_seq: 0,
+            deletes: 0,
+            member_changes: 0,
+            final_revision: None,
+            is_cut_short: false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +202,7 @@ pub struct Options {
     pub read_cache_bytes: usize,
     /// The size of a segment file while the state is small. The default is 8 MiB; tests use less.
     pub segment_bytes: u64,
-    /// The most disk space that is held for the way out of a full disk. A small state holds a
+    /// The maximum disk space that is reserved to recover from a full disk. A small state holds a
     /// quarter of its size. The default is 16 MiB.
     pub reserve_bytes: u64,
     /// How long files that the state no longer needs stay for a copy of the directory, if there is
@@ -169,9 +245,9 @@ impl Default for Options {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The revision of the store after the entry, for the header of the reply. A command that
-    /// changes nothing leaves it as it was. For a repeated write: that after its first copy.
+    /// changes nothing leaves it as it was. A duplicate write gets the revision of the original.
     pub revision: Revision,
-    /// The answer to the write, or the reason why nothing was changed. The result of a
+    /// The reply to the write, or the reason why nothing was changed. The result of a
     /// [`ClusterCommand`](kv_proto::ClusterCommand), for which no client waits, is that of a
     /// compaction.
     pub result: Result<RpcReply, RpcError>,
@@ -201,42 +277,15 @@ impl Store {
     /// As [`new`](Self::new), with another [`Options::retention`].
     pub fn with_retention(limits: Limits, retention: Retention) -> Self {
         Self {
-            limits,
+            replicated: ReplicatedState::new(limits),
+            local: LocalState::new(retention),
             index: Index::default(),
-            ahead: vec::IntoIter::default(),
             links: Links::new(Revision::FRESH, 0),
-            counts: Counts::default(),
-            deferred_above: usize::MAX,
-            slice_keys: crate::read::scan::SLICE_KEYS,
-            owes_removal: false,
-            is_short_of_space: false,
-            pins: Pins::default(),
-            retention,
-            retention_by_log: Retention::BY_LOG,
-            revision: Revision::FRESH,
-            digest: Digest::EMPTY,
             leased_keys: LeasedKeys::default(),
-            lease_counts: LeaseCounts::default(),
-            changed_keys: ChangedKeys::default(),
-            observer: Observer::default(),
+            tables: Tables::default(),
+            journal: Journal::default(),
             values: Values::Memory(BTreeMap::new()),
             next_seq: 0,
-            first_seq: 0,
-            deletes: 0,
-            position: Position::default(),
-            tables: Tables::default(),
-            auth: Arc::default(),
-            shared_auth: SharedAuth::default(),
-            timed: TimedTables::default(),
-            journal: Journal::default(),
-            cluster: ClusterState::default(),
-            alarms: Alarms::default(),
-            member_records: Arc::default(),
-            member_changes: 0,
-            memory_limit_bytes: u64::MAX,
-            memory_limit_member: 0,
-            final_revision: None,
-            is_cut_short: false,
         }
     }
 
@@ -251,6 +300,7 @@ impl Store {
         if options.waits_for_descriptors {
             disk.wait_for_descriptors();
         }
+
         let mut store = Self::open_on(disk.clone(), options)?;
         disk.wait_for_descriptors();
         if let Values::Disk(disk) = &mut store.values {
@@ -281,7 +331,8 @@ impl Store {
 
     fn load(files: &Files, options: &Options, steps: Option<Steps>) -> Result<Self, StoreError> {
         let mut store = Self::with_retention(options.limits, options.retention);
-        store.retention_by_log = options.retention_by_log;
+        store.local.retention_by_log = options.retention_by_log;
+
         released::convert_files(files, |_| {})?;
         if !files.has(MANIFEST_FILE)? {
             // An empty state would hide that entries are missing, and would remove the segments.
@@ -291,51 +342,67 @@ impl Store {
             Draft::begin(files)?.finish(&store.state())?;
             Draft::put_in_place(files)?;
         }
+
         let mut builder = Builder::default();
         let mut loaded = value_log::load(files, MANIFEST_FILE, |state, records| {
             builder.add(&state.checkpoint, records)
         })?;
         // The records rebuild the index and the versions. The rest is in the manifest.
-        let (state, file) = (&loaded.view.state, &loaded.view.manifest.file);
+        let state = &loaded.view.state;
+        let file = &loaded.view.manifest.file;
+
         // An old copy of the manifest must not make this store remove the newer segments.
-        let (state_end, log_start) = (state.checkpoint.position.index, options.log_start);
+        let state_end = state.checkpoint.position.index;
+        let log_start = options.log_start;
         if state_end < log_start {
             return Err(StoreError::TooOld { file: file.path.clone(), state_end, log_start });
         }
+
         let built = builder.finish(&state.checkpoint);
-        (store.index, store.links) = (built.index, built.links);
-        // Before anything is written: this release might damage what it does not know.
+        store.index = built.index;
+        store.links = built.links;
+        // Check the feature level before writing: this release might damage a newer state.
+
         store.adopt_state(state, file)?;
-        store.timed = std::mem::take(&mut loaded.journal.tables);
+        store.replicated.timed = std::mem::take(&mut loaded.journal.tables);
         store.journal = Journal::resume(loaded.journal.total_bytes);
         if built.has_leases {
             store.leased_keys = store.find_leased_keys();
         }
+
         let log = ValueLog::start(files, loaded, built.lineage, options, steps)?;
         store.values = Values::Disk(Box::new(log));
         Ok(store)
     }
 
-    /// Takes over the position and the tables that the manifest `file` has.
+    /// Adopts the checkpoint and the tables of `state`. Errors name its manifest, `file`.
     pub(crate) fn adopt_state(
         &mut self,
-        state: &State,
+        state: &StateRow,
         file: &StateFile,
     ) -> Result<(), StoreError> {
         let Checkpoint { position, revision, digest, next_seq, .. } = state.checkpoint;
-        (self.position, self.revision, self.next_seq) = (position, revision, next_seq);
-        self.digest = Digest::resume(digest);
-        (self.first_seq, self.tables) = (next_seq, state.tables.clone());
+        self.replicated.position = position;
+        self.replicated.revision = revision;
+        self.replicated.digest = Digest::resume(digest);
+        self.next_seq = next_seq;
+        self.local.first_seq = next_seq;
+        self.tables = state.tables.clone();
+
         let cluster = self.tables.cluster();
-        self.cluster = cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
+        self.replicated.cluster =
+            cluster.ok_or_else(|| file.damaged("its cluster table is invalid"))?;
+
         let records = MemberRecords::decode(self.tables.get(MEMBER_RECORDS));
         let records = records.ok_or_else(|| file.damaged("its member records are invalid"))?;
-        self.member_records = Arc::new(records);
-        if self.cluster.feature_level > FEATURE_LEVEL {
-            return Err(StoreError::NeedsLevel(self.cluster.feature_level));
+        self.replicated.member_records = Arc::new(records);
+
+        if self.replicated.cluster.feature_level > FEATURE_LEVEL {
+            return Err(StoreError::NeedsLevel(self.replicated.cluster.feature_level));
         }
+
         let alarms = Alarms::decode(self.tables.get(ALARMS));
-        self.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
+        self.replicated.alarms = alarms.ok_or_else(|| file.damaged("its alarms are invalid"))?;
         self.load_auth().ok_or_else(|| file.damaged("its users and roles are invalid"))
     }
 
@@ -358,8 +425,9 @@ impl Store {
             Ok(Command::Compact(_)) => &[],
             Err(_) => first_key_of_transaction(command).unwrap_or_default(),
         };
+
         let keys: Vec<_> = commands.map(key).collect();
-        self.ahead = match &*keys {
+        self.local.key_hints = match &*keys {
             [] | [_] => vec::IntoIter::default(),
             keys => self.index.hints(keys).into_iter(),
         };
@@ -382,46 +450,52 @@ impl Store {
     pub fn apply(&mut self, at: Position, command: &[u8]) -> Result<Applied, StoreError> {
         self.begin(at)?;
         let first_seq = self.next_seq;
-        let (mut admitted, mut repeated_at) = (None, None);
+
+        let mut admitted = None;
+        let mut original_revision = None;
         let mut result = match self.execute(command, &mut admitted) {
             Ok(reply) => Ok(reply),
-            Err(Failure::Refused(error)) => Err(error),
-            Err(Failure::Repeated(first)) => {
-                repeated_at = Some(first.revision);
+            Err(Failure::Rejected(error)) => Err(error),
+            Err(Failure::Duplicate(first)) => {
+                original_revision = Some(first.revision);
                 first.result
             }
             Err(Failure::Broken(error)) => return Err(error),
         };
+
         let changes = self.next_seq - first_seq;
         if changes > DIGESTED_CHANGES.into() && self.counts_deletions() {
-            self.digest.number(changes);
+            self.replicated.digest.number(changes);
         }
-        self.digest.number(outcome_code(&result));
-        self.digest.number(self.revision.get());
-        self.forget(match &result {
+        self.replicated.digest.number(outcome_code(&result));
+        self.replicated.digest.number(self.replicated.revision.get());
+
+        let removal_steps = match &result {
             Ok(RpcReply::Compact(_) | RpcReply::Applied) => Links::steps_of_compaction(),
             // Every changed key has a record.
             _ => Links::steps(changes),
-        });
+        };
+        self.remove_old_versions(removal_steps);
         if let Ok(RpcReply::Compact(compact)) = &mut result {
             compact.overdue = self.links.overdue();
         }
+
         if let Some(identity) = admitted {
             self.keep_outcome(&identity, &result);
         }
         self.end_entry()?;
-        Ok(Applied { revision: repeated_at.unwrap_or(self.revision), result })
+        Ok(Applied { revision: original_revision.unwrap_or(self.replicated.revision), result })
     }
 
     /// For a replay that ends at `revision`: a tick that expires several leases, each with its own
     /// revision, stops there. Its digest then differs from that of the replicas.
     pub fn end_at(&mut self, revision: Revision) {
-        self.final_revision = Some(revision);
+        self.local.final_revision = Some(revision);
     }
 
     /// Returns true if [`end_at`](Self::end_at) has cut an entry short.
     pub fn is_cut_short(&self) -> bool {
-        self.is_cut_short
+        self.local.is_cut_short
     }
 
     /// Copies one revision of another store, with no entry in any log: this builds the state with
@@ -434,11 +508,15 @@ impl Store {
         compacted: Revision,
     ) -> Result<(), StoreError> {
         self.begin(at)?;
-        self.revision = import.revision;
+
+        self.replicated.revision = import.revision;
         self.links.jump_to(compacted.min(import.revision));
-        import.changes.iter().for_each(|change| self.copy(change));
-        self.digest.number(self.revision.get());
-        self.forget(Links::steps(import.changes.len() as u64));
+        for change in &import.changes {
+            self.copy(change);
+        }
+
+        self.replicated.digest.number(self.replicated.revision.get());
+        self.remove_old_versions(Links::steps(import.changes.len() as u64));
         self.end_entry()
     }
 
@@ -453,12 +531,12 @@ impl Store {
     pub fn set_members(&mut self, at: Position, members: &[u8]) -> Result<(), StoreError> {
         self.begin(at)?;
         self.set_table(MEMBERS, members.to_vec());
-        self.member_changes += 1;
+        self.local.member_changes += 1;
         self.end_entry()
     }
 
-    /// Sets the members of a state that has none, because it is that of a node which knew them from
-    /// its start. This is no entry: the state then says what it always meant. Waits for the disk.
+    /// Sets the members of a state that has none because its node was started with a member list.
+    /// This is not a log entry, so the position stays the same. Waits for the disk.
     pub fn adopt_members(&mut self, members: &[u8]) -> Result<(), StoreError> {
         self.set_table(MEMBERS, members.to_vec());
         self.end_entry()?;
@@ -467,23 +545,24 @@ impl Store {
 
     /// The members that were added, removed or moved.
     pub fn member_records(&self) -> &Arc<MemberRecords> {
-        &self.member_records
+        &self.replicated.member_records
     }
 
     /// How often the members, their records or the settings have changed since the store was
     /// opened.
     pub fn member_changes(&self) -> u64 {
-        self.member_changes
+        self.local.member_changes
     }
 
     /// Records a change of the members, as part of the current entry.
     pub(crate) fn change_members(&mut self, command: MemberCommand) -> Result<(), RpcError> {
-        let mut records = (*self.member_records).clone();
+        let mut records = (*self.replicated.member_records).clone();
         records.apply(command)?;
         let bytes = records.encode()?;
-        self.digest.bytes(&bytes);
-        self.member_records = Arc::new(records);
-        self.member_changes += 1;
+
+        self.replicated.digest.bytes(&bytes);
+        self.replicated.member_records = Arc::new(records);
+        self.local.member_changes += 1;
         self.set_table(MEMBER_RECORDS, bytes);
         Ok(())
     }
@@ -499,22 +578,23 @@ impl Store {
         let mut settings = self.settings();
         settings.apply(change);
         let bytes = settings.encode()?;
-        self.digest.bytes(&bytes);
+
+        self.replicated.digest.bytes(&bytes);
         self.set_table(SETTINGS, bytes);
-        self.member_changes += 1;
+        self.local.member_changes += 1;
         Ok(())
     }
 
     /// Sets how many revisions before the current one can be read, from the next entry on. `None`
     /// stands for the defaults.
     pub fn keep_revisions(&mut self, revisions: Option<u64>) {
-        self.retention.revisions = revisions.unwrap_or(Retention::default().revisions);
-        self.retention_by_log.revisions = revisions.unwrap_or(Retention::BY_LOG.revisions);
+        self.local.retention.revisions = revisions.unwrap_or(Retention::default().revisions);
+        self.local.retention_by_log.revisions = revisions.unwrap_or(Retention::BY_LOG.revisions);
     }
 
     /// Sets the size of history beyond which [`excess`](Self::excess) asks for a compaction.
     pub fn keep_bytes(&mut self, history_bytes: u64) {
-        self.retention_by_log.history_bytes = history_bytes;
+        self.local.retention_by_log.history_bytes = history_bytes;
     }
 
     /// Sets the [memory of the history](Self::history_memory_bytes) beyond which
@@ -541,38 +621,42 @@ impl Store {
     /// timeline. Waits for the disk.
     pub fn begin_cluster(&mut self) -> Result<(), StoreError> {
         self.tables.begin_cluster();
-        self.cluster = self.tables.cluster().unwrap_or_default();
-        (self.member_records, self.alarms) = Default::default();
+        self.replicated.cluster = self.tables.cluster().unwrap_or_default();
+        self.replicated.member_records = Arc::default();
+        self.replicated.alarms = Alarms::default();
         self.load_auth();
         self.values.set_tables(self.tables.clone());
-        if self.timed.is_awaiting() {
+
+        if self.replicated.timed.is_awaiting() {
             self.journal.push(&TableChange::AllRenewed);
-            self.timed.apply(TableChange::AllRenewed);
+            self.replicated.timed.apply(TableChange::AllRenewed);
         }
+
         self.end_entry()?;
         self.flush().map(|_| ())
     }
 
     /// The feature level and the timeline of the cluster.
     pub fn cluster(&self) -> ClusterState {
-        self.cluster
+        self.replicated.cluster
     }
 
     /// Changes the state of the cluster, as part of the current entry.
     pub(crate) fn set_cluster(&mut self, cluster: ClusterState) {
-        if cluster == self.cluster {
+        if cluster == self.replicated.cluster {
             return;
         }
+
         let bytes = cluster.encode();
-        self.digest.bytes(&bytes);
-        self.cluster = cluster;
+        self.replicated.digest.bytes(&bytes);
+        self.replicated.cluster = cluster;
         self.set_table(CLUSTER, bytes);
     }
 
     /// Changes the clock, a lease or an outcome, as part of the current entry.
     pub(crate) fn change_table(&mut self, change: TableChange) {
-        self.digest.bytes(self.journal.push(&change));
-        self.timed.apply(change);
+        self.replicated.digest.bytes(self.journal.push(&change));
+        self.replicated.timed.apply(change);
     }
 
     /// Replaces a table, as part of the current entry. The state file and snapshots carry it from
@@ -589,7 +673,7 @@ impl Store {
 
     /// The last applied entry; index 0 before the first.
     pub fn position(&self) -> Position {
-        self.position
+        self.replicated.position
     }
 
     /// The position up to which the state file is durable. After a crash, the log is replayed from
@@ -636,12 +720,12 @@ impl Store {
     /// Returns a handle for snapshots of this store, for another thread, which may wait for the
     /// disk. `None` for a store in memory.
     pub fn snapshots(&self) -> Option<Snapshots> {
-        self.disk().map(|disk| Snapshots::new(&disk.sources, self.position))
+        self.disk().map(|disk| Snapshots::new(&disk.sources, self.replicated.position))
     }
 
     /// Returns the changes of the store, for watches. `None` for a store in memory.
     pub fn feed(&self) -> Option<Feed> {
-        self.disk().map(|disk| Feed::new(Arc::clone(&disk.sources), self.shared_auth.clone()))
+        self.disk().map(|disk| Feed::new(Arc::clone(&disk.sources), self.local.shared_auth.clone()))
     }
 
     /// The size of the files; 0 for a store in memory.
@@ -679,7 +763,7 @@ impl Store {
         }
     }
 
-    /// Makes a whole pass of the scrub at once, for a simulation. Returns whether segments are left
+    /// Runs a full scrub pass immediately, for a simulation. Returns whether segments are left
     /// to replace: they have damage that no client can read, or their copy is not checked yet.
     pub fn scrub(&self) -> Result<bool, StoreError> {
         self.disk().map_or(Ok(false), |disk| value_log::scrub_all(&disk.sources))
@@ -692,9 +776,10 @@ impl Store {
     /// Has all garbage removed from the files, in the background. Returns `None` while compacted
     /// versions are not garbage yet: try again after some [sweeping](Self::sweep).
     pub fn defragment(&self) -> Option<Defragmentation> {
-        let is_early =
-            self.index.is_sweeping() || self.links.has_removable(self.releases_versions());
-        self.disk().filter(|_| !is_early).map(|disk| Defragmentation::begin(&disk.sources))
+        if self.index.is_sweeping() || self.links.has_removable(self.releases_versions()) {
+            return None;
+        }
+        self.disk().map(|disk| Defragmentation::begin(&disk.sources))
     }
 
     /// Checks whether the state file has failed. A read returns such an error only to its client.
@@ -704,12 +789,12 @@ impl Store {
 
     /// The index of the last applied entry; 0 before the first.
     pub fn applied_index(&self) -> u64 {
-        self.position.index
+        self.replicated.position.index
     }
 
     /// The current revision: that of the last command that changed something.
     pub fn revision(&self) -> Revision {
-        self.revision
+        self.replicated.revision
     }
 
     /// The oldest revision that can be read. Older versions are removed, or will be soon. Revision
@@ -720,12 +805,12 @@ impl Store {
 
     /// The pins that keep compacted revisions for [`find_pinned`](Self::find_pinned).
     pub fn pins(&self) -> &Pins {
-        &self.pins
+        &self.local.pins
     }
 
     /// Takes over the pins of the store that this one replaces, because other threads have them.
     pub fn adopt_pins(&mut self, pins: Pins) {
-        self.pins = pins;
+        self.local.pins = pins;
     }
 
     /// Returns the revision to compact to, if there is more history than
@@ -737,19 +822,21 @@ impl Store {
     /// propose one. Below that level, the store compacts by itself, and this returns `None`.
     pub fn excess(&self, quota_bytes: u64) -> Option<Revision> {
         // The size of the history is not known before a sweep has finished.
-        if self.cluster.feature_level < HISTORY_LEVEL || self.index.is_sweeping() {
+        if self.replicated.cluster.feature_level < HISTORY_LEVEL || self.index.is_sweeping() {
             return None;
         }
-        let mut retention = self.retention_by_log;
+
+        let mut retention = self.local.retention_by_log;
         if retention.history_bytes < u64::MAX {
             let reachable = self.links.size_bytes().saturating_add(self.free_bytes());
-            // A compaction is final and for all nodes, so it is not worth a little space.
-            let of_disk = (reachable / 2).max(retention.history_bytes / 64);
-            let holds = self.holds_alarm(self.size_in_use(), quota_bytes);
-            let of_quota = history_share(quota_bytes, self.index.live_bytes(), holds);
-            retention.history_bytes = retention.history_bytes.min(of_disk).min(of_quota);
+            // A compaction is irreversible and affects all nodes, so the share has a minimum.
+            let disk_share = (reachable / 2).max(retention.history_bytes / 64);
+            let pressure = self.pressure(self.size_in_use(), quota_bytes);
+            let quota_share = history_share(quota_bytes, self.index.live_bytes(), pressure);
+            retention.history_bytes = retention.history_bytes.min(disk_share).min(quota_share);
         }
-        self.links.excess(retention, self.history_memory_limit(), self.revision)
+
+        self.links.excess(retention, self.history_memory_limit(), self.replicated.revision)
     }
 
     /// The applied index, and a digest of everything that was applied up to it. Two replicas at the
@@ -764,7 +851,7 @@ impl Store {
     /// It does not cover which old revisions were removed. Nor does it detect memory that is
     /// damaged after a write: it shows that replicas *did* the same.
     pub fn digest(&self) -> (u64, u64) {
-        (self.position.index, self.digest.get())
+        (self.replicated.position.index, self.replicated.digest.get())
     }
 
     pub fn stats(&self) -> Stats {
@@ -778,64 +865,71 @@ impl Store {
 
     /// How many keys were put, and how many deleted, since the store was opened.
     pub fn change_counts(&self) -> (u64, u64) {
-        (self.next_seq - self.first_seq - self.deletes, self.deletes)
+        (self.next_seq - self.local.first_seq - self.local.deletes, self.local.deletes)
     }
 
+    /// Begins the entry at `at`, which must directly follow the last applied entry.
     fn begin(&mut self, at: Position) -> Result<(), StoreError> {
-        let due = self.position.index + 1;
+        let due = self.replicated.position.index + 1;
         if at.index != due {
             return Err(StoreError::OutOfOrder { due, came: at.index });
         }
-        self.position = at;
-        self.changed_keys.clear();
-        self.digest.number(at.index);
+
+        self.replicated.position = at;
+        self.local.changed_keys.clear();
+        self.replicated.digest.number(at.index);
         Ok(())
     }
 
+    /// Passes the table changes and the checkpoint of the current entry to the value log.
     pub(crate) fn end_entry(&mut self) -> Result<(), StoreError> {
         if !self.journal.row.bytes.is_empty() {
-            self.journal.end_entry(&self.timed);
+            self.journal.end_entry(&self.replicated.timed);
             self.values.add_journal(&mut self.journal.row);
         }
+
         if self.index.is_sweeping() {
             return self.hold_entry();
         }
+
         let checkpoint = self.checkpoint();
         self.values.end_entry(checkpoint, self.links.oldest_changes())
     }
 
     pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
-            position: self.position,
-            revision: self.revision,
+            position: self.replicated.position,
+            revision: self.replicated.revision,
             compacted: self.compacted_revision(),
-            digest: self.digest.get(),
+            digest: self.replicated.digest.get(),
             next_seq: self.next_seq,
         }
     }
 
-    fn state(&self) -> State {
-        State { checkpoint: self.checkpoint(), tables: self.tables.clone() }
+    fn state(&self) -> StateRow {
+        StateRow { checkpoint: self.checkpoint(), tables: self.tables.clone() }
     }
 
     /// Removes a limited number of versions that cannot be read any more.
-    pub(crate) fn forget(&mut self, steps: u64) {
+    pub(crate) fn remove_old_versions(&mut self, steps: u64) {
         self.limit_removal();
         if self.index.is_sweeping() {
-            self.owes_removal = true;
+            self.local.owes_removal = true;
             return;
         }
+
         // Every entry does a bounded part of the work, so that none takes long.
-        let is_by_log = self.cluster.feature_level >= HISTORY_LEVEL;
-        let retention = if is_by_log { Retention::ALL } else { self.retention };
+        let is_by_log = self.replicated.cluster.feature_level >= HISTORY_LEVEL;
+        let retention = if is_by_log { Retention::ALL } else { self.local.retention };
         let history_bytes = self.links.size_bytes();
         let mut deletions = 0;
         for _ in 0..steps {
-            let old = match self.links.pop(retention, self.revision) {
+            let old = match self.links.pop(retention, self.replicated.revision) {
                 None if self.releases_versions() => self.links.release(),
                 old => old,
             };
             let Some(old) = old else { break };
+
             if let Some(seq) = old.seq {
                 self.values.discard(seq);
             }
@@ -868,16 +962,17 @@ impl Store {
 
     /// Tells the links which compacted versions must stay for now.
     pub(crate) fn limit_removal(&mut self) {
-        let pinned = self.pins.oldest(self.links.compacted());
+        let pinned = self.local.pins.oldest(self.links.compacted());
         // A client that has abandoned a long read must not make the cluster reject writes.
-        let pinned = pinned.filter(|_| !self.is_short_of_space && !self.is_near_memory_limit());
-        self.links.pin(pinned, self.retention_by_log, self.index.is_sweeping());
+        let pinned =
+            pinned.filter(|_| !self.local.is_short_of_space && !self.is_near_memory_limit());
+        self.links.pin(pinned, self.local.retention_by_log, self.index.is_sweeping());
         // An import checks its next changes against the deletions of the current revision.
-        self.links.removes_oldest &= !self.cluster.is_importing;
+        self.links.removes_oldest &= !self.replicated.cluster.is_importing;
     }
 
     pub(crate) fn releases_versions(&self) -> bool {
-        self.cluster.feature_level >= RELEASE_LEVEL
+        self.replicated.cluster.feature_level >= RELEASE_LEVEL
     }
 }
 

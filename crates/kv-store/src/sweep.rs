@@ -14,7 +14,7 @@ use kv_proto::LeaseId;
 use crate::changed_keys::LISTED_PER_REVISION;
 use crate::changes::{DIGESTED_CHANGES, digest_record};
 use crate::error::StoreError;
-use crate::mvcc::sweeps::{Doomed, Swept};
+use crate::mvcc::sweeps::{DeletionTarget, Swept};
 use crate::observer::SizeChange;
 use crate::store::Store;
 use crate::value_log::Record;
@@ -28,12 +28,12 @@ impl Store {
     /// caller must call that while [`has_sweeping`](Self::has_sweeping) returns true: until then,
     /// the state file and the [feed](Self::feed) do not advance.
     pub fn defer_deletions(&mut self, keys: usize) {
-        self.deferred_above = keys;
+        self.local.deferred_above = keys;
     }
 
     /// Returns whether [`sweep`](Self::sweep) has work to do.
     pub fn has_sweeping(&self) -> bool {
-        self.index.is_sweeping() || self.owes_removal
+        self.index.is_sweeping() || self.local.owes_removal
     }
 
     /// Returns whether a large deletion is not swept completely yet.
@@ -47,13 +47,15 @@ impl Store {
         // The deletions of many small keys may not fit into the reserve of a full disk, and deleted
         // keys keep their memory. In both cases no later revision may be possible to compact to.
         let is_short = self.is_disk_full();
-        self.is_short_of_space = is_short;
-        // The rest of them serves no watch.
+        self.local.is_short_of_space = is_short;
+
+        // Once the compacted revision has lost a deletion, no watch can use its other deletions.
         let has_begun = self.tables.incomplete_revision() >= self.links.compacted();
         self.links.removes_oldest =
             (is_short || self.lacks_memory() || has_begun) && self.releases_versions();
+
         self.limit_removal();
-        self.owes_removal = self.links.has_removable(self.releases_versions())
+        self.local.owes_removal = self.links.has_removable(self.releases_versions())
             || self.index.needs_purge(&self.links);
     }
 
@@ -65,8 +67,8 @@ impl Store {
             if self.disk().is_none_or(|disk| disk.sources.queue.keeps_up()) {
                 self.sweep_keys(keys);
             }
-        } else if self.owes_removal {
-            self.forget(keys as u64);
+        } else if self.local.owes_removal {
+            self.remove_old_versions(keys as u64);
             self.index.purge(&self.links, keys);
             self.sweep_compacted();
         } else {
@@ -77,55 +79,72 @@ impl Store {
 
     /// Returns whether a deletion of this number of keys is left to a sweep.
     pub(crate) fn defers(&self, keys: usize) -> bool {
-        keys > self.deferred_above
+        keys > self.local.deferred_above
     }
 
     /// Deletes `count` keys at the current revision, the first of them as its change `first_sub`.
-    pub(crate) fn delete_later(&mut self, doomed: Doomed<'_>, count: usize, first_sub: u32) {
+    pub(crate) fn delete_later(
+        &mut self,
+        target: DeletionTarget<'_>,
+        count: usize,
+        first_sub: u32,
+    ) {
         while self.index.sweeps() >= MAX_SWEEPS {
             self.sweep_keys(usize::MAX);
         }
-        let (modified, first, counts) = (self.revision, self.next_seq, self.counts_deletions());
-        let sweep = self.index.doom(doomed, modified, first, first_sub);
+
+        let modified = self.replicated.revision;
+        let first_seq = self.next_seq;
+        let digests_all = !self.counts_deletions();
+        let sweep = self.index.begin_sweep(target, modified, first_seq, first_sub);
         let records = || {
             let record = |(sub, key)| Record { modified, sub, key, put: None };
             (first_sub..).zip(sweep.keys()).map(record)
         };
-        for record in records().take_while(|record| record.sub < DIGESTED_CHANGES || !counts) {
-            digest_record(&mut self.digest, &record);
+
+        for record in records().take_while(|record| record.sub < DIGESTED_CHANGES || digests_all) {
+            digest_record(&mut self.replicated.digest, &record);
         }
-        if self.auth.changes() > 0 {
+
+        // List the first changed keys, and summarize the others as one range.
+        if self.replicated.auth.changes() > 0 {
             for (record, left) in records().zip((1..=count as u64).rev()) {
                 if record.sub >= LISTED_PER_REVISION {
                     let highest = sweep.keys().next_back().unwrap_or(record.key);
-                    self.changed_keys.summarise(modified, record.key, highest, left);
+                    self.local.changed_keys.summarise(modified, record.key, highest, left);
                     break;
                 }
-                self.changed_keys.add(&record);
+                self.local.changed_keys.add(&record);
             }
         }
+
+        // Reserve the sequence numbers of the records that the sweep will make.
         let count = count as u64;
         self.links.reserve(count, modified);
-        (self.next_seq, self.deletes) = (first + count, self.deletes + count);
+        self.next_seq += count;
+        self.local.deletes += count;
         if let Values::Disk(disk) = &mut self.values {
-            disk.leave_entries(first, first + count);
+            disk.leave_entries(first_seq, first_seq + count);
         }
     }
 
     /// Makes up to `keys` records of the oldest deletion.
     fn sweep_keys(&mut self, keys: usize) {
-        let Self { index, links, values, leased_keys, next_seq, observer, .. } = self;
+        let Self { index, links, values, leased_keys, next_seq, local, .. } = self;
+        let observer = &mut local.observer;
         let Some(mut seq) = index.next_to_sweep() else { return };
         // A store in memory has no records of deletions.
         let mut disk = if let Values::Disk(disk) = values { Some(disk) } else { None };
         if let Some(disk) = &mut disk {
             disk.leave_entries(*next_seq, seq);
         }
+
         for _ in 0..keys {
             seq += 1;
             let has_more =
                 index.sweep(links, |Swept { record, superseded, old_bytes, left_lease }| {
-                    let (number, key) = (seq - 1, record.key);
+                    let number = seq - 1;
+                    let key = record.key;
                     observer.notify(|| SizeChange { number, key, old_bytes, new_bytes: None });
                     leased_keys.reattach(record.key, left_lease, None);
                     if let Some(disk) = &mut disk {
@@ -137,6 +156,7 @@ impl Store {
                 break;
             }
         }
+
         if let Some(disk) = disk {
             disk.resume_entries(seq, *next_seq);
         }
@@ -145,8 +165,10 @@ impl Store {
     /// Ends an entry while a sweep is unfinished.
     #[cold]
     pub(crate) fn hold_entry(&mut self) -> Result<(), StoreError> {
-        let (checkpoint, unswept) = (self.checkpoint(), self.links.unfilled());
+        let checkpoint = self.checkpoint();
+        let unswept = self.links.unfilled();
         let Values::Disk(disk) = &mut self.values else { return Ok(()) };
+
         // If writes come faster than the sweep advances, each pays its share. Otherwise one of them
         // would have to finish the sweep, and stall all requests.
         let left = unswept - disk.hold_entry(checkpoint, unswept)?;
@@ -166,7 +188,8 @@ impl Store {
         lease: LeaseId,
         after: &[u8],
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (keys, are_exact) = (self.leased_keys.of(lease, after), self.are_keys_exact(lease));
+        let keys = self.leased_keys.of(lease, after);
+        let are_exact = self.are_keys_exact(lease);
         keys.filter(move |key| are_exact || self.index.lease_of(key) == Some(lease))
     }
 

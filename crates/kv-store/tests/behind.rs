@@ -11,9 +11,11 @@ use crate::support::{encode, entry};
 
 #[test]
 fn applying_waits_for_a_disk_that_is_too_far_behind() {
-    let (disk, applied) = (new_disk(), AtomicU64::new(0));
+    let disk = new_disk();
+    let applied = AtomicU64::new(0);
     let options = Options { max_unwritten_bytes: 100_000, ..Options::default() };
     let mut store = Store::open_on(disk.clone(), &options).expect("an empty disk");
+
     std::thread::scope(|scope| {
         let held = disk.hold_syncs();
         scope.spawn(|| {
@@ -24,6 +26,7 @@ fn applying_waits_for_a_disk_that_is_too_far_behind() {
                 assert!(index - store.durable().index <= 100, "entry {index} is too far ahead");
             }
         });
+
         while applied.load(Ordering::SeqCst) < 90 {
             std::thread::yield_now();
         }
@@ -31,5 +34,6 @@ fn applying_waits_for_a_disk_that_is_too_far_behind() {
         std::thread::sleep(Duration::from_millis(50));
         drop(held);
     });
+
     assert_eq!(store.applied_index(), 600);
 }

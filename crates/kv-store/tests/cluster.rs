@@ -56,7 +56,8 @@ fn a_command_of_a_later_release_is_not_passed_over() {
 
 #[test]
 fn replicas_that_differ_in_what_they_know_of_the_cluster_have_different_digests() {
-    let (mut one, mut other) = (Fed::new(), Fed::new());
+    let mut one = Fed::new();
+    let mut other = Fed::new();
     one.apply_bytes(&raise(1));
     other.apply_bytes(&raise(0));
     assert_ne!(one.store.digest(), other.store.digest());

@@ -50,7 +50,8 @@ fn power_may_fail_while_the_manifest_is_replaced() {
     // Many small batches, and a journal that has rows from entry 40 on.
     let live = |disk: &SimDisk| {
         let Ok(mut node) = Stepped::open(disk, &options) else { return (0, 0) };
-        let (mut size, mut replaced) = (0, 0);
+        let mut size = 0;
+        let mut replaced = 0;
         for last in 1..=70 {
             if node.run_until(last).is_err() {
                 break;
@@ -60,9 +61,12 @@ fn power_may_fail_while_the_manifest_is_replaced() {
         }
         (node.store.durable().index, replaced)
     };
-    let (whole, mut dice) = (new_disk(), Dice(6));
+
+    let whole = new_disk();
+    let mut dice = Dice(6);
     let references: Vec<_> = (0..=70).map(|last| reference(&options, last)).collect();
     assert!(matches!(live(&whole), (70, 3..)));
+
     for step in 0..whole.changes() {
         let disk = new_disk();
         disk.fail_power_at(step);
@@ -122,6 +126,7 @@ fn after_any_failed_write_or_sync_the_store_stops() {
         (0..=LAST / 60).map(|batch| reference(&forgetful(), 60 * batch)).collect();
     let whole = new_disk();
     live(&whole, LAST).1.expect("the disk works");
+
     let mut dice = Dice(5);
     let mut failed = 0;
     for step in 0..whole.changes() {
@@ -129,12 +134,14 @@ fn after_any_failed_write_or_sync_the_store_stops() {
         disk.fail_once_at(step, true);
         let (durable, outcome) = live(&disk, LAST);
         failed += usize::from(outcome.is_err());
+
         let what = format!("after step {step} failed");
         // Otherwise, the changes of a later batch would be incomplete here.
         assert_whole(disk.after_power_loss(|| true), durable, &references, &what);
         let torn = disk.after_power_loss(|| dice.roll(2) == 0);
         assert_whole(torn, durable, &references, &what);
     }
+
     // The last steps close the file. Everything is durable before.
     assert!(failed + 3 > whole.changes(), "{failed} of {} failed", whole.changes());
 }
@@ -147,6 +154,7 @@ fn after_any_failed_read_no_answer_is_wrong() {
     let begin = new_disk();
     live(&begin, 120).1.expect("the disk works");
     let image = begin.after_power_loss(|| true);
+
     let run = |disk: &SimDisk| {
         let mut durable = 120;
         let mut answers = Vec::new();
@@ -163,9 +171,11 @@ fn after_any_failed_read_no_answer_is_wrong() {
         let outcome = run();
         (durable, outcome, answers)
     };
+
     let whole = disk_with(image.clone());
     let (_, outcome, expected) = run(&whole);
     outcome.expect("the disk works");
+
     let mut failed = 0;
     for read in 0..whole.reads() {
         let disk = disk_with(image.clone());
@@ -175,12 +185,14 @@ fn after_any_failed_read_no_answer_is_wrong() {
         for (answer, expected) in answers.iter().zip(&expected) {
             assert!(answer.is_err() || answer == expected, "after read {read} failed");
         }
+
         let what = format!("after read {read} failed");
         // A store that is dropped writes the entries before the failed one.
         let store = reopen(disk.content()).expect("it opens");
         assert!(store.applied_index() >= durable, "{what}");
         assert_same(&store, &reference(&options, store.applied_index()));
     }
+
     assert!(2 * failed > whole.reads(), "only {failed} of {} were noticed", whole.reads());
 }
 

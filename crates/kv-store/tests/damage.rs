@@ -48,7 +48,8 @@ fn is_noticed(store: Result<Store, StoreError>, expected: &Store, what: &str) ->
 
 #[test]
 fn every_flipped_byte_of_the_manifest_is_detected() {
-    let (image, expected) = (image(), reference(&forgetful(), LAST));
+    let image = image();
+    let expected = reference(&forgetful(), LAST);
     assert_same(&open(image.clone()).unwrap(), &expected);
     for offset in (0..200).chain((200..image[MANIFEST_FILE].len()).step_by(7)) {
         let mut damaged = image.clone();
@@ -61,13 +62,19 @@ fn every_flipped_byte_of_the_manifest_is_detected() {
 
 #[test]
 fn flipped_zeroed_and_misplaced_bytes_of_segments_are_detected_unless_they_are_garbage() {
-    let (image, expected) = (image(), reference(&forgetful(), LAST));
-    let (mut dice, mut noticed) = (Dice(3), 0);
+    let image = image();
+    let expected = reference(&forgetful(), LAST);
+    let mut dice = Dice(3);
+    let mut noticed = 0;
+
     for (name, bytes) in image.iter().filter(|(name, _)| *name != MANIFEST_FILE) {
         let mut offset = || usize::try_from(dice.roll(bytes.len() as u64)).unwrap();
         for turn in 0..60 {
-            let (mut damaged, at, other) = (image.clone(), offset(), offset());
-            let (file, count) = (damaged.get_mut(name).unwrap(), bytes.len() - at.max(other));
+            let mut damaged = image.clone();
+            let at = offset();
+            let other = offset();
+            let file = damaged.get_mut(name).unwrap();
+            let count = bytes.len() - at.max(other);
             match turn % 3 {
                 0 => file[at] ^= 1 << (turn % 8),
                 1 => file[at..][..count.min(512)].fill(0),
@@ -76,12 +83,14 @@ fn flipped_zeroed_and_misplaced_bytes_of_segments_are_detected_unless_they_are_g
             noticed += usize::from(is_noticed(open(damaged), &expected, &format!("{name} {at}")));
         }
     }
+
     assert!(noticed > 60, "only {noticed} were noticed");
 }
 
 #[test]
 fn truncated_missing_and_swapped_files_are_refused() {
-    let (image, expected) = (image(), reference(&forgetful(), LAST));
+    let image = image();
+    let expected = reference(&forgetful(), LAST);
     let refused = |change: &dyn Fn(&mut Image), what: &str| {
         let mut damaged = image.clone();
         change(&mut damaged);
@@ -90,10 +99,12 @@ fn truncated_missing_and_swapped_files_are_refused() {
         assert!(matches!(error, StoreError::Damaged { .. }), "{what}: {error}");
         assert!(disk.content() == damaged, "{what}: the files were changed");
     };
+
     let segments: Vec<_> = image.keys().filter(|name| *name != MANIFEST_FILE).collect();
     for (name, bytes) in &image {
         for length in [0, 1, bytes.len() / 2, bytes.len() - 1] {
-            let (what, mut damaged) = (format!("{length} bytes of {name}"), image.clone());
+            let what = format!("{length} bytes of {name}");
+            let mut damaged = image.clone();
             damaged.get_mut(name).unwrap().truncate(length);
             // The end of a segment may be its key list, or garbage.
             if is_noticed(open(damaged), &expected, &what) || length < 2 || name == MANIFEST_FILE {
@@ -106,6 +117,7 @@ fn truncated_missing_and_swapped_files_are_refused() {
             refused(&swap, &format!("{other} as {name}"));
         }
     }
+
     for name in segments {
         refused(&|image| _ = image.remove(name), name);
     }
@@ -113,7 +125,8 @@ fn truncated_missing_and_swapped_files_are_refused() {
 
 /// Returns a disk with 100 large values, and the name of a segment that has its key list.
 fn large_values() -> (SimDisk, String) {
-    let (disk, options) = (new_disk(), Options { segment_bytes: 50_000, ..unscrubbed() });
+    let disk = new_disk();
+    let options = Options { segment_bytes: 50_000, ..unscrubbed() };
     let mut node = Stepped::open(&disk, &options).unwrap();
     (0..100).for_each(|key| node.put(key, 6_000));
     drop(node);
@@ -194,7 +207,8 @@ fn a_segment_that_is_removed_while_the_store_is_open_is_noticed() {
 #[test]
 fn a_manifest_that_is_replaced_by_its_copy_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
-    let (manifest, copy) = (dir.path().join(MANIFEST_FILE), dir.path().join("copy"));
+    let manifest = dir.path().join(MANIFEST_FILE);
+    let copy = dir.path().join("copy");
     let store = Store::open(dir.path(), &Options::default()).unwrap();
     std::fs::copy(&manifest, &copy).unwrap();
     std::fs::rename(copy, &manifest).unwrap();
@@ -204,7 +218,8 @@ fn a_manifest_that_is_replaced_by_its_copy_is_noticed() {
 /// Returns a disk whose only segment has no key list: three versions of a key that are garbage, and
 /// the versions that can be read. Also returns the size of the garbage.
 fn small_values() -> (SimDisk, Options, usize) {
-    let (disk, options) = (new_disk(), Options { segment_bytes: 1 << 20, ..forgetful() });
+    let disk = new_disk();
+    let options = Options { segment_bytes: 1 << 20, ..forgetful() };
     let mut node = Stepped::open(&disk, &options).unwrap();
     (0..3).for_each(|_| node.put(0, 30));
     node.step().unwrap();
@@ -217,7 +232,8 @@ fn small_values() -> (SimDisk, Options, usize) {
 #[test]
 fn no_flipped_bit_in_garbage_stops_a_start_and_every_one_in_live_data_does() {
     let (disk, options, garbage_bytes) = small_values();
-    let (image, name) = (disk.content(), disk.list().unwrap().remove(0));
+    let image = disk.content();
+    let name = disk.list().unwrap().remove(0);
     let expected = Store::open_on(disk, &options).unwrap();
     for bit in 0..8 * (garbage_bytes + 100) {
         let disk = disk_with(image.clone());
@@ -293,7 +309,8 @@ fn the_scrub_continues_after_a_restart() {
 /// Each file of a copy is from another moment, and files that were created meanwhile are missing.
 #[test]
 fn a_copy_with_a_later_manifest_than_its_segments_returns_to_an_earlier_commit() {
-    let (disk, options) = (new_disk(), Options { segment_bytes: 50_000, ..unscrubbed() });
+    let disk = new_disk();
+    let options = Options { segment_bytes: 50_000, ..unscrubbed() };
     let mut node = Stepped::open(&disk, &options).unwrap();
     node.run_until(300).unwrap();
     let mut copy = disk.content();

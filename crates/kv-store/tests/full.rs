@@ -57,18 +57,22 @@ fn reads_and_writes_continue_on_a_full_disk_and_everything_is_saved_later() {
         store.apply(entry(index), &put(index)).expect("applied");
     }
     store.flush().expect("written");
+
     let heard = listen(&store);
     disk.set_quota(Some(0));
     let last = fill(&mut store, &heard);
+
     // Values in the file, and values that are not written yet.
     for index in 1..=last {
         let range = Range::key(format!("key/{index:05}").as_bytes());
         let reply = store.range(&range).expect("answered");
         assert_eq!(reply.kvs[0].value.len(), 4000, "key {index}");
     }
+
     store.apply(entry(last + 1), &put(last + 1)).expect("applied");
     assert!(store.durable().index < last);
     store.check().expect("nothing has failed");
+
     disk.set_quota(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last + 1);
@@ -86,18 +90,22 @@ fn entries_in_progress_when_the_disk_fills_up_are_applied_and_readable() {
     let mut store = open(&disk, &options);
     let heard = listen(&store);
     disk.set_quota(Some(0));
-    let (last, (done, is_done)) = (400, channel());
+
+    let last = 400;
+    let (done, is_done) = channel();
     std::thread::spawn(move || {
         for index in 1..=last {
             store.apply(entry(index), &put(index)).expect("applied");
         }
         done.send(store).expect("somebody waits");
     });
+
     let waited = is_done.recv_timeout(Duration::from_mins(1));
     let store = waited.expect("it is applied, although it is six times what may be unwritten");
     assert!(hear(&heard), "there is no room");
     let reply = store.range(&Range::key(format!("key/{last:05}").as_bytes())).expect("answered");
     assert_eq!(reply.kvs[0].value.len(), 4000);
+
     disk.set_quota(None);
     assert!(!hear(&heard), "it goes on");
     assert_eq!(store.flush().expect("written").index, last);
@@ -165,31 +173,38 @@ fn the_power_may_fail_while_the_disk_is_full_and_afterwards() {
 #[test]
 fn a_deletion_and_a_compaction_free_a_disk_that_the_store_has_filled() {
     for (value_bytes, puts_per_batch) in [(4_000, 5), (0, 200)] {
-        let (disk, options) = (new_disk(), Options { segment_bytes: 20_000, ..unscrubbed() });
+        let disk = new_disk();
+        let options = Options { segment_bytes: 20_000, ..unscrubbed() };
         disk.set_capacity(Some(500_000), true);
         let mut node = Stepped::open(&disk, &options).unwrap();
         node.apply(&raise(FEATURE_LEVEL));
-        let (heard, mut keys) = (listen(&node.store), 0..);
+
+        let heard = listen(&node.store);
+        let mut keys = 0..;
         while heard.try_recv().is_err() {
             keys.by_ref().take(puts_per_batch).for_each(|key| node.put(key, value_bytes));
             node.step().unwrap();
         }
         assert_eq!(node.store.durable(), node.store.position(), "the warning comes in time");
         assert!(disk.used_bytes() > 380_000, "and not too early");
+
         node.apply(&encode(&Command::Delete(Delete { key: b"k", range_end: b"l", prev: false })));
         node.step().unwrap();
         assert_eq!(node.store.durable() == node.store.position(), value_bytes > 0);
+
         node.apply(&encode(&Command::Compact(Compact::Keep(0))));
         node.store.sweep_compacted();
         node.store.sweep(usize::MAX).unwrap();
         (0..20).for_each(|_| node.step().unwrap());
         assert_eq!((heard.try_recv(), node.store.durable()), (Ok(false), node.store.position()));
         assert!(disk.used_bytes() < 60_000, "{} bytes", disk.used_bytes());
+
         let again = open(&disk_with(disk.content()), &options);
         assert_same(&again, &node.store);
         // A watch must learn that the deletions are gone.
         for store in [&again, &node.store] {
-            let (feed, revision) = (store.feed().unwrap(), store.revision());
+            let feed = store.feed().unwrap();
+            let revision = store.revision();
             let refused = feed.after(kv_proto::Revision::new(revision.get() - 1));
             assert!(matches!(refused, Err(FeedError::Compacted(it)) if it == revision.next()));
             assert!(feed.after(revision).is_ok());
@@ -287,12 +302,14 @@ fn a_deletion_and_a_compaction_free_a_disk_without_any_free_byte() {
         node.step().unwrap();
         assert!(node.store.durable() < node.store.position());
 
-        let (key, range_end) = (&*numbered(0), &*numbered(1000));
+        let key = &*numbered(0);
+        let range_end = &*numbered(1000);
         node.apply(&encode(&Command::Delete(Delete { key, range_end, prev: false })));
         node.apply(&encode(&Command::Compact(Compact::Revision(node.store.revision()))));
         (0..100).for_each(|_| node.step().unwrap());
         assert_eq!(node.store.durable(), node.store.position());
-        let (used, added_bytes) = (disk.used_bytes(), 160 * 4100);
+        let used = disk.used_bytes();
+        let added_bytes = 160 * 4100;
         assert!(used < before + added_bytes - freed_bytes, "{used} of {before}");
     }
 }

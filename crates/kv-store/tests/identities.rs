@@ -134,10 +134,14 @@ fn rule_32_identities_beyond_the_limits_are_refused() {
 /// write has one answer in the end, and the keys are as these answers say.
 #[test]
 fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
-    let (mut fed, mut dice) = (Fed::new(), Dice(3));
-    let (mut time, mut sent) = (0, Vec::<WriteId>::new());
-    let (mut applied, mut refused) = (BTreeMap::new(), BTreeSet::new());
+    let mut fed = Fed::new();
+    let mut dice = Dice(3);
+    let mut time = 0;
+    let mut sent = Vec::<WriteId>::new();
+    let mut applied = BTreeMap::new();
+    let mut refused = BTreeSet::new();
     let mut next = [1_u64; 4];
+
     for _ in 0..60_000 {
         let place = usize::try_from(dice.roll(sent.len() as u64 + 1)).unwrap();
         let identity = match dice.roll(10) {
@@ -165,12 +169,14 @@ fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
         if sent.len() > 500 {
             sent.swap_remove(place.min(499));
         }
+
         let id = (identity.client, identity.number);
         let key = format!("{id:?}");
         let answer = match dice.roll(4) {
             0 => fed.ask(identity),
             _ => fed.write(identity, Command::Put(Put::new(key.as_bytes(), b""))),
         };
+
         match answer.result.expect("there is room") {
             RpcReply::Put(PutReply { prev: None }) => {
                 assert!(!refused.contains(&id), "{id:?} was not to be applied any more");
@@ -184,6 +190,7 @@ fn rule_32_whatever_comes_twice_or_late_is_applied_once() {
             other => panic!("{other:?}"),
         }
     }
+
     let found = fed.range(&Range::prefix(b"("));
     assert_eq!(found.count, applied.len() as u64);
     assert!(found.kvs.iter().all(|kv| kv.version == 1), "a write was applied twice");

@@ -26,7 +26,8 @@ fn import<const N: usize>(changes: [ImportedChange<'static>; N], revision: u64) 
 
 fn command(import: Import<'_>) -> Vec<u8> {
     let write = Write::Import(import);
-    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut command = Vec::new();
     write.encode(&mut bytes).expect("it is short");
     write.enclose(&bytes, &mut command).expect("it is short");
     command
@@ -69,6 +70,7 @@ fn what_does_not_continue_the_import_is_refused() {
     let mut written = Fed::new();
     written.put("a", "1");
     assert!(refusal(&mut written, import([], 80)).contains("at revision 2"));
+
     let mut fed = Fed::new();
     apply(&mut fed, import([put(40, "a", 7, 9)], 40)).expect("the store is new");
     for (wrong, says) in [
@@ -85,9 +87,11 @@ fn what_does_not_continue_the_import_is_refused() {
         let error = refusal(&mut fed, wrong);
         assert!(error.contains(says), "{says}: {error}");
     }
+
     let mut leased = put(42, "b", 42, 1);
     leased.put.as_mut().unwrap().lease = Some(LeaseId::new(7));
     assert!(refusal(&mut fed, import([leased], 42)).contains("lease 7"));
+
     // A revision that was split.
     apply(&mut fed, import([put(40, "b", 7, 9)], 40)).expect("it continues");
 }
@@ -121,12 +125,14 @@ fn an_import_goes_on_after_a_restart() {
         import([deletion(60, "a"), put(61, "a", 61, 1)], 61),
         import([put(1 << 40, "b", 50, 2)], 1 << 50).last(),
     ];
+
     let mut in_memory = Fed::new();
     for (index, import) in (1..).zip(imports) {
         let mut store = open();
         let applied = store.apply(entry(index), &command(import.clone())).expect("the disk works");
         assert_eq!(applied, in_memory.apply_bytes(&command(import)));
     }
+
     let mut store = open();
     let own = encode(&Command::Put(Put::new(b"a", b"own")));
     assert_eq!(store.apply(entry(4), &own).expect("the disk works"), in_memory.apply_bytes(&own));

@@ -83,6 +83,7 @@ fn rule_29_leases_that_expire_together_have_a_revision_each_from_feature_level_5
         for (key, id) in [("a", 3), ("b", 1), ("c", 3)] {
             fed.attach(key, id).expect("the lease exists");
         }
+
         let before = fed.revision();
         fed.tick(2 * TTL);
         let keys_at = |revision| {
@@ -92,6 +93,7 @@ fn rule_29_leases_that_expire_together_have_a_revision_each_from_feature_level_5
         };
         (before + 1..=fed.revision()).map(keys_at).collect()
     };
+
     assert_eq!(expire_at_level(4), [[""; 0]]);
     assert_eq!(expire_at_level(5), [vec!["a", "c"], vec![]]);
 }
@@ -130,18 +132,22 @@ fn rule_12_a_put_decides_which_lease_the_key_has() {
     for key in ["moved", "kept", "detached", "deleted"] {
         fed.attach(key, 1).expect("the lease exists");
     }
+
     fed.attach("moved", 2).expect("the lease exists");
     let keep = Put { lease: LeaseChange::Keep, ..Put::new(b"kept", b"new") };
     fed.try_put(keep).expect("the key exists");
     fed.put("detached", "new");
     fed.delete("deleted", "");
+
     let lease = LeaseChange::Attach(LeaseId::new(1));
     let put = Put { lease, ..Put::new(b"by transaction", b"value") };
     let write = Write::Transaction(Transaction::new([], [Operation::from(put)]));
-    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut command = Vec::new();
     write.encode(&mut bytes).expect("it is short");
     write.enclose(&bytes, &mut command).expect("it is short");
     fed.apply_bytes(&command).result.expect("the lease exists");
+
     assert_eq!((fed.left(1), fed.left(2)), (Some((TTL, 2)), Some((TTL, 1))));
     fed.lease(LeaseCommand::Revoke { id: LeaseId::new(1) }).expect("it exists");
     assert_eq!(fed.all(), ["detached", "moved"]);
@@ -191,6 +197,7 @@ fn leases_survive_restarts_and_go_into_snapshots() {
     let path = dir.path().join("state");
     let ids: Vec<_> = (1..=1000).map(LeaseId::new).collect();
     let mut in_memory = Store::new(Options::default().limits);
+
     for round in 0..6_u64 {
         let mut store = Store::open(&path, &Options::default()).expect("it opens");
         assert_same(&store, &in_memory);
@@ -200,6 +207,7 @@ fn leases_survive_restarts_and_go_into_snapshots() {
                 store.apply(at, &lease_command(command.clone())).expect("the disk works");
             }
         };
+
         if round == 0 {
             for id in &ids {
                 apply(LeaseCommand::Grant { id: Some(*id), ttl_millis: TTL });
@@ -210,6 +218,7 @@ fn leases_survive_restarts_and_go_into_snapshots() {
         }
         store.flush().expect("the disk works");
     }
+
     let store = Store::open(&path, &Options::default()).expect("it opens");
     let other = dir.path().join("other");
     let mut restore = Restore::begin(&other).expect("the disk works");
@@ -272,7 +281,9 @@ fn rule_26_a_tick_adds_its_time_and_rule_27_the_clock_never_goes_back() {
 
 #[test]
 fn rule_28_the_store_neither_chooses_an_id_nor_raises_a_time_to_live() {
-    let (mut fed, id, ttl_millis) = (Fed::new(), LeaseId::new(1), 1);
+    let mut fed = Fed::new();
+    let id = LeaseId::new(1);
+    let ttl_millis = 1;
     assert!(fed.lease(LeaseCommand::Grant { id: None, ttl_millis }).is_err());
     let granted = fed.lease(LeaseCommand::Grant { id: Some(id), ttl_millis });
     assert_eq!(granted, Ok(LeaseReply::Granted { id, ttl_millis }));
@@ -280,7 +291,8 @@ fn rule_28_the_store_neither_chooses_an_id_nor_raises_a_time_to_live() {
 
 #[test]
 fn rule_31_the_time_left_includes_the_leaders_count_and_a_revoked_lease_is_unknown() {
-    let (mut fed, id) = (Fed::new(), LeaseId::new(1));
+    let mut fed = Fed::new();
+    let id = LeaseId::new(1);
     fed.grant(1);
     assert_eq!((fed.attach("a", 1), fed.attach("b", 1)), (Ok(()), Ok(())));
     let left = fed.store.find_lease(&LeaseQuery::TimeToLive { id, keys: false }, 301);

@@ -36,6 +36,7 @@ fn skipped_and_repeated_entries_are_refused_and_change_nothing() {
     fed.put("a", "1");
     fed.skip();
     let before = fed.store.digest();
+
     for wrong in [0, 1, 2, 4, u64::MAX] {
         let put = encode(&Command::Put(Put::new(b"a", b"2")));
         let refusals = [
@@ -51,6 +52,7 @@ fn skipped_and_repeated_entries_are_refused_and_change_nothing() {
             );
         }
     }
+
     assert_eq!(fed.store.digest(), before);
     assert_eq!(fed.store.members(), b"");
     fed.put("a", "2");
@@ -65,6 +67,7 @@ fn the_digest_covers_everything_that_reads_return_and_more() {
         let put = Write::Command(Command::Put(Put::new(b"a", b"1")));
         enclose(&put, Some(WriteId::new(client, 1, 1, 1000)))
     }
+
     let stories: [fn(&mut Fed); 14] = [
         |fed| _ = fed.apply_bytes(&tick(1)),
         |fed| _ = fed.apply_bytes(&tick(2)),
@@ -81,6 +84,7 @@ fn the_digest_covers_everything_that_reads_return_and_more() {
         |fed| _ = fed.delete("a", ""),
         |fed| _ = fed.apply_bytes(b"garbage"),
     ];
+
     let mut digests: Vec<u64> = stories
         .iter()
         .map(|story| {

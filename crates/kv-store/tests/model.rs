@@ -96,6 +96,7 @@ impl Model {
         if old.is_none() && (value.is_none() || lease == LeaseChange::Keep) {
             return Err(RpcError::KeyNotFound);
         }
+
         let now = Revision::new(self.revision()).next();
         let new = KeyValue {
             key: key.into(),
@@ -163,12 +164,14 @@ impl Model {
         }
         let current = Revision::new(self.revision());
         self.check_revision(options.revision.unwrap_or(current), compacted)?;
+
         let seen = options.revision.map_or(u64::MAX, Revision::get);
         let mut kvs = self.pairs(&range.key, &range.range_end, seen);
         let count = kvs.len() as u64;
         if options.count_only {
             return Ok(RangeReply { count, ..RangeReply::default() });
         }
+
         kvs.retain(|kv| filters.admit(kv.create_revision, kv.mod_revision));
         kvs.sort_by(|a, b| {
             let order = match options.sort_by {
@@ -188,6 +191,7 @@ impl Model {
                 kv.value = [].into();
             }
         }
+
         let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
         let fits = |count: &usize| {
             let few = options.limit.is_none_or(|limit| *count <= limit as usize);
@@ -283,9 +287,11 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
         1 => Just(SortBy::Value),
     ];
     let direction = prop_oneof![Just(Direction::Ascending), Just(Direction::Descending)];
-    let (limit, max_bytes) = (option::of(1..5u32), option::of(0..20u32));
+    let limit = option::of(1..5u32);
+    let max_bytes = option::of(0..20u32);
     let revision = option::of((0..70u64).prop_map(Revision::new));
     let only = (any::<bool>(), proptest::bool::weighted(0.2));
+
     (key(), range_end(), revision, limit, max_bytes, sort_by, direction, only).prop_map(
         |(key, range_end, revision, limit, max_bytes, sort_by, direction, only)| {
             let mut range = Range::new(key, range_end);
@@ -334,6 +340,7 @@ proptest! {
     ) {
         let mut store = Store::with_retention(Limits::default(), retention);
         let mut model = Model::default();
+
         for (index, (write, range, filters)) in (1..).zip(&steps) {
             let compacted = store.compacted_revision();
             let applied = store.apply(entry(index), &write.encode()).expect("no disk");
@@ -341,6 +348,7 @@ proptest! {
             prop_assert_eq!(applied.revision.get(), model.revision());
             prop_assert!(compacted <= store.compacted_revision());
             prop_assert!(store.compacted_revision() <= store.revision());
+
             let expected = model.query(range, *filters, store.compacted_revision());
             let found = store.find_filtered(range, filters);
             let found = found.map(|found| found.complete().expect("no disk"));
@@ -367,6 +375,7 @@ proptest! {
                 let next = log.iter().skip(at + after).take(*count);
                 replicas[0].look_ahead(next.filter_map(|(command, _)| command.as_deref()));
             }
+
             let [left, right] = replicas.each_mut().map(|store| {
                 let at = support::entry(index);
                 let applied = match entry {
@@ -378,6 +387,7 @@ proptest! {
             });
             prop_assert_eq!(left, right);
         }
+
         let everything = Range::prefix(b"");
         let [left, right] = replicas.map(|store| store.range(&everything));
         prop_assert_eq!(left, right);
@@ -491,11 +501,13 @@ proptest! {
         retention in retention(),
     ) {
         let dir = tempfile::tempdir().expect("a directory for tests");
-        let (cache_bytes, read_cache_bytes) = (0, 0);
+        let cache_bytes = 0;
+        let read_cache_bytes = 0;
         let options = Options { retention, cache_bytes, read_cache_bytes, ..Options::default() };
         let mut path = dir.path().join("0");
         let mut store = Store::open(&path, &options).expect("it is empty");
         let mut model = Model::default();
+
         for (number, step) in (1..).zip(&steps) {
             let next = entry(store.applied_index() + 1);
             match step {
@@ -509,7 +521,8 @@ proptest! {
                     prop_assert_eq!(store.range(range), expected, "{:?}", range);
                 }
                 Step::Compact(compact) => {
-                    let (current, compacted) = (store.revision(), store.compacted_revision());
+                    let current = store.revision();
+                    let compacted = store.compacted_revision();
                     let expected = compacted_by(*compact, current, compacted);
                     let command = encode(&Command::Compact(*compact));
                     let applied = store.apply(next, &command).expect("the disk works");
@@ -529,6 +542,7 @@ proptest! {
                     store = copy(&store, &path, &options);
                 }
             }
+
             let live_keys = model.pairs(b"\0", b"\0", u64::MAX).len() as u64;
             prop_assert_eq!(store.stats().live_keys, live_keys);
         }

@@ -28,7 +28,9 @@ fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
     let sent: Vec<_> = std::iter::from_fn(|| snapshot.next_piece().expect("it is whole")).collect();
     let disk = new_disk();
     drop(open(&disk, OLD));
-    let (before, mut refused) = (disk.content(), 0);
+    let before = disk.content();
+
+    let mut refused = 0;
     let restored = loop {
         disk.set_quota(Some(refused * 40_000));
         match take_in(&disk, &sent) {
@@ -39,6 +41,7 @@ fn a_snapshot_is_installed_or_changes_nothing_for_every_amount_of_space() {
         assert!(disk.content() == before);
     };
     assert!(refused > 5, "the steps are too large: {refused} were refused");
+
     // Both states open without free space, and the old one is removed.
     disk.set_quota(Some(0));
     assert_same(&open(&disk, OLD).store, &reference(&unscrubbed(), OLD));

@@ -79,10 +79,13 @@ fn read(
         Begun::Found(found) => return Ok((found.complete().unwrap(), 0)),
         Begun::Scan(scan) => scan,
     };
-    let (mut steps, mut visited) = (0, 0);
+
+    let mut steps = 0;
+    let mut visited = 0;
     loop {
         assert!(scan.visited() - visited <= MAX_SLICE_KEYS, "{range:?}");
-        (steps, visited) = (steps + 1, scan.visited());
+        steps += 1;
+        visited = scan.visited();
         between(fed);
         match scan.next_step() {
             ScanStep::Advance => fed.store.advance(&mut scan)?,
@@ -101,6 +104,7 @@ fn a_later_page_does_not_visit_the_rest_of_its_list() {
     let (mut fed, all) = filled(MANY, Limits::default());
     let mut filters = Filters::default();
     filters.min_create_revision = Some(Revision::new(1));
+
     // With three nodes, etcd's client asks each of them for every third page.
     for (direction, filters, pages_apart) in [
         (Direction::Ascending, Filters::default(), 1),
@@ -109,7 +113,8 @@ fn a_later_page_does_not_visit_the_rest_of_its_list() {
     ] {
         let revision = fed.put("other", "") - 1;
         for first in (0..MANY).step_by(500 * pages_apart) {
-            let (mut range, mut expected) = (at(Range::prefix(b"key/"), revision), all.clone());
+            let mut range = at(Range::prefix(b"key/"), revision);
+            let mut expected = all.clone();
             range.options.limit = Some(500);
             range.options.direction = direction;
             if direction == Direction::Descending {
@@ -120,6 +125,7 @@ fn a_later_page_does_not_visit_the_rest_of_its_list() {
                 (Some(last), Direction::Ascending) => range.key = [last, &b"\0"[..]].concat(),
                 (Some(last), Direction::Descending) => range.range_end = last.to_vec(),
             }
+
             let (page, steps) = read(&mut fed, &range, &filters, |_| {}).unwrap();
             assert_eq!(steps > 0, first == 0, "{steps} steps for {range:?}");
             assert_eq!((page.count, page.more), ((MANY - first) as u64, first + 500 < MANY));
@@ -136,9 +142,12 @@ fn a_read_in_slices_shows_the_moment_when_it_began() {
     let mut changes = 0;
     let orders = [SortBy::ModRevision, SortBy::Value, SortBy::Key, SortBy::Version];
     for (sort_by, limit) in orders.into_iter().zip([Some(7), Some(300), Some(20), None]) {
-        let (mut range, mut filters) = (Range::prefix(b"key/"), Filters::default());
-        (range.options.sort_by, range.options.limit) = (sort_by, limit);
+        let mut range = Range::prefix(b"key/");
+        let mut filters = Filters::default();
+        range.options.sort_by = sort_by;
+        range.options.limit = limit;
         range.options.direction = Direction::Descending;
+
         let mut expected = all.clone();
         match sort_by {
             SortBy::ModRevision => expected.sort_by_key(|kv| Reverse(kv.mod_revision)),
@@ -151,6 +160,7 @@ fn a_read_in_slices_shows_the_moment_when_it_began() {
                 expected.reverse();
             }
         }
+
         let _pin = fed.store.pins().pin();
         let between = |fed: &mut Fed| {
             changes += 1;
@@ -163,6 +173,7 @@ fn a_read_in_slices_shows_the_moment_when_it_began() {
             fed.apply(Command::Compact(Compact::Keep(0)));
             fed.store.flush().unwrap();
         };
+
         let (reply, steps) = read(&mut fed, &range, &filters, between).unwrap();
         assert!(steps > 1 && reply.count == all.len() as u64, "{sort_by:?}");
         assert!(reply.kvs == expected[..reply.kvs.len()], "{sort_by:?}");
@@ -175,6 +186,7 @@ fn a_read_in_slices_shows_the_moment_when_it_began() {
                 bytes(&reply.kvs) <= 20_000 && bytes(&expected[..=reply.kvs.len()]) > 20_000
             ),
         }
+
         all = (0..MANY).filter_map(|number| fed.get(&name(number))).collect();
     }
 }
@@ -198,12 +210,14 @@ fn a_read_in_slices_fails_if_its_versions_are_removed() {
 /// The superseded values exceed what a sort by value may compare.
 #[test]
 fn a_descending_or_filtered_page_of_large_old_values_is_not_rejected() {
-    let (mut fed, value) = (Fed::new(), "v".repeat(1 << 20));
+    let mut fed = Fed::new();
+    let value = "v".repeat(1 << 20);
     fed.raise_feature_level(FEATURE_LEVEL);
     let revision = (0..65).map(|number| fed.put(&name(number), &value)).max().unwrap();
     fed.delete("key/", "key0");
     let mut range = at(Range::prefix(b"key/"), revision);
-    (range.options.limit, range.options.direction) = (Some(1), Direction::Descending);
+    range.options.limit = Some(1);
+    range.options.direction = Direction::Descending;
     assert_eq!(fed.keys(&range), [name(64)]);
     let mut filters = Filters::default();
     filters.max_create_revision = Some(Revision::new(revision - 2));

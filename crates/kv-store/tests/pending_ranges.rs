@@ -17,6 +17,7 @@ fn a_pending_answer_is_not_changed_by_later_entries() {
     let mut dice = Dice(7);
     let mut open = Vec::new();
     let mut missing = 0;
+
     for _ in 0..400 {
         let last = store.applied_index() + dice.roll(30);
         apply_until(&mut store, last).expect("the disk works");
@@ -24,13 +25,16 @@ fn a_pending_answer_is_not_changed_by_later_entries() {
         if dice.roll(3) == 0 {
             store.flush().expect("the disk works");
         }
-        let (oldest, newest) = (store.compacted_revision().get(), store.revision().get());
+
+        let oldest = store.compacted_revision().get();
+        let newest = store.revision().get();
         let mut range = at(Range::prefix(b""), oldest + dice.roll(newest - oldest + 1));
         if dice.roll(4) == 0 {
             range.options.sort_by = SortBy::Value;
             range.options.limit = Some(1 + u32::try_from(dice.roll(60)).expect("it is small"));
             range.options.keys_only = dice.roll(2) == 0;
         }
+
         let pending = store.find(&range).expect("it can be read");
         missing += pending.missing();
         assert_eq!(pending.is_complete(), pending.missing() == 0);
@@ -38,6 +42,7 @@ fn a_pending_answer_is_not_changed_by_later_entries() {
         let size_bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
         assert_eq!(pending.size_bytes(), expected.kvs.iter().map(size_bytes).sum::<usize>());
         open.push((pending, expected));
+
         while open.len() > 20 || !open.is_empty() && dice.roll(3) == 0 {
             let one = usize::try_from(dice.roll(open.len() as u64)).expect("a place");
             let (pending, expected) = open.swap_remove(one);
@@ -45,6 +50,7 @@ fn a_pending_answer_is_not_changed_by_later_entries() {
             assert_eq!(completed.expect("the disk works"), expected);
         }
     }
+
     assert!(missing > 2_000, "{missing} values were on disk");
     drop(store);
     assert!(!open.is_empty());
@@ -60,9 +66,11 @@ fn a_read_finds_values_written_after_the_previous_read() {
     let dir = tempfile::tempdir().expect("a directory for tests");
     let options = Options { cache_bytes: 0, read_cache_bytes: 0, ..Options::default() };
     let mut store = Store::open(&dir.path().join("state"), &options).expect("it opens");
+
     let mut open = Vec::new();
     for index in (1..40).step_by(2) {
-        let (key, value) = (index.to_string(), vec![7; 5_000]);
+        let key = index.to_string();
+        let value = vec![7; 5_000];
         let put = kv_proto::Command::Put(Put::new(key.as_bytes(), &value));
         store.apply(entry(index), &encode(&put)).expect("the disk works");
         store.flush().expect("the disk works");
@@ -74,6 +82,7 @@ fn a_read_finds_values_written_after_the_previous_read() {
             open.push((pending, value.clone()));
         }
     }
+
     for (pending, value) in open {
         let reply = pending.complete().expect("the disk works");
         assert_eq!(*reply.kvs[0].value, *value);
@@ -87,12 +96,14 @@ fn small_reads_are_cached_and_large_ones_are_not() {
     let options = Options { cache_bytes: 0, ..Options::default() };
     let mut store = Store::open(&dir.path().join("state"), &options).expect("it opens");
     for index in 1..=100 {
-        let (key, value) = ([1, index], [index; 5_000]);
+        let key = [1, index];
+        let value = [index; 5_000];
         let command = encode(&kv_proto::Command::Put(Put::new(&key, &value)));
         store.apply(entry(u64::from(index)), &command).expect("the disk works");
     }
     store.flush().expect("the disk works");
     store.skip(entry(101)).expect("the disk works");
+
     let missing = |range: &Range| {
         let pending = store.find(range).expect("it can be read");
         let missing = pending.missing();
@@ -100,7 +111,9 @@ fn small_reads_are_cached_and_large_ones_are_not() {
         assert!(reply.kvs.iter().all(|kv| *kv.value == [kv.key[1]; 5_000]));
         missing
     };
-    let (all, one) = (Range::prefix(&[1]), Range::key(vec![1, 7]));
+
+    let all = Range::prefix(&[1]);
+    let one = Range::key(vec![1, 7]);
     assert_eq!((missing(&all), missing(&all)), (100, 100));
     assert_eq!((missing(&one), missing(&one), missing(&all)), (1, 0, 99));
 }

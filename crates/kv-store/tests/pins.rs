@@ -69,7 +69,8 @@ fn a_pin_outlasts_a_deletion_that_exceeds_its_allowance() {
     for number in 0..52_000 {
         fed.put(&format!("long/{number:05}{padding}"), "");
     }
-    let (_pin, old) = (fed.store.pins().pin(), at(Range::key("a"), fed.revision()));
+    let _pin = fed.store.pins().pin();
+    let old = at(Range::key("a"), fed.revision());
     fed.delete("a", "z");
     fed.put("later", "");
     fed.apply(Command::Compact(Compact::Keep(0)));
@@ -84,7 +85,8 @@ fn a_pin_outlasts_a_deletion_that_exceeds_its_allowance() {
 fn a_pin_is_lost_before_it_raises_the_memory_alarm() {
     let mut fed = filled();
     fed.store.limit_memory(1, fed.store.memory_bytes() + (1 << 20));
-    let (_pin, old) = (fed.store.pins().pin(), at(Range::key("a"), fed.revision()));
+    let _pin = fed.store.pins().pin();
+    let old = at(Range::key("a"), fed.revision());
     for number in 0..2000 {
         let key = format!("{number:01000}");
         fed.put(&key, "");

@@ -27,15 +27,18 @@ fn the_size_in_use_falls_with_the_compaction_and_not_with_the_removal() {
         fed.put("k", "value");
     }
     assert_eq!(fed.store.size_in_use(), 10_000 * one);
+
     let raise = fed.store.due_alarm(20 * one, 1, true).unwrap();
     change(&mut fed, raise);
     assert_eq!(fed.store.due_alarm(20 * one, 1, true), None);
+
     fed.apply(Command::Compact(Compact::Keep(9)));
     assert!(fed.store.stats().overdue_versions > 0);
     assert_eq!(fed.store.size_in_use(), 10 * one);
     assert_eq!(fed.store.due_alarm(10 * one, 1, true), None, "it is too close to the quota");
     let disarm = AlarmCommand::Disarm { kind: NO_SPACE, member: 1 };
     assert_eq!(fed.store.due_alarm(20 * one, 1, true), Some(disarm));
+
     fed.delete("k", "");
     fed.apply(Command::Compact(Compact::Keep(0)));
     assert_eq!(fed.store.size_in_use(), 0);
@@ -46,7 +49,8 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
     let dir = tempfile::tempdir().unwrap();
     let open =
         || Fed { store: Store::open(&dir.path().join("state"), &Options::default()).unwrap() };
-    let (mut fed, id) = (open(), LeaseId::new(7));
+    let mut fed = open();
+    let id = LeaseId::new(7);
     let grant = Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis: 9000 });
     fed.raise_feature_level(FEATURE_LEVEL);
     fed.put("k", "old");
@@ -55,12 +59,15 @@ fn an_alarm_survives_a_restart_and_rejects_only_what_adds_data() {
     for clears_itself in [false, true] {
         change(&mut fed, AlarmCommand::Raise { kind: NO_SPACE, member: 1, clears_itself });
     }
+
     let size = fed.store.size_in_use();
     fed.store.flush().unwrap();
     drop(fed);
     let mut fed = open();
     assert_eq!((fed.store.size_in_use(), fed.store.due_alarm(u64::MAX, 1, true)), (size, None));
-    let (put, delete) = (Put::new(b"k", b"v"), Delete { key: b"k", range_end: b"", prev: false });
+
+    let put = Put::new(b"k", b"v");
+    let delete = Delete { key: b"k", range_end: b"", prev: false };
     let nested = Operation::Transaction(Transaction::new([], []).or_else([Operation::Put(put)]));
     for (write, is_rejected) in [
         (Write::Command(Command::Put(put)), true),
@@ -81,6 +88,7 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
     let mut fed = Fed::new();
     fed.raise_feature_level(FEATURE_LEVEL);
     fed.store.limit_memory(3, 100_000);
+
     let mut keys = 0;
     while fed.store.due_alarm(u64::MAX, 1, false).is_none() {
         fed.put(&format!("key/{keys:0100}"), "");
@@ -89,8 +97,10 @@ fn the_alarm_for_memory_clears_itself_after_one_deletion_although_nothing_can_be
     assert!((350..450).contains(&keys), "{keys}");
     let raise = fed.store.due_alarm(u64::MAX, 1, false).unwrap();
     change(&mut fed, raise);
+
     fed.delete("key/", "key0");
     assert_eq!(fed.store.due_alarm(u64::MAX, 1, false), None, "the history has the keys");
+
     while let Some(oldest) = fed.store.excess(u64::MAX) {
         fed.apply(Command::Compact(Compact::Revision(oldest)));
     }
@@ -111,17 +121,20 @@ fn the_history_that_is_always_left_does_not_hold_an_alarm_up() {
         fed.store.keep_memory(1 << 30);
         (0..1000).for_each(|number| _ = fed.put(&format!("key/{number}"), ""));
         fed.apply(Command::Compact(Compact::Keep(0)));
+
         // The keys take 92 % of the limit.
         let mut quota = fed.store.size_in_use() * 100 / 92;
         if is_of_memory {
             fed.store.limit_memory(1, fed.store.memory_bytes() * 100 / 92);
             quota = u64::MAX;
         }
+
         while fed.store.due_alarm(quota, 1, true).is_none() {
             fed.put("key/0", "");
         }
         let raise = fed.store.due_alarm(quota, 1, true).unwrap();
         change(&mut fed, raise);
+
         while let Some(oldest) = fed.store.excess(quota) {
             fed.apply(Command::Compact(Compact::Revision(oldest)));
         }

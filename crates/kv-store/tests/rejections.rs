@@ -78,6 +78,7 @@ fn invalid_transactions_have_the_released_digest() {
         "the transaction has 129 operations, above the limit of 128: split it, or raise the limit \
          with 'kv-cli config set max-txn-ops'",
     );
+
     let long = [b'k'; 65];
     let shortened = format!("{}...", "k".repeat(64));
     for (key, shown) in [(&b"\"\xff\n"[..], r#"\"\xff\n"#), (&long, &shortened)] {
@@ -90,6 +91,7 @@ fn invalid_transactions_have_the_released_digest() {
             ),
         );
     }
+
     assert_eq!(fed.store.digest().1, 0xf9e5_9932_5ef3_7ac9);
 }
 
@@ -108,6 +110,7 @@ fn rejected_leases_have_the_released_digest() {
         "a time to live of 18446744073709551 s is above the limit of 9000000000 s: use a shorter \
          one",
     );
+
     let mut limit = Vec::new();
     let change = [(Setting::MaxLeases, Some(1))].into_iter().collect();
     ClusterCommand::Settings(change).encode(&mut limit).expect("it is short");
@@ -119,6 +122,7 @@ fn rejected_leases_have_the_released_digest() {
         "the cluster would have 2 leases, above the limit of 1: let keys share a lease, or raise \
          the limit with 'kv-cli config set max-leases'",
     );
+
     assert_eq!(fed.store.digest().1, 0x73dc_af48_aee8_35b6);
 }
 
@@ -128,6 +132,7 @@ fn writes_over_too_many_keys_have_the_released_digest() {
     for number in 0..10_001 {
         fed.put(&format!("many/{number}"), "");
     }
+
     let delete = Delete { key: b"many/", range_end: b"many0", prev: true };
     assert_sentence(
         fed,
@@ -141,6 +146,7 @@ fn writes_over_too_many_keys_have_the_released_digest() {
         "the transaction would return more than fits into one answer: give its ranges limits, or \
          split it",
     );
+
     let mut count = at(Range::prefix(b"many/"), fed.revision());
     count.options.count_only = true;
     assert_sentence(
@@ -148,6 +154,7 @@ fn writes_over_too_many_keys_have_the_released_digest() {
         &writing(vec![], vec![count.into(); 100]),
         "the transaction would look at more than 1000000 keys: name smaller ranges",
     );
+
     assert_eq!(fed.store.digest().1, 0xe6fe_41cb_1ee6_32af);
 }
 
@@ -159,12 +166,14 @@ fn writes_over_too_many_bytes_have_the_released_digest() {
         fed.put(&format!("large/{number}"), &value);
     }
     fed.put("large/one more", "v");
+
     let all = Compare::new(b"large/", Operator::Less, Target::Value(b"w")).up_to(b"large0");
     assert_sentence(
         fed,
         &writing(vec![all], vec![]),
         "the transaction would load more than 67108864 bytes of values: split it",
     );
+
     let mut sorted = at(Range::prefix(b"large/"), fed.revision());
     sorted.options.sort_by = SortBy::Value;
     assert_sentence(
@@ -173,6 +182,7 @@ fn writes_over_too_many_bytes_have_the_released_digest() {
         "more than 67108864 bytes of values would have to be sorted: sort a smaller range, or by \
          something else",
     );
+
     assert_eq!(fed.store.digest().1, 0x0981_d479_854e_63cc);
 }
 

@@ -29,12 +29,14 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
 
 #[test]
 fn power_may_fail_at_every_step_of_a_conversion_in_either_direction() {
-    let (expected, mut dice) = (reference(&forgetful(), LAST), Dice(1));
+    let expected = reference(&forgetful(), LAST);
+    let mut dice = Dice(1);
     let converted = disk_with(database());
     open(&converted).unwrap();
     let forwards: fn(&SimDisk) -> bool = |disk| open(disk).is_ok();
     let directions =
         [(database(), forwards), (converted.content(), |disk| downgrade_on(disk.clone()).is_ok())];
+
     for (before, convert) in directions {
         let whole = disk_with(before.clone());
         assert!(convert(&whole));
@@ -81,7 +83,9 @@ fn without_space_nothing_changes_and_the_error_names_an_amount_that_is_enough() 
 
 #[test]
 fn a_damaged_database_is_refused_and_stays_as_it_is() {
-    let (before, expected, mut noticed) = (database(), reference(&forgetful(), LAST), 0);
+    let before = database();
+    let expected = reference(&forgetful(), LAST);
+    let mut noticed = 0;
     let pages = before[released::FILE].chunks(4096).enumerate();
     for (page, _) in pages.filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0)).take(30) {
         let disk = disk_with(before.clone());

@@ -98,10 +98,12 @@ fn a_value_that_is_not_in_memory_is_read_from_disk() {
     }
     store.flush().expect("the disk works");
     store.skip(entry(5_001)).expect("the disk works");
+
     for index in 1..=5_000_u64 {
         let reply = store.range(&Range::key(index.to_be_bytes().as_slice())).expect("it is there");
         assert_eq!(*reply.kvs[0].value, *value(index));
     }
+
     // Puts that return or keep the old value need it while they are applied.
     let key = 7_u64.to_be_bytes();
     let keep = Put { value: None, prev: true, ..Put::new(&key, b"") };

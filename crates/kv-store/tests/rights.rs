@@ -127,9 +127,11 @@ impl Model {
         user: Principal,
         depth: u64,
     ) -> (Operation<'static>, bool) {
-        let (keys @ (key, range_end), prev) = (any_keys(dice), dice.roll(3) == 0);
+        let keys @ (key, range_end) = any_keys(dice);
+        let prev = dice.roll(3) == 0;
         let may_change =
             |keys| self.may(Right::Write, keys) && (!prev || self.may(Right::Read, keys));
+
         match dice.roll(if depth < 4 { 5 } else { 3 }) {
             0 => (Range::new(key.to_vec(), range_end.to_vec()).into(), self.may(Right::Read, keys)),
             1 => (Delete { key, range_end, prev }.into(), may_change(keys)),
@@ -158,16 +160,20 @@ impl Model {
 
 /// Returns a store in which ann has two roles with random permissions, and four leases exist.
 fn random_world(dice: &mut Dice) -> (Store, Principal, Model) {
-    let ((mut store, [root, ann, _]), mut model) = (in_memory(), Model::default());
+    let (mut store, [root, ann, _]) = in_memory();
+    let mut model = Model::default();
     change(&mut store, AuthCommand::GrantRole { user: "ann".into(), role: "bob".into() }).unwrap();
+
     for _ in 0..dice.roll(9) {
-        let (role, keys) = (pick(dice, &["ann", "bob"]), any_keys(dice));
+        let role = pick(dice, &["ann", "bob"]);
+        let keys = any_keys(dice);
         let right = pick(dice, &[Right::Read, Right::Write, Right::ReadWrite, Right::ReadWrite]);
         if matches!(keys.1, b"" | b"\0") || keys.0 < keys.1 {
             grant(&mut store, role, right, keys);
             model.granted.insert((role, keys), right);
         }
     }
+
     for id in (1..=4).map(LeaseId::new) {
         let granter = pick(dice, &[root, ann]);
         let lease = Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis: 1000 });
@@ -185,7 +191,9 @@ fn random_world(dice: &mut Dice) -> (Store, Principal, Model) {
 #[test]
 fn every_decision_agrees_with_a_naive_model() {
     let cases: u64 = std::env::var("RIGHTS_CASES").map_or(100_000, |it| it.parse().unwrap());
-    let (mut dice, mut seen) = (Dice(38), BTreeSet::new());
+    let mut dice = Dice(38);
+    let mut seen = BTreeSet::new();
+
     for world in 0..cases.div_ceil(200) {
         let (store, ann, model) = random_world(&mut dice);
         let mut check = |kind: &'static str, need: Need<'_>, may: bool| {
@@ -195,6 +203,7 @@ fn every_decision_agrees_with_a_naive_model() {
             assert!(!may || store.auth().authorize(ann, need).is_ok(), "world {world}: {need:?}");
             seen.insert((kind, may));
         };
+
         for _ in 0..200 {
             match model.operation(&mut dice, ann, 0) {
                 (Operation::Range(it), may) => {
@@ -212,6 +221,7 @@ fn every_decision_agrees_with_a_naive_model() {
                 other => unreachable!("{other:?}"),
             }
         }
+
         for (&id, granter) in &model.granters {
             let has_keys = model.attached.values().any(|of| *of == id);
             let may = if has_keys { model.may_all_of(Right::Write, id) } else { *granter == ann };
@@ -224,6 +234,7 @@ fn every_decision_agrees_with_a_naive_model() {
         let may_list = model.granters.keys().all(|id| model.may_all_of(Right::Read, *id));
         check("list", Need::Lease(&LeaseQuery::List { after: None }), may_list);
     }
+
     assert_eq!(seen.len(), 14, "each kind was permitted and denied: {seen:?}");
 }
 
@@ -241,10 +252,13 @@ fn applying_denies_an_entry_that_has_lost_a_race_and_changes_nothing() {
     ] {
         assert_eq!(apply(&mut store, ann, &command), Err(RpcError::NotPermitted));
     }
+
     let own_key = encoded(&ClusterCommand::Auth(AuthCommand::ProvideTokenKey("mine".into())));
     assert_eq!(apply(&mut store, root, &own_key), Err(RpcError::NotPermitted));
+
     change(&mut store, AuthCommand::SetPassword { name: "ann".into(), hash: HASH.into() }).unwrap();
     assert_eq!(apply(&mut store, ann, &put), Err(AuthError::InvalidToken.into()));
+
     // A new user of the same name inherits no login.
     change(&mut store, AuthCommand::DeleteUser { name: "ann".into() }).unwrap();
     let [again, _, role] = add("ann");
@@ -276,6 +290,7 @@ fn users_and_granters_survive_a_snapshot_and_a_backup_has_no_token_key() {
     write(&mut store, ann, &Write::Lease(LeaseCommand::Grant { id: Some(id), ttl_millis: 1000 }))
         .unwrap();
     store.flush().unwrap();
+
     for (name, key) in [("node", Some(KEY.into())), ("backup", None)] {
         let mut snapshot = store.snapshot().unwrap();
         if key.is_none() {
@@ -286,6 +301,7 @@ fn users_and_granters_survive_a_snapshot_and_a_backup_has_no_token_key() {
             restore.take(&piece).unwrap();
         }
         restore.finish().unwrap().put_in_place().unwrap();
+
         let copy = open(name);
         assert_eq!((copy.auth().token_key(), copy.digest()), (key.as_ref(), store.digest()));
         assert_eq!(copy.authorize(ann, Need::Read(b"a/1", b"")), Ok(()));
@@ -330,10 +346,12 @@ fn a_browser_shows_exactly_the_keys_that_may_be_read_one_by_one() {
             let _ =
                 change(&mut store, AuthCommand::GrantPermission { role: "ann".into(), permission });
         }
+
         assert!(store.browse(Principal::Anonymous).is_err());
         let browser = store.browse(ann).unwrap();
         let may_read = |key: &[u8]| store.authorize(ann, Need::Read(key, b"")).is_ok();
         assert!(KEYS.iter().all(|key| browser.changes(key).is_ok() == may_read(key)));
+
         for _ in 0..10 {
             let (key, range_end) = any_keys(&mut dice);
             let span = kv_proto::Span::parse(key, range_end).unwrap();

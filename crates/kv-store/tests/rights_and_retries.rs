@@ -96,6 +96,7 @@ impl Client {
         self.number += 1;
         let id = WriteId::new(7, self.number, self.number, 1000);
         let mut retry = Retry::new(&Rpc::WriteOnce(id, &[]), true);
+
         loop {
             cluster.disturb(&mut self.dice);
             if self.dice.roll(3) == 0 {
@@ -104,6 +105,7 @@ impl Client {
             if !self.delayed.is_empty() && self.dice.roll(3) == 0 {
                 let _ = cluster.apply(self.delayed.remove(0));
             }
+
             let resolves = retry.is_resolving();
             let command = if resolves { question(id) } else { enclose(&put(key, false), Some(id)) };
             let result = self.attempt(cluster, by(self.principal, &command));
@@ -146,10 +148,12 @@ impl Client {
 fn no_write_is_applied_twice_or_applied_and_denied_and_replicas_agree() {
     let mut counts = BTreeMap::<Told, usize>::new();
     for seed in 1..=20 {
-        let (mut cluster, principal) = (Cluster::new(), Principal::Anonymous);
+        let mut cluster = Cluster::new();
+        let principal = Principal::Anonymous;
         let mut client = Client { dice: Dice(seed), principal, number: 0, delayed: Vec::new() };
         let keys = (0..300).map(|number| format!("{number}"));
         let told: Vec<_> = keys.map(|key| (client.write(&mut cluster, &key), key)).collect();
+
         // Whatever is still in flight now meets no obstacle.
         cluster.change(AuthCommand::Disable);
         client.delayed.drain(..).for_each(|late| _ = cluster.apply(late));
@@ -162,6 +166,7 @@ fn no_write_is_applied_twice_or_applied_and_denied_and_replicas_agree() {
             assert!(allowed.contains(&cluster.times_applied(&key)), "seed {seed}: {key} {told:?}");
             *counts.entry(told).or_default() += 1;
         }
+
         // A replica that restarts now and then must load owners and users as they were.
         let dir = tempfile::tempdir().unwrap();
         for entries in cluster.log.chunks(400) {
@@ -174,6 +179,7 @@ fn no_write_is_applied_twice_or_applied_and_denied_and_replicas_agree() {
         let replica = Store::open(&dir.path().join("state"), &Options::default()).unwrap();
         assert_eq!(replica.digest(), cluster.store.digest(), "seed {seed}");
     }
+
     assert!(counts.len() == 3 && counts.values().all(|count| *count > 50), "{counts:?}");
 }
 
@@ -182,13 +188,15 @@ fn secured() -> (Cluster, Principal, Principal) {
     cluster.grant("ann", Right::ReadWrite);
     cluster.grant("bob", Right::ReadWrite);
     cluster.change(AuthCommand::Enable);
-    let (ann, bob) = (cluster.log_in("ann"), cluster.log_in("bob"));
+    let ann = cluster.log_in("ann");
+    let bob = cluster.log_in("bob");
     (cluster, ann, bob)
 }
 
 #[test]
 fn a_client_number_belongs_to_its_first_user() {
-    let ((mut cluster, ann, bob), id) = (secured(), WriteId::new(7, 1, 1, 1000));
+    let (mut cluster, ann, bob) = secured();
+    let id = WriteId::new(7, 1, 1, 1000);
     cluster.apply(by(ann, &enclose(&put("k", false), Some(id)))).unwrap();
     let erases = enclose(&put("other", false), Some(WriteId::new(7, 9, 9, 1000)));
     for command in [question(id), question(WriteId::new(7, 2, 1, 1000)), erases] {

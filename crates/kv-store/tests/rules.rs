@@ -86,7 +86,8 @@ fn rule_05_a_read_at_an_old_revision_sees_the_store_as_it_was() {
 fn rule_05_a_read_in_the_future_is_an_error_that_tells_the_current_revision() {
     let mut fed = Fed::new();
     fed.put("a", "1");
-    let (asked, current) = (Revision::new(3), Revision::new(2));
+    let asked = Revision::new(3);
+    let current = Revision::new(2);
     assert_eq!(fed.value_at("a", 3), Err(RpcError::FutureRevision { asked, current }));
 }
 
@@ -385,7 +386,8 @@ fn rule_13_a_put_with_an_unknown_lease_fails_and_changes_nothing() {
 #[test]
 fn rule_14_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
     let mut fed = Fed::new();
-    let (key, value) = (vec![b'k'; 4 << 10], vec![b'v'; 1 << 20]);
+    let key = vec![b'k'; 4 << 10];
+    let value = vec![b'v'; 1 << 20];
     fed.try_put(Put::new(&key, &value)).expect("exactly the limits");
     assert_eq!(fed.range(&Range::key(key.clone())).kvs[0].value.len(), 1 << 20);
 
@@ -407,7 +409,8 @@ fn rule_14_sizes_up_to_the_limits_are_taken_and_beyond_them_named() {
 fn rule_14_a_request_beyond_its_limit_is_not_even_looked_into() {
     let mut fed = Fed::new();
     let applied = fed.apply_bytes(&vec![0; (3 << 19) + 1]);
-    let (size_bytes, limit_bytes) = ((3 << 19) + 1, 3 << 19);
+    let size_bytes = (3 << 19) + 1;
+    let limit_bytes = 3 << 19;
     let error = RpcError::TooLarge { part: Part::Request, size_bytes, limit_bytes };
     assert_eq!(applied.result, Err(error));
 }

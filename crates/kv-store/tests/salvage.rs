@@ -22,7 +22,8 @@ fn put(key: &str, value: &str) -> Vec<u8> {
 }
 
 fn leased(key: &str, value: Option<&str>) -> Vec<u8> {
-    let (value, lease) = (value.map(str::as_bytes), LeaseChange::Attach(LEASE));
+    let value = value.map(str::as_bytes);
+    let lease = LeaseChange::Attach(LEASE);
     encode(&Command::Put(Put { value, lease, ..Put::new(key.as_bytes(), b"") }))
 }
 
@@ -60,7 +61,8 @@ fn damage(image: &mut Image, text: &str, nth: usize) {
 
 /// Salvages with a log that has the entries after `log_start`. Returns the restarted store.
 fn salvage(image: &Image, log: &[Option<Vec<u8>>], log_start: usize) -> Option<(Store, Losses)> {
-    let (from, to) = (disk_with(image.clone()), new_disk());
+    let from = disk_with(image.clone());
+    let to = new_disk();
     let indexes = log_start as u64..=log.len() as u64;
     let retention = Retention { revisions: u64::MAX, history_bytes: u64::MAX };
     let options = Options { retention, ..unscrubbed() };
@@ -112,12 +114,14 @@ fn a_key_with_a_damaged_value_gets_its_last_intact_one_or_is_deleted() {
     for value in ["second", "third", "again", "outdated"] {
         damage(&mut image, value, 0);
     }
+
     let (store, losses) = salvage_after(&image, &stored, &[]);
     assert_eq!(listing(&store), "a=first c=current");
     let older = Loss::Older { lost: Revision::new(4), kept: Revision::new(2) };
     let keys = [(b"a".to_vec(), older), (b"b".to_vec(), Loss::Deleted(Revision::new(7)))].into();
     assert_eq!(losses, Losses { keys, ..Losses::default() });
     assert_eq!(store.lease_keys(LEASE, b"").0.len(), 1, "the key keeps its lease");
+
     let before = store.revision().get() - 1;
     let old = store.range(&at(Range::key("a"), before));
     assert!(matches!(old, Err(RpcError::Compacted { .. })), "{old:?}");
@@ -183,7 +187,8 @@ fn a_second_salvage_never_returns_to_the_placeholders_of_the_first() {
     let log = [put("a", "first"), put("a", "second")];
     let mut image = image_of(&log, 1 << 20);
     damage(&mut image, "second", 0);
-    let (log, to) = (log.map(Some), new_disk());
+    let log = log.map(Some);
+    let to = new_disk();
     let first = Salvage::begin(disk_with(image), to.clone(), 2..=2, &unscrubbed());
     first.unwrap().unwrap().finish().unwrap().0.begin_cluster().unwrap();
 
@@ -200,7 +205,8 @@ fn a_second_salvage_never_returns_to_the_placeholders_of_the_first() {
 #[test]
 fn no_single_bit_of_the_manifest_loses_a_key() {
     let log = [put("a", "one"), put("b", "two")];
-    let (intact, log) = (image_of(&log, 1 << 20), log.map(Some));
+    let intact = image_of(&log, 1 << 20);
+    let log = log.map(Some);
     for bit in 0..8 * intact[MANIFEST_FILE].len() {
         let mut image = intact.clone();
         image.get_mut(MANIFEST_FILE).unwrap()[bit / 8] ^= 1 << (bit % 8);
@@ -223,6 +229,7 @@ fn changes_of_unknown_keys_are_counted_and_leave_no_key_with_an_ended_lease() {
     let mut image = image_of(&stored, 1 << 20);
     damage(&mut image, "lock", 1);
     damage(&mut image, "brief", 0);
+
     let (store, losses) = salvage_after(&image, &stored, &[put_if("a", Target::Version(1), "c")]);
     assert_eq!(listing(&store), "a=one b=three c=then");
     let gap = |from, to| Gap { max_changes: 1, revisions: Revision::new(from)..=Revision::new(to) };
@@ -237,7 +244,8 @@ fn changes_of_unknown_keys_are_counted_and_leave_no_key_with_an_ended_lease() {
 #[test]
 fn nothing_is_lost_that_the_log_still_has() {
     let stored = [put("a", "one"), put("b", "two"), put("c", "three"), put("d", "four")];
-    let (intact, log) = (image_of(&stored, 1 << 20), stored.map(Some));
+    let intact = image_of(&stored, 1 << 20);
+    let log = stored.map(Some);
     let assert_whole = |image: &Image, log_start| {
         let (store, losses) = salvage(image, &log, log_start).unwrap();
         assert_eq!(listing(&store), "a=one b=two c=three d=four");
@@ -350,10 +358,12 @@ fn workload() -> (Image, Vec<Option<Vec<u8>>>) {
 
 #[test]
 fn an_earlier_commit_finds_the_records_that_a_collection_has_moved_since() {
-    let (disk, value) = (new_disk(), "v".repeat(1000));
+    let disk = new_disk();
+    let value = "v".repeat(1000);
     let log: Vec<_> = (0..200)
         .map(|number| put(&format!("{}", if number % 8 == 0 { number } else { 1 }), &value))
         .collect();
+
     let mut node = Stepped::open(&disk, &forgetful()).unwrap();
     let mut early = Image::new();
     for commands in log.chunks(20) {
@@ -365,10 +375,12 @@ fn an_earlier_commit_finds_the_records_that_a_collection_has_moved_since() {
             early = disk.content();
         }
     }
+
     let mut image = disk.content();
     assert!(early.keys().any(|name| !image.contains_key(name)), "nothing was collected");
     image.insert(MANIFEST_FILE.into(), early[MANIFEST_FILE].clone());
     let log: Vec<_> = log.into_iter().map(Some).collect();
+
     let (store, _) = salvage(&image, &log, 20).unwrap();
     assert!(values(&store) == values(&node.store));
 }
@@ -377,18 +389,24 @@ fn an_earlier_commit_finds_the_records_that_a_collection_has_moved_since() {
 fn whatever_the_damage_every_key_is_right_or_reported() {
     let (image, log) = workload();
     let expected = reference(&forgetful(), 760);
-    let (right, mut dice) = (values(&expected), Dice(5));
-    let (mut listed, mut unknown) = (0, 0);
+    let right = values(&expected);
+    let mut dice = Dice(5);
+    let mut listed = 0;
+    let mut unknown = 0;
+
     for (name, bytes) in image.iter().filter(|(name, _)| *name != MANIFEST_FILE) {
         for turn in 0..40 {
-            let (mut damaged, at) = (image.clone(), dice.roll(bytes.len() as u64));
-            let (file, at) = (damaged.get_mut(name).unwrap(), usize::try_from(at).unwrap());
+            let mut damaged = image.clone();
+            let at = dice.roll(bytes.len() as u64);
+            let file = damaged.get_mut(name).unwrap();
+            let at = usize::try_from(at).unwrap();
             match turn {
                 0 => _ = damaged.remove(name),
                 1..5 => file.truncate(at),
                 5..20 => file[at..].iter_mut().take(4096).for_each(|byte| *byte = 0xff),
                 _ => file[at] ^= 1 << (turn % 8),
             }
+
             let (store, losses) = salvage(&damaged, &log[..700 + 60 * (turn % 2)], 700).unwrap();
             let right = if turn % 2 == 1 { &right } else { &values(&reference(&forgetful(), 700)) };
             let found = values(&store);
@@ -396,6 +414,7 @@ fn whatever_the_damage_every_key_is_right_or_reported() {
                 let is_reported = losses.keys.contains_key(key) || !losses.gaps.is_empty();
                 assert!(found.get(key) == right.get(key) || is_reported, "{name}, turn {turn}");
             }
+
             // The workload fills each value with one byte, and a placeholder would be zeros.
             for (key, value) in found.iter().filter(|(key, it)| right.get(*key) != Some(*it)) {
                 let is_written = |command: &Vec<u8>| {
@@ -407,5 +426,6 @@ fn whatever_the_damage_every_key_is_right_or_reported() {
             unknown += losses.gaps.len();
         }
     }
+
     assert!(listed > 10 && unknown > 3, "only {listed} keys and {unknown} gaps");
 }

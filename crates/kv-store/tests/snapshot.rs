@@ -88,6 +88,7 @@ fn an_interrupted_transfer_continues_where_it_stopped() {
     let mut snapshot = original.snapshot().expect("it has a file");
     let mut restore = Restore::begin(&other_path).expect("the disk works");
     let mut dice = Dice(5);
+
     while let Some(piece) = snapshot.next_piece().expect("the disk works") {
         match dice.roll(3) {
             // The piece is lost, and requested again.
@@ -104,6 +105,7 @@ fn an_interrupted_transfer_continues_where_it_stopped() {
             _ => restore.take(&piece).expect("it is whole"),
         }
     }
+
     let restored = restore.finish().expect("all of it came");
     assert_eq!(restored.position(), original.position());
     restored.put_in_place().expect("the disk works");
@@ -116,6 +118,7 @@ fn a_store_continues_until_it_is_replaced() {
     let original = store(&path, &forgetful(), 3_000);
     let (_other_dir, other_path) = place();
     let mut old = store(&other_path, &forgetful(), 50);
+
     let mut restore = Restore::begin(&other_path).expect("the disk works");
     for piece in pieces(&original) {
         restore.take(&piece).expect("it is whole");
@@ -125,11 +128,13 @@ fn a_store_continues_until_it_is_replaced() {
     let restored = restore.finish().expect("all of it came");
     let last = old.applied_index();
     drop(old);
+
     // The power fails right before the replacement: the old store is complete.
     assert_same(
         &Store::open(&other_path, &forgetful()).expect("it opens"),
         &reference(&forgetful(), last),
     );
+
     restored.put_in_place().expect("the disk works");
     assert_same(&Store::open(&other_path, &forgetful()).expect("it opens"), &original);
 }
@@ -138,15 +143,19 @@ fn a_store_continues_until_it_is_replaced() {
 fn after_a_failure_at_any_step_the_old_or_the_new_state_is_complete() {
     let (_dir, path) = place();
     let original = store(&path, &forgetful(), 1_000);
-    let (sent, old) = (pieces(&original), new_disk());
+    let sent = pieces(&original);
+    let old = new_disk();
     apply_until(&mut Store::open_on(old.clone(), &forgetful()).expect("empty"), 200).unwrap();
-    let (before, mut dice) = (reference(&forgetful(), 200), Dice(8));
+    let before = reference(&forgetful(), 200);
+    let mut dice = Dice(8);
+
     let install = |disk: &SimDisk| -> Result<(), SnapshotError> {
         let mut restore = Restore::begin_on(disk.clone())?;
         sent.iter().try_for_each(|piece| restore.take(piece))?;
         restore.finish()?.put_in_place()?;
         Ok(Stepped::open(disk, &forgetful()).map(drop)?)
     };
+
     let whole = disk_with(old.content());
     install(&whole).expect("the disk works");
     for step in 0..=whole.changes() {
@@ -276,6 +285,7 @@ fn a_snapshot_contains_everything_applied_before_its_handle_was_created() {
         });
         let mut snapshot = taken.join().expect("it does not panic");
         assert!(snapshot.position().index >= last);
+
         let mut verifier = Verifier::default();
         let mut before = 0;
         while let Some(piece) = snapshot.next_piece().expect("the disk works") {
@@ -285,6 +295,7 @@ fn a_snapshot_contains_everything_applied_before_its_handle_was_created() {
             before = done;
             verifier.take(&piece).expect("it is whole");
         }
+
         assert!(snapshot.is_over());
         let summary = verifier.finish().expect("it is whole");
         assert_eq!(summary.state_digest, original.digest().1);

@@ -52,7 +52,8 @@ fn idle(node: &mut Stepped, disk: &SimDisk) {
 
 #[test]
 fn overwrites_keep_the_size_the_writes_and_the_number_of_files_within_bounds() {
-    let ((disk, mut node), mut dice) = (filled(), Dice(1));
+    let (disk, mut node) = filled();
+    let mut dice = Dice(1);
     overwrite(&mut node, &mut dice, 2 * KEYS);
     let before = disk.written_bytes();
     for _ in 0..10 {
@@ -74,7 +75,8 @@ fn a_start_reads_the_keys_and_a_read_what_it_returns() {
     let store = Stepped::open(&disk, &options()).unwrap().store;
     assert!(disk.read_bytes() < disk.used_bytes() / 20, "{} bytes", disk.read_bytes());
     let read_for = |range: Range| {
-        let (before, pairs) = (disk.read_bytes(), store.range(&range).unwrap().kvs.len());
+        let before = disk.read_bytes();
+        let pairs = store.range(&range).unwrap().kvs.len();
         assert!(pairs > 0);
         (disk.read_bytes() - before) / pairs
     };
@@ -172,9 +174,11 @@ fn retired_segments_stay_for_a_copy_unless_space_is_short_or_they_are_to_be_eras
         node.step().unwrap();
         let first = disk.files("").into_iter().find(|(name, _)| name.contains(".seg")).unwrap().0;
         let is_there = || disk.files("").iter().any(|(name, _)| *name == first);
+
         node.apply(&encode(&Command::Compact(Compact::Keep(0))));
         node.step().unwrap();
         assert!(node.store.size_on_disk() < 30_000 && is_there());
+
         if ends_by_space {
             disk.set_room(Some(1 << 20));
         } else {

@@ -26,23 +26,28 @@ fn only_a_step_writes_and_on_a_full_disk_it_only_looks_for_space() {
     let before = disk.changes();
     std::thread::yield_now();
     assert_eq!((store.durable().index, disk.changes()), (0, before), "nothing has happened");
+
     steps.step();
     assert_eq!(store.durable().index, 50);
+
     disk.set_quota(Some(0));
     apply_until(&mut store, 80).expect("applied");
     for _ in 0..3 {
         steps.step();
         assert_eq!(store.durable().index, 50, "there is no room");
     }
+
     disk.set_quota(None);
     steps.step();
     assert_eq!(store.durable().index, 80);
+
     // A store in the middle of a batch can be dropped as well.
     disk.set_quota(Some(0));
     apply_until(&mut store, 90).expect("applied");
     steps.step();
     drop(store);
     steps.step();
+
     disk.set_quota(None);
     let (mut store, _steps) = open(&disk);
     assert_eq!(store.applied_index(), 80);
@@ -64,7 +69,8 @@ fn the_same_steps_write_the_same_bytes() {
         }
         (disk.changes(), disk.after_power_loss(|| true))
     };
-    let (first, second) = (live(), live());
+    let first = live();
+    let second = live();
     assert_eq!(first.0, second.0, "as many writes and syncs");
     assert!(first.1 == second.1, "the same bytes");
 }

@@ -125,8 +125,10 @@ impl Twins {
 
 /// Returns all changes after a revision, with their numbers and previous pairs.
 fn events(store: &Store, since: Revision) -> Vec<(u64, Event)> {
-    let (feed, mut events) = (store.feed().unwrap(), Vec::new());
-    let (mut from, mut previous) = (feed.after(since).unwrap(), feed.previous_pairs(true));
+    let feed = store.feed().unwrap();
+    let mut events = Vec::new();
+    let mut from = feed.after(since).unwrap();
+    let mut previous = feed.previous_pairs(true);
     while from.next < feed.end().next {
         let changes = feed.read(from, 1).unwrap();
         for change in changes.iter() {
@@ -147,11 +149,14 @@ fn assert_same_reads(left: &Store, right: &Store, dice: &mut Dice) {
         browser.changes(&key).unwrap().collect::<Vec<_>>()
     });
     assert_eq!(found, expected);
+
     for id in (1..=LEASES).map(LeaseId::new) {
         let query = LeaseQuery::TimeToLive { id, keys: true };
         assert_eq!(left.find_lease(&query, 0), right.find_lease(&query, 0));
     }
-    let (oldest, newest) = (right.compacted_revision().get(), right.revision().get());
+
+    let oldest = right.compacted_revision().get();
+    let newest = right.revision().get();
     for revision in
         [newest, newest.saturating_sub(dice.roll(9)), oldest + dice.roll(newest - oldest + 1)]
     {
@@ -200,12 +205,15 @@ fn some_range(dice: &mut Dice) -> Range {
 }
 
 fn some_command(dice: &mut Dice, revision: u64) -> Vec<u8> {
-    let (key, value) = (name(dice.roll(KEYS)), revision.to_string().into_bytes());
+    let key = name(dice.roll(KEYS));
+    let value = revision.to_string().into_bytes();
     let put = Put { prev: dice.roll(2) == 0, ..put(&key, &value, dice.roll(LEASES + 2)) };
-    let (one, other) = (some_range(dice), some_range(dice));
+    let one = some_range(dice);
+    let other = some_range(dice);
     let delete = Delete { key: &one.key, range_end: &one.range_end, prev: dice.roll(5) == 0 };
-    let (id, recent) =
-        (LeaseId::new(1 + dice.roll(LEASES)), revision.saturating_sub(dice.roll(12)));
+    let id = LeaseId::new(1 + dice.roll(LEASES));
+    let recent = revision.saturating_sub(dice.roll(12));
+
     match dice.roll(40) {
         0..=2 => encode(&Command::Delete(delete)),
         3 => encode(&Command::Delete(Delete::key(&key))),
@@ -242,7 +250,8 @@ fn nothing_depends_on_how_far_a_deletion_is_swept() {
     let cases = std::env::var("SWEEP_CASES").map_or(6, |cases| cases.parse().unwrap());
     let mut unswept_entries = 0;
     for seed in 0..cases {
-        let (mut dice, mut twins) = (Dice(seed), Twins::new(FEATURE_LEVEL, &uncached()));
+        let mut dice = Dice(seed);
+        let mut twins = Twins::new(FEATURE_LEVEL, &uncached());
         for round in 1..=400 {
             twins.apply(some_command(&mut dice, twins.immediate.revision().get()));
             // Some logs outrun their sweeps by far.
@@ -250,6 +259,7 @@ fn nothing_depends_on_how_far_a_deletion_is_swept() {
                 twins.deferring.sweep(1 + usize::from(dice.roll(2) == 0)).unwrap();
             }
             unswept_entries += u64::from(twins.deferring.has_sweeping());
+
             assert_same_reads(&twins.deferring, &twins.immediate, &mut dice);
             if round % 10 == 0 {
                 twins.assert_same_search();
@@ -262,6 +272,7 @@ fn nothing_depends_on_how_far_a_deletion_is_swept() {
             }
         }
     }
+
     assert!(unswept_entries > 150 * cases, "{unswept_entries} entries met a sweep");
 }
 
@@ -269,7 +280,8 @@ fn nothing_depends_on_how_far_a_deletion_is_swept() {
 #[test]
 fn the_entry_of_a_large_deletion_leaves_all_keys_to_the_sweep() {
     const MANY: u64 = 9_000;
-    let (first, last) = (name(0), name(MANY - 1));
+    let first = name(0);
+    let last = name(MANY - 1);
     let in_transaction = [put(b"a", b"", 0).into(), delete_all().into(), put(b"z", b"", 0).into()];
     let deletions = [
         (FEATURE_LEVEL, MANY, encode(&Command::Delete(delete_all()))),
@@ -280,7 +292,8 @@ fn the_entry_of_a_large_deletion_leaves_all_keys_to_the_sweep() {
     for (level, keys, deletion) in deletions {
         let mut twins = Twins::new(level, &uncached());
         twins.fill(keys);
-        let (before, revision) = (twins.deferring.flush().unwrap(), twins.deferring.revision());
+        let before = twins.deferring.flush().unwrap();
+        let revision = twins.deferring.revision();
         twins.apply(deletion).result.unwrap();
         assert_eq!(twins.deferring.stats().superseded_versions, 0, "no key was visited");
         twins.deferring.sweep(100).unwrap();
@@ -341,7 +354,8 @@ fn writes_that_outrun_a_sweep_share_its_work_and_end_it_within_the_memory_limit(
 #[test]
 fn a_deletion_with_too_many_previous_pairs_is_rejected_by_their_number() {
     let mut options = uncached();
-    (options.limits.max_reply_pairs, options.limits.max_reply_bytes) = (5, 10);
+    options.limits.max_reply_pairs = 5;
+    options.limits.max_reply_bytes = 10;
     for level in [COUNTED_DELETIONS_LEVEL - 1, FEATURE_LEVEL] {
         let mut fed = crate::support::Fed::with_limits(options.limits);
         fed.raise_feature_level(level);
@@ -404,7 +418,8 @@ fn the_records_of_a_sweep_are_written_before_its_end_and_count_only_after_it() {
     for room in [None, Some(0), Some(5000)] {
         let disk = SimDisk::reporting(1);
         let mut node = partly_swept(&disk, &options);
-        let (feed, before) = (node.store.feed().unwrap(), Revision::new(3001));
+        let feed = node.store.feed().unwrap();
+        let before = Revision::new(3001);
         assert!(feed.read(feed.after(before).unwrap(), 1).unwrap().is_empty());
         disk.set_room(room);
         node.put(7, 1);
@@ -415,7 +430,8 @@ fn the_records_of_a_sweep_are_written_before_its_end_and_count_only_after_it() {
         assert_eq!(events(&node.store, before).len(), 3001, "{room:?}");
         disk.set_room(None);
         node.step().unwrap();
-        let (digest, stats) = (node.store.digest(), node.store.stats());
+        let digest = node.store.digest();
+        let stats = node.store.stats();
         drop((feed, node));
         let store = open(&disk, &options);
         assert_eq!((store.digest(), store.stats()), (digest, stats));

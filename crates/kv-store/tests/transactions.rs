@@ -130,7 +130,8 @@ impl Op {
     }
 
     fn changes_a_key_of(&self, other: &Self) -> bool {
-        let ((puts, deletes), (other_puts, other_deletes)) = (self.writes(), other.writes());
+        let (puts, deletes) = self.writes();
+        let (other_puts, other_deletes) = other.writes();
         let are_in = |puts: &[&[u8]], deletes: &[Span<'_>]| {
             puts.iter().any(|put| deletes.iter().any(|span| span.contains(put)))
         };
@@ -187,6 +188,7 @@ impl Model {
         for comparison in &txn.compare {
             succeeded = succeeded && comparison.holds(self, before, compacted)?;
         }
+
         let branch = if succeeded { &txn.then } else { &txn.otherwise };
         let replies = branch.iter().map(|op| {
             Ok(match op {
@@ -226,6 +228,7 @@ fn comparison() -> impl Strategy<Value = Comparison> {
     ];
     let range_end = model::range_end();
     let number = prop_oneof![3 => 0..6u64, 1 => 0..60u64];
+
     (model::key(), range_end, operator, property, number, vec(any::<u8>(), 0..3)).prop_map(
         |(key, range_end, operator, property, number, value)| Comparison {
             key,
@@ -242,8 +245,10 @@ pub(crate) fn filters() -> impl Strategy<Value = Filters> {
     let revision = || option::weighted(0.2, (0..40u64).prop_map(Revision::new));
     (revision(), revision(), revision(), revision()).prop_map(|(a, b, c, d)| {
         let mut filters = Filters::default();
-        (filters.min_mod_revision, filters.max_mod_revision) = (a, b);
-        (filters.min_create_revision, filters.max_create_revision) = (c, d);
+        filters.min_mod_revision = a;
+        filters.max_mod_revision = b;
+        filters.min_create_revision = c;
+        filters.max_create_revision = d;
         filters
     })
 }
@@ -350,6 +355,7 @@ fn rule_17_a_key_changes_once_in_a_branch() {
     let mut fed = Fed::new();
     let nested = |operation| Transaction::new([], [operation]).into();
     let either = Transaction::new([], [put("a", "1")]).or_else([put("a", "2")]);
+
     for twice in [
         [put("a", "1"), put("a", "2")],
         [put("b", "1"), delete("a", "c")],
@@ -360,6 +366,7 @@ fn rule_17_a_key_changes_once_in_a_branch() {
         let error = refusal(&mut fed, Transaction::new([], twice.clone()));
         assert!(error.contains("duplicate key"), "{twice:?}: {error}");
     }
+
     for once in [
         [delete("a", "c"), delete("b", "d")],
         [put("b", "1"), delete("a", "b")],
@@ -451,6 +458,7 @@ fn rule_07_replicas_that_forgot_differently_agree_on_every_transaction() {
         fed.put("k", "after");
         fed.put("k", "the level rose");
     }
+
     for revision in 1..=24 {
         let earlier = Operation::from(at(Range::key(*b"k"), revision));
         let guard = Compare::untouched_since(b"k", Revision::new(revision));
@@ -464,6 +472,7 @@ fn rule_07_replicas_that_forgot_differently_agree_on_every_transaction() {
             assert_eq!(left, right, "at revision {revision}");
         }
     }
+
     let compacted = replicas.map(|fed| fed.store.compacted_revision().get());
     assert_eq!(compacted, [16, 1], "what each of them kept can still be read");
 }
@@ -495,14 +504,17 @@ fn rule_39_a_guard_over_a_range_sees_deletions() {
         |revision| Compare::untouched_since(b"job/", Revision::new(revision)).up_to(b"job0");
     let clear = |revision| Transaction::new([untouched(revision)], [delete("job/", "job0")]);
     let nothing = |revision| Transaction::new([untouched(revision)], []);
+
     assert_eq!(ProtoWrite::Transaction(nothing(seen)).feature_level(), 3);
     assert!(run(&mut fed, nothing(seen)).succeeded);
     assert!(!run(&mut fed, nothing(seen - 1)).succeeded, "the second one was put then");
+
     fed.delete("job/1", "");
     assert!(!run(&mut fed, clear(seen)).succeeded, "what was deleted is a change");
     let now = fed.revision();
     assert!(run(&mut fed, clear(now)).succeeded);
     assert!(refusal(&mut fed, clear(now + 2)).contains("does not exist yet"));
+
     fed.apply(Command::Compact(Compact::Revision(Revision::new(now)))).result.expect("it exists");
     assert!(!run(&mut fed, nothing(now)).succeeded, "legal at the compacted revision");
     assert!(refusal(&mut fed, nothing(now - 1)).contains("was compacted"));
@@ -522,12 +534,14 @@ fn rule_16_a_comparison_holds_for_every_key_and_a_missing_one_has_zeros_and_no_v
         };
         [Equal, NotEqual, Less, Greater].into_iter().filter(holds).collect::<Vec<_>>()
     };
+
     assert_eq!(holding("b", "", Target::Version(2)), [Equal]);
     assert_eq!(holding("b", "", Target::CreateRevision(Revision::new(4))), [NotEqual, Less]);
     assert_eq!(holding("b", "", Target::ModRevision(Revision::new(3))), [NotEqual, Greater]);
     assert_eq!(holding("b", "", Target::Value(b"xx")), [NotEqual, Greater]);
     assert_eq!(holding("a", "c", Target::Version(3)), [NotEqual, Less]);
     assert_eq!(holding("a", "c", Target::Version(2)), [], "each fails for one of the keys");
+
     for range_end in ["", "z"] {
         assert_eq!(holding("c", range_end, Target::Version(0)), [Equal]);
         assert_eq!(holding("c", range_end, Target::CreateRevision(Revision::ZERO)), [Equal]);

@@ -90,7 +90,8 @@ fn opening(path: &Path, keys: u64) {
     println!("opening a store of {keys} random keys");
     put_all(&mut open(Some(path)), keys, scatter);
     for _ in 0..OPENINGS {
-        let (started, cpu) = (Instant::now(), processor_seconds());
+        let started = Instant::now();
+        let cpu = processor_seconds();
         let store = open(Some(path));
         get_all(&store, 1, scatter);
         let cpu = processor_seconds() - cpu;
@@ -138,7 +139,8 @@ fn measure(path: Option<&Path>, order: &str, keys: u64, name: impl Fn(u64) -> u6
     meter.report(&store, "first put", cost);
     if path.is_some() {
         drop(store);
-        let (started, cpu) = (Instant::now(), processor_seconds());
+        let started = Instant::now();
+        let cpu = processor_seconds();
         store = open(path);
         get_all(&store, 1, &name);
         let cpu = processor_seconds() - cpu;
@@ -175,7 +177,8 @@ fn scan(store: &Store) {
     let mut range = Range::prefix(b"");
     range.options.limit = Some(1_000);
     let started = Instant::now();
-    let (mut pages, mut pairs) = (0, 0);
+    let mut pages = 0;
+    let mut pairs = 0;
     for _ in 0..100 {
         let Ok(reply) = store.range(&range) else { break };
         pages += 1;
@@ -205,7 +208,9 @@ fn sort_by_value(store: &Store, end: Vec<u8>) {
 fn copy(store: &Store, path: &Path) {
     let mut snapshot = store.snapshot().expect("it has a file");
     let mut restore = Restore::begin(path).expect("the disk works");
-    let (mut bytes, mut out, mut taken_in) = (0, Duration::ZERO, Duration::ZERO);
+    let mut bytes = 0;
+    let mut out = Duration::ZERO;
+    let mut taken_in = Duration::ZERO;
     loop {
         let started = Instant::now();
         let Some(piece) = snapshot.next_piece().expect("the disk works") else { break };
@@ -220,7 +225,8 @@ fn copy(store: &Store, path: &Path) {
     taken_in += started.elapsed();
     let packed = bytes / 1_000_000;
     let unpacked = meter::allocated_bytes(path) / 1_000_000;
-    let (out, taken_in) = (out.as_secs_f64(), taken_in.as_secs_f64());
+    let out = out.as_secs_f64();
+    let taken_in = taken_in.as_secs_f64();
     println!(
         "  snapshot         {packed} MB for a file of {unpacked} MB; {out:.2} s to make, \
          {taken_in:.2} s to take in"

@@ -49,10 +49,12 @@ pub(crate) fn delete_all(store: &mut Store, keys: u64, name: impl Fn(u64) -> u64
 }
 
 fn apply_all(store: &mut Store, count: u64, command: impl Fn(u64) -> Vec<u8>) -> (f64, f64) {
-    let (mut cpu, mut wall) = (0.0, 0.0);
+    let mut cpu = 0.0;
+    let mut wall = 0.0;
     for first in (0..count).step_by(usize::try_from(BATCH).unwrap_or(1)) {
         let commands: Vec<_> = (first..count.min(first + BATCH)).map(&command).collect();
-        let (started, cpu_before) = (Instant::now(), processor_seconds());
+        let started = Instant::now();
+        let cpu_before = processor_seconds();
         for commands in commands.chunks(AHEAD) {
             store.look_ahead(commands.iter().map(Vec::as_slice));
             for command in commands {
@@ -76,11 +78,13 @@ fn apply_all(store: &mut Store, count: u64, command: impl Fn(u64) -> Vec<u8>) ->
 }
 
 pub(crate) fn get_all(store: &Store, keys: u64, name: impl Fn(u64) -> u64) -> (f64, f64) {
-    let (mut cpu, mut wall) = (0.0, 0.0);
+    let mut cpu = 0.0;
+    let mut wall = 0.0;
     for first in (0..keys).step_by(usize::try_from(BATCH).unwrap_or(1)) {
         let ranges: Vec<_> =
             (first..keys.min(first + BATCH)).map(|number| Range::key(key(name(number)))).collect();
-        let (started, cpu_before) = (Instant::now(), processor_seconds());
+        let started = Instant::now();
+        let cpu_before = processor_seconds();
         for range in &ranges {
             assert!(black_box(store.range(range)).is_ok_and(|reply| reply.count == 1));
         }

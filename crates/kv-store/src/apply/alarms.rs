@@ -12,9 +12,17 @@ use crate::tables::ALARMS;
 /// An alarm clears itself only below its limit less this fraction of it, so that it does not flap.
 const MARGIN_DIVISOR: u64 = 20;
 
+/// How a size relates to the `NoSpace` alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pressure {
+    Normal,
+    /// The alarm is raised, and this size keeps it from clearing itself.
+    HoldsAlarm,
+}
+
 impl Store {
     pub fn alarms(&self) -> &Alarms {
-        &self.alarms
+        &self.replicated.alarms
     }
 
     /// The approximate size of all versions that can be read, with their keys and metadata.
@@ -35,54 +43,71 @@ impl Store {
         let exceeds = |bytes| {
             self.index.live_bytes() + self.links.size_bytes() > bytes && self.size_in_use() > bytes
         };
+
         let kind = Alarm::NoSpace;
-        if self.alarms.has(kind) {
+        if self.replicated.alarms.has(kind) {
             let is_needed = exceeds(less_margin(quota_bytes)) || self.lacks_memory();
-            return self.alarms.clearing().filter(|_| !is_needed);
+            return self.replicated.alarms.clearing().filter(|_| !is_needed);
         }
+
         // The keys of a compacted deletion count until they are swept.
         let shrinks = self.index.oldest_unswept().is_some_and(|at| at <= self.links.compacted());
         if !shrinks && exceeds(quota_bytes) {
             return Some(AlarmCommand::Raise { kind, member, clears_itself });
         }
-        let raise =
-            AlarmCommand::Raise { kind, member: self.memory_limit_member, clears_itself: true };
-        (self.memory_bytes() > self.memory_limit_bytes).then_some(raise)
+
+        let raise = AlarmCommand::Raise {
+            kind,
+            member: self.local.memory_limit_member,
+            clears_itself: true,
+        };
+        (self.memory_bytes() > self.local.memory_limit_bytes).then_some(raise)
     }
 
-    /// Returns whether the alarm is raised, and this size keeps it from clearing itself.
-    pub(crate) fn holds_alarm(&self, bytes: u64, limit_bytes: u64) -> bool {
-        self.alarms.has(Alarm::NoSpace) && bytes > less_margin(limit_bytes)
+    pub(crate) fn pressure(&self, bytes: u64, limit_bytes: u64) -> Pressure {
+        if self.replicated.alarms.has(Alarm::NoSpace) && bytes > less_margin(limit_bytes) {
+            Pressure::HoldsAlarm
+        } else {
+            Pressure::Normal
+        }
     }
 
+    /// Returns whether the memory in use keeps the alarm from clearing itself.
     pub(crate) fn lacks_memory(&self) -> bool {
-        self.holds_alarm(self.memory_bytes(), self.memory_limit_bytes)
+        self.pressure(self.memory_bytes(), self.local.memory_limit_bytes) == Pressure::HoldsAlarm
     }
 
     pub(super) fn change_alarms(&mut self, command: AlarmCommand) -> Result<(), RpcError> {
-        self.alarms.apply(command)?;
-        let bytes = self.alarms.encode()?;
-        self.digest.bytes(&bytes);
+        self.replicated.alarms.apply(command)?;
+        let bytes = self.replicated.alarms.encode()?;
+        self.replicated.digest.bytes(&bytes);
         self.set_table(ALARMS, bytes);
         Ok(())
     }
 
+    /// Rejects a write that may grow the store while an alarm is raised.
     #[cold]
     pub(super) fn check_alarms(&self, write: &Write<'_>) -> Result<(), RpcError> {
-        let gravest = self.alarms.iter().next_back().filter(|_| write.may_grow());
+        let gravest = self.replicated.alarms.iter().next_back().filter(|_| write.may_grow());
         gravest.map_or(Ok(()), |(kind, _)| Err(RpcError::Alarm(kind)))
     }
 }
 
+/// Returns the size up to which an alarm for this limit clears itself.
 pub(super) fn less_margin(limit_bytes: u64) -> u64 {
     limit_bytes - limit_bytes / MARGIN_DIVISOR
 }
 
-/// Returns the part of a limit that the history may take beside the `current` keys: half of the
-/// rest. A compaction is final and for all nodes, so it is not worth a little room, unless that
-/// clears the alarm which this limit `holds`.
-pub(crate) fn history_share(limit_bytes: u64, current_bytes: u64, holds: bool) -> u64 {
-    let usual = || (limit_bytes.saturating_sub(current_bytes) / 2).max(limit_bytes / 16);
-    let to_clear = less_margin(limit_bytes).checked_sub(current_bytes).filter(|_| holds);
-    to_clear.map_or_else(usual, |room_bytes| room_bytes / 2)
+/// Returns the part of a limit that the history may take: half of what the current keys leave.
+pub(crate) fn history_share(limit_bytes: u64, current_bytes: u64, pressure: Pressure) -> u64 {
+    // If a shorter history clears the alarm, compact as far as that takes.
+    if pressure == Pressure::HoldsAlarm
+        && let Some(free_bytes) = less_margin(limit_bytes).checked_sub(current_bytes)
+    {
+        return free_bytes / 2;
+    }
+
+    // A compaction is irreversible and affects all nodes, so the share has a minimum.
+    let free_bytes = limit_bytes.saturating_sub(current_bytes);
+    (free_bytes / 2).max(limit_bytes / 16)
 }

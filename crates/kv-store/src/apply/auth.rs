@@ -22,7 +22,7 @@ const MAX_TABLE_BYTES: usize = 512 << 10;
 
 impl Store {
     pub fn auth(&self) -> &Arc<Auth> {
-        &self.auth
+        &self.replicated.auth
     }
 
     /// Decodes the users and roles from the tables. Returns `None` if they are invalid.
@@ -32,9 +32,10 @@ impl Store {
         let keyring = Keyring::decode(self.tables.get(KEYRING))?;
         let certificates = Certificates::decode(self.tables.get(CERTIFICATES))?;
         let table = Table::decode(self.tables.get(AUTH))?;
-        self.auth = Arc::new(Auth::new(table, key, keyring, certificates));
-        // Within the entry, so that a watch sees the change before any later event.
-        self.shared_auth.set(Arc::clone(&self.auth));
+
+        self.replicated.auth = Arc::new(Auth::new(table, key, keyring, certificates));
+        // Publish within the entry, so that a watch sees the change before any later event.
+        self.local.shared_auth.set(Arc::clone(&self.replicated.auth));
         Some(())
     }
 
@@ -42,22 +43,25 @@ impl Store {
         if let AuthCommand::Keyring(change) = command {
             return self.change_keyring(change);
         }
-        if self.cluster.feature_level >= PROOF_LEVEL {
-            self.auth.check_effect(command)?;
+        if self.replicated.cluster.feature_level >= PROOF_LEVEL {
+            self.replicated.auth.check_effect(command)?;
         }
-        let mut table = self.auth.table().after(command)?;
-        let mut key = self.auth.token_key().filter(|_| table.is_enabled).cloned();
+
+        let mut table = self.replicated.auth.table().after(command)?;
+        let mut key = self.replicated.auth.token_key().filter(|_| table.is_enabled).cloned();
         if let AuthCommand::ProvideTokenKey(provided) = command
             && table.is_enabled
             && key.is_none()
         {
-            (key, table.changes) = (Some(provided.clone()), table.changes + 1);
+            key = Some(provided.clone());
+            table.changes += 1;
         }
-        if table == *self.auth.table() {
+        if table == *self.replicated.auth.table() {
             return Ok(());
         }
+
         let bytes = table.encode();
-        // Counters grow too, and a full table must not stand in the way of anything else.
+        // Only additions are limited: counters grow too, and must not block other commands.
         let adds = matches!(
             command,
             AuthCommand::AddUser { .. }
@@ -68,7 +72,8 @@ impl Store {
         if adds && bytes.len() > MAX_TABLE_BYTES {
             return Err(AuthError::TooMany.into());
         }
-        self.digest.bytes(&bytes);
+
+        self.replicated.digest.bytes(&bytes);
         self.set_table(AUTH, bytes);
         self.set_table(TOKEN_KEY, key.unwrap_or_default().expose().into());
         self.load_auth();
@@ -76,7 +81,7 @@ impl Store {
     }
 
     /// Decides whether a command may run. A denial is not recorded as the outcome of a write ID: a
-    /// client that may have another copy in flight asks for the outcome before it believes it.
+    /// client that may have a duplicate in flight must query the outcome before trusting a denial.
     #[inline(never)]
     pub(super) fn authorize_command(
         &mut self,
@@ -86,20 +91,25 @@ impl Store {
         let (LogCommand::Identified(id, _) | LogCommand::Outcome(id)) = command else {
             return Ok(self.authorize(principal, Need::Command(command))?);
         };
+
         // A write ID reads, erases and blocks the outcomes of its whole client number.
-        let owner = self.timed.outcomes.owner(id.client);
+        let owner = self.replicated.timed.outcomes.owner(id.client);
         if owner.is_some_and(|owner| Some(owner) != principal.user_id()) {
             self.authorize(principal, Need::AnyUser)?;
             return Err(RpcError::NotPermitted.into());
         }
-        // The outcome comes before the right: a write that was applied must never look denied.
-        if let Known::Outcome(outcome) = self.timed.outcomes.find(id, self.timed.now) {
+
+        // Look up the outcome before the permissions: an applied write must never look denied.
+        if let Known::Outcome(outcome) =
+            self.replicated.timed.outcomes.find(id, self.replicated.timed.now)
+        {
             let mut first = self.recorded(outcome);
             if first.result.as_ref().is_ok_and(|reply| !self.may_see(principal, reply)) {
                 first.result = Ok(RpcReply::Outcome(without_pairs(&first.result)));
             }
-            return Err(Failure::Repeated(first.into()));
+            return Err(Failure::Duplicate(first.into()));
         }
+
         self.authorize(principal, Need::Command(command))?;
         self.check_share(principal)
     }
@@ -107,21 +117,29 @@ impl Store {
     /// Keeps one user from filling the table of outcomes, which would stop everyone's writes.
     fn check_share(&mut self, principal: Principal) -> Result<(), Failure> {
         let Some(user) = principal.user_id() else { return Ok(()) };
-        if self.timed.outcomes.has_share(user) || self.authorize(principal, Need::Root).is_ok() {
+        if self.replicated.timed.outcomes.has_share(user)
+            || self.authorize(principal, Need::Root).is_ok()
+        {
             return Ok(());
         }
-        if let Some(until) = self.timed.outcomes.expired(self.timed.now) {
+
+        if let Some(until) = self.replicated.timed.outcomes.expired(self.replicated.timed.now) {
             self.forget_outcomes(until);
         }
-        if self.timed.outcomes.has_share(user) { Ok(()) } else { Err(RpcError::Busy.into()) }
+        if self.replicated.timed.outcomes.has_share(user) {
+            Ok(())
+        } else {
+            Err(RpcError::Busy.into())
+        }
     }
 
-    /// Gives a client number to the first user that writes with it. There must be room for it.
+    /// Assigns a client number to the first user that writes with it. The caller has checked that
+    /// the outcome table has space.
     #[inline]
     pub(super) fn claim(&mut self, principal: Principal, id: &WriteId) {
         if let Some(user) = principal.user_id()
-            && self.auth.is_enabled()
-            && self.timed.outcomes.owner(id.client).is_none()
+            && self.replicated.auth.is_enabled()
+            && self.replicated.timed.outcomes.owner(id.client).is_none()
         {
             let WriteId { client, lowest_unanswered, until_millis: until, .. } = *id;
             self.change_table(TableChange::Client { client, lowest_unanswered, until });
@@ -129,6 +147,7 @@ impl Store {
         }
     }
 
+    /// Returns whether `principal` may read every key-value pair in `reply`.
     fn may_see(&self, principal: Principal, reply: &RpcReply) -> bool {
         let readable =
             |pair: &KeyValue| self.authorize(principal, Need::Read(&pair.key, b"")).is_ok();
@@ -141,6 +160,7 @@ impl Store {
     }
 }
 
+/// Returns whether a predicate holds for every pair in the reply, including nested transactions.
 fn all_pairs(transaction: &TransactionReply, holds: &impl Fn(&KeyValue) -> bool) -> bool {
     transaction.replies.iter().all(|reply| match reply {
         OperationReply::Put(put) => put.prev.iter().all(holds),

@@ -12,7 +12,7 @@ impl Store {
     /// Changes the state of the cluster. A repeated command changes nothing: two leaders may have
     /// proposed the same.
     pub(super) fn command_cluster(&mut self, command: ClusterCommand) -> Result<(), Failure> {
-        let before = self.cluster;
+        let before = self.replicated.cluster;
         match command {
             // The entries after this one may be unknown to this release.
             ClusterCommand::RaiseFeatureLevel(level) if level > FEATURE_LEVEL => {
@@ -20,18 +20,23 @@ impl Store {
             }
             ClusterCommand::RaiseFeatureLevel(level) => {
                 let feature_level = before.feature_level.max(level);
-                let is_risen = before.feature_level < HISTORY_LEVEL && level >= HISTORY_LEVEL;
-                let history_since = if is_risen { self.revision } else { before.history_since };
+                let reaches_history_level =
+                    before.feature_level < HISTORY_LEVEL && level >= HISTORY_LEVEL;
+                let history_since = if reaches_history_level {
+                    self.replicated.revision
+                } else {
+                    before.history_since
+                };
                 self.set_cluster(ClusterState { feature_level, history_since, ..before });
             }
             ClusterCommand::BeginTimeline { id, revision }
                 if before.timeline == Timeline::Awaited =>
             {
                 self.set_cluster(ClusterState { timeline: Timeline::Named(id), ..before });
-                self.revision = self.revision.max(revision);
+                self.replicated.revision = self.replicated.revision.max(revision);
                 // The revisions in between may exist in the original cluster, with other content.
                 // Here they are compacted, so that no client can read at them.
-                self.links.jump_to(self.revision);
+                self.links.jump_to(self.replicated.revision);
             }
             ClusterCommand::NameTimeline { id, is_founding }
                 if before.timeline == Timeline::Original =>
@@ -46,8 +51,8 @@ impl Store {
             ClusterCommand::Auth(command) => self.change_auth(&command)?,
             ClusterCommand::Describe(id, profile) => self.describe(id, *profile)?,
             ClusterCommand::Alarm(command) => self.change_alarms(command)?,
-            ClusterCommand::FreezeLeases => self.freeze_leases(true),
-            ClusterCommand::ThawLeases => self.freeze_leases(false),
+            ClusterCommand::FreezeLeases => self.freeze_leases(),
+            ClusterCommand::ThawLeases => self.thaw_leases(),
             ClusterCommand::LimitMemory { member, bytes } => self.note_memory_limit(member, bytes),
             // The timeline was named before.
             _ => {}
@@ -66,12 +71,14 @@ impl Store {
         self.tables.get(PROFILES)
     }
 
+    /// Records the profile of a member, and drops the profiles of removed members.
     fn describe(&mut self, id: u64, profile: MemberProfile) -> Result<(), RpcError> {
         let mut profiles = self.member_profiles();
         profiles.0.insert(id, profile);
-        profiles.0.retain(|id, _| !self.member_records.is_removed(*id));
+        profiles.0.retain(|id, _| !self.replicated.member_records.is_removed(*id));
+
         let bytes = profiles.encode()?;
-        self.digest.bytes(&bytes);
+        self.replicated.digest.bytes(&bytes);
         self.set_table(PROFILES, bytes);
         Ok(())
     }

@@ -9,7 +9,9 @@ impl Store {
     /// Raises the compacted revision. The versions below it are removed in steps, with later
     /// entries.
     pub(super) fn compact(&mut self, compact: Compact) -> Result<CompactReply, Failure> {
-        let (current, compacted) = (self.revision, self.compacted_revision());
+        let current = self.replicated.revision;
+        let compacted = self.compacted_revision();
+
         match compact {
             Compact::Revision(asked) if asked > current => {
                 return Err(RpcError::FutureRevision { asked, current }.into());
@@ -22,6 +24,7 @@ impl Store {
                 self.links.compact(Revision::new(current.get().saturating_sub(revisions)));
             }
         }
+
         // `Store::apply` fills in what is overdue, after this command has removed its share.
         Ok(CompactReply { compacted: self.compacted_revision(), overdue: 0 })
     }

@@ -18,19 +18,19 @@ impl Store {
     pub(super) fn import(&mut self, import: &Import<'_>) -> Result<(), Failure> {
         self.check_import(import)?;
         for change in &import.changes {
-            self.revision = change.revision;
+            self.replicated.revision = change.revision;
             self.links.compact(change.revision);
             self.copy(change);
         }
-        self.revision = import.revision;
+        self.replicated.revision = import.revision;
         // The last import may have ended within the same revision.
-        self.counts = Counts::default();
-        self.links.jump_to(self.revision);
-        if import.is_last && self.timed.clock().is_awaited {
+        self.local.counts = Counts::default();
+        self.links.jump_to(self.replicated.revision);
+        if import.is_last && self.replicated.timed.clock().is_awaited {
             // Their owners have yet to find this cluster.
             self.change_table(TableChange::AllRenewed);
         }
-        self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.cluster });
+        self.set_cluster(ClusterState { is_importing: !import.is_last, ..self.replicated.cluster });
         Ok(())
     }
 
@@ -51,8 +51,8 @@ impl Store {
     }
 
     fn check_import(&self, import: &Import<'_>) -> Result<(), RpcError> {
-        let current = self.revision;
-        if !self.cluster.is_importing && current > Revision::FRESH {
+        let current = self.replicated.revision;
+        if !self.replicated.cluster.is_importing && current > Revision::FRESH {
             return Err(RpcError::invalid(format!(
                 "only a store without any write can import, and this one is at revision \
                  {current}: import into a new cluster"

@@ -9,15 +9,17 @@ use crate::tables::{CERTIFICATES, KEYRING, TOKEN_KEY};
 
 impl Store {
     pub(super) fn change_keyring(&mut self, command: &KeyringCommand) -> Result<(), RpcError> {
-        let before = self.auth.keyring();
+        let before = self.replicated.auth.keyring();
         let keyring = before.after(command)?;
         if keyring == *before {
             return self.change_certificates(command);
         }
-        let has_dropped = (before.stage, keyring.stage) == (Stage::Issuing, Stage::Settled);
-        // In the same entry, so that no client finds a secure cluster without authentication.
+        let drops_old_ca = before.stage == Stage::Issuing && keyring.stage == Stage::Settled;
+
+        // Set up root in the same entry, so that no client finds a secure cluster without
+        // authentication.
         if let KeyringCommand::Found { root_hash, enables_auth, .. } = command {
-            if self.auth.user(ROOT).is_none() {
+            if self.replicated.auth.user(ROOT).is_none() {
                 let hash = Some(root_hash.clone());
                 self.change_auth(&AuthCommand::AddUser { name: ROOT.into(), hash })?;
             }
@@ -26,30 +28,34 @@ impl Store {
                 self.change_auth(&AuthCommand::Enable)?;
             }
         }
-        // Anyone who knew the old authority, or could read the plaintext, knows this key too.
-        if has_dropped {
+
+        // Anyone who had the old CA, or could read the plaintext, knows the token key too.
+        if drops_old_ca {
             self.set_table(TOKEN_KEY, Vec::new());
         }
+
         self.set_table(KEYRING, keyring.encode());
         self.load_auth();
         Ok(())
     }
 
     fn change_certificates(&mut self, command: &KeyringCommand) -> Result<(), RpcError> {
-        let mut certificates = self.auth.certificates().clone();
+        let mut certificates = self.replicated.auth.certificates().clone();
         match command {
             KeyringCommand::Record(certificate) => certificates.record(*certificate),
             KeyringCommand::RevokeUser { name } => {
-                let user = self.auth.user(name).and_then(|(user, _)| user.user_id());
-                // Not a counter: after a restore, it would return to a series that was in use.
-                let entry = [self.cluster.timeline.id().unwrap_or(0), self.applied_index()];
+                let user = self.replicated.auth.user(name).and_then(|(user, _)| user.user_id());
+                // The series is a hash: after a restore, a counter would repeat a used series.
+                let entry =
+                    [self.replicated.cluster.timeline.id().unwrap_or(0), self.applied_index()];
                 let series = crc32c::crc32c(entry.map(u64::to_le_bytes).as_flattened()).max(1);
                 certificates.series.insert(user.ok_or(AuthError::UserNotFound)?, series);
             }
             _ => return Ok(()),
         }
+
         let bytes = certificates.encode();
-        self.digest.bytes(&bytes);
+        self.replicated.digest.bytes(&bytes);
         self.set_table(CERTIFICATES, bytes);
         self.load_auth();
         Ok(())

@@ -10,7 +10,7 @@ use super::too_large;
 use crate::error::{Failure, StoreError};
 use crate::mvcc::keys::KeyHint;
 use crate::mvcc::live_key::LiveKey;
-use crate::mvcc::sweeps::Doomed;
+use crate::mvcc::sweeps::DeletionTarget;
 use crate::mvcc::version::{KeyId, LiveVersion};
 use crate::store::Store;
 use crate::value_log::values::Reader;
@@ -26,9 +26,9 @@ impl Store {
         let old = self.index.found(put.key, id);
         let (prev, kept) = read_old(put, old, &self.values.reader())?;
         let value = put.value.or(kept.as_deref()).unwrap_or_default();
-        let modified = self.revision.next();
+        let modified = self.replicated.revision.next();
         let new = successor(put, old.map(|old| old.live), modified, value)?;
-        self.revision = modified;
+        self.replicated.revision = modified;
         let record = Record { modified, sub: 0, key: put.key, put: Some(new) };
         self.change(id, &record);
         Ok(PutReply { prev })
@@ -47,7 +47,7 @@ impl Store {
     /// Checks that the lease exists that a put attaches its key to.
     pub(super) fn check_lease(&self, change: LeaseChange) -> Result<(), RpcError> {
         match change {
-            LeaseChange::Attach(lease) if self.timed.leases.get(lease).is_none() => {
+            LeaseChange::Attach(lease) if self.replicated.timed.leases.get(lease).is_none() => {
                 Err(RpcError::LeaseNotFound { lease })
             }
             _ => Ok(()),
@@ -62,17 +62,17 @@ impl Store {
             && let count = self.index.count(span)
             && self.defers(count)
         {
-            self.revision = self.revision.next();
-            self.delete_later(Doomed::Range(span), count, 0);
+            self.replicated.revision = self.replicated.revision.next();
+            self.delete_later(DeletionTarget::Range(span), count, 0);
             return Ok(DeleteReply { deleted: count as u64, prev });
         }
         let removed = self.index.ids(span);
         let deleted = removed.len() as u64;
         if deleted > 0 {
-            self.revision = self.revision.next();
+            self.replicated.revision = self.replicated.revision.next();
         }
         for (place, (key, id)) in removed.into_iter().enumerate() {
-            let modified = self.revision;
+            let modified = self.replicated.revision;
             // 2^32 keys do not fit into memory. If they did, only their order within the revision
             // would be lost.
             let sub = u32::try_from(place).unwrap_or(u32::MAX);
@@ -84,7 +84,7 @@ impl Store {
     /// Returns the pairs that a delete is about to remove, if they fit into one reply. A single
     /// pair always does.
     fn removed_pairs(&self, span: Span<'_>) -> Result<Vec<KeyValue>, Failure> {
-        let limits = &self.limits;
+        let limits = &self.replicated.limits;
         // Below that level, the error has the size of all pairs, and is part of the digest.
         if self.counts_deletions()
             && let count = self.index.count(span) as u64

@@ -1,4 +1,4 @@
-//! Leases: granted, renewed and revoked by clients, and ended by ticks.
+//! Leases: granted, renewed and revoked by clients, and expired by ticks.
 //!
 //! A lease lives from the time of the store's clock at which it was granted or last renewed. The
 //! leader puts a tick in front of each batch with such a command, so that this time includes all
@@ -15,7 +15,7 @@ use kv_proto::{
 
 use crate::error::Failure;
 use crate::mvcc::key::Key;
-use crate::mvcc::sweeps::Doomed;
+use crate::mvcc::sweeps::DeletionTarget;
 use crate::store::Store;
 use crate::tables::cluster::ClusterState;
 use crate::tables::leases::Lease;
@@ -26,10 +26,10 @@ use crate::value_log::Record;
 /// tick ends the remaining leases.
 const MAX_ENDED: usize = 10_000;
 
-/// The same from [`OWN_REVISION_LEVEL`] on, so that a tick takes only a few milliseconds.
+/// Replaces [`MAX_ENDED`] from [`OWN_REVISION_LEVEL`] on, so that a tick takes a few milliseconds.
 const MAX_ENDED_BRIEFLY: usize = 2_000;
 
-/// How many leases are searched at once: few enough that all stay cached until they are changed.
+/// The batch size of lease lookups: small enough that all stay cached until they are changed.
 const RENEWED_TOGETHER: usize = 128;
 
 /// The number of leases, and of their changes since the store was opened: for metrics.
@@ -47,55 +47,66 @@ pub struct LeaseCounts {
 
 impl Store {
     pub fn lease_counts(&self) -> LeaseCounts {
-        LeaseCounts { live: self.timed.leases.len() as u64, ..self.lease_counts }
+        LeaseCounts { live: self.replicated.timed.leases.len() as u64, ..self.local.lease_counts }
     }
 
     pub fn clock(&self) -> Clock {
-        let clock = self.timed.clock();
-        // An import ends no lease.
-        let next_end = clock.next_end.filter(|_| !self.cluster.is_importing);
-        Clock { next_end, is_frozen: self.cluster.are_leases_frozen, ..clock }
+        let clock = self.replicated.timed.clock();
+        // No lease expires during an import.
+        let next_end = clock.next_end.filter(|_| !self.replicated.cluster.is_importing);
+        Clock { next_end, is_frozen: self.replicated.cluster.are_leases_frozen, ..clock }
     }
 
-    /// Answers a renewal without a change, if the leases are frozen.
+    /// Returns the reply to a renewal if the leases are frozen. Changes nothing.
     pub fn renew_frozen(&self, ids: &[LeaseId]) -> Option<LeaseReply> {
-        let ttl = |id: &LeaseId| self.timed.leases.get(*id).map_or(0, |lease| lease.ttl);
-        let renewed = || LeaseReply::Renewed { ttl_millis: ids.iter().map(ttl).collect() };
-        self.cluster.are_leases_frozen.then(renewed)
+        if !self.replicated.cluster.are_leases_frozen {
+            return None;
+        }
+
+        let ttl = |id: &LeaseId| self.replicated.timed.leases.get(*id).map_or(0, |lease| lease.ttl);
+        Some(LeaseReply::Renewed { ttl_millis: ids.iter().map(ttl).collect() })
     }
 
-    pub(super) fn freeze_leases(&mut self, are_leases_frozen: bool) {
-        if self.cluster.are_leases_frozen && !are_leases_frozen {
+    pub(super) fn freeze_leases(&mut self) {
+        self.set_cluster(ClusterState { are_leases_frozen: true, ..self.replicated.cluster });
+    }
+
+    /// Ends a freeze. All TTLs restart, because renewals were not recorded during the freeze.
+    pub(super) fn thaw_leases(&mut self) {
+        if self.replicated.cluster.are_leases_frozen {
             self.change_table(TableChange::AllRenewed);
         }
-        self.set_cluster(ClusterState { are_leases_frozen, ..self.cluster });
+        self.set_cluster(ClusterState { are_leases_frozen: false, ..self.replicated.cluster });
     }
 
-    /// Answers a question about leases. `leader_time` is the time of this clock with what the
+    /// Executes a query about leases. `leader_time` is the time of the store's clock plus what the
     /// leader has counted since the last tick.
     pub fn find_lease(&self, query: &LeaseQuery, leader_time: u64) -> LeaseReply {
-        let leases = &self.timed.leases;
+        let leases = &self.replicated.timed.leases;
+        let page_size = self.replicated.limits.max_reply_pairs.max(1) as usize;
+
         match *query {
             LeaseQuery::TimeToLive { id, keys } => {
                 let Some(Lease { ttl, ends_at }) = leases.get(id) else {
                     return LeaseReply::Unknown;
                 };
-                let now = self.timed.now.max(leader_time);
+
+                let now = self.replicated.timed.now.max(leader_time);
                 let (keys, more) = if keys { self.lease_keys(id, b"") } else { Default::default() };
-                let ends_at = if self.cluster.are_leases_frozen { u64::MAX } else { ends_at };
+                let ends_at =
+                    if self.replicated.cluster.are_leases_frozen { u64::MAX } else { ends_at };
                 let remaining_millis = ends_at.saturating_sub(now).min(ttl);
                 LeaseReply::Remaining { granted_millis: ttl, remaining_millis, keys, more }
             }
             LeaseQuery::List { after } => {
                 let mut all = leases.ids_after(after);
-                let most = self.limits.max_reply_pairs.max(1) as usize;
-                let ids = all.by_ref().take(most).collect();
+                let ids = all.by_ref().take(page_size).collect();
                 LeaseReply::Leases { ids, more: all.next().is_some() }
             }
             LeaseQuery::Expiries { after } => {
                 let mut all =
                     leases.ids_after(after).filter_map(|id| Some((id, leases.get(id)?.ends_at)));
-                let page = all.by_ref().take(self.limits.max_reply_pairs.max(1) as usize).collect();
+                let page = all.by_ref().take(page_size).collect();
                 LeaseReply::Expiries { leases: page, more: all.next().is_some() }
             }
             _ => LeaseReply::Unknown,
@@ -105,16 +116,18 @@ impl Store {
     /// Returns the keys of a lease behind `after`, as many as fit into a reply, and whether there
     /// are more.
     pub fn lease_keys(&self, id: LeaseId, after: &[u8]) -> (Vec<Bytes>, bool) {
-        let (mut keys, mut left_bytes) = (Vec::new(), self.limits.max_reply_bytes as usize);
-        let more = self.keys_of_lease(id, after).any(|key| {
-            let rest = left_bytes.checked_sub(key.len());
-            let is_full = keys.len() >= self.limits.max_reply_pairs as usize;
-            let Some(rest) = rest.filter(|_| !is_full) else { return true };
-            left_bytes = rest;
+        let max_keys = self.replicated.limits.max_reply_pairs as usize;
+        let mut left_bytes = self.replicated.limits.max_reply_bytes as usize;
+        let mut keys = Vec::new();
+
+        for key in self.keys_of_lease(id, after) {
+            if keys.len() >= max_keys || key.len() > left_bytes {
+                return (keys, true);
+            }
+            left_bytes -= key.len();
             keys.push(key.into());
-            false
-        });
-        (keys, more)
+        }
+        (keys, false)
     }
 
     pub(super) fn change_leases(
@@ -122,17 +135,21 @@ impl Store {
         principal: Principal,
         command: &LeaseCommand,
     ) -> Result<LeaseReply, Failure> {
-        let now = self.timed.now;
+        let now = self.replicated.timed.now;
         match *command {
             LeaseCommand::Grant { id: None, .. } => Err(RpcError::MissingLeaseId.into()),
-            LeaseCommand::Grant { id: Some(id), .. } if self.timed.leases.get(id).is_some() => {
+            LeaseCommand::Grant { id: Some(id), .. }
+                if self.replicated.timed.leases.get(id).is_some() =>
+            {
                 Ok(LeaseReply::Exists { id })
             }
             LeaseCommand::Grant { id: Some(id), ttl_millis } => {
-                self.check_room_for_lease()?;
-                self.lease_counts.granted += 1;
+                self.check_lease_limit()?;
+                self.local.lease_counts.granted += 1;
                 self.change_table(TableChange::Lease(id, Lease::renewed(ttl_millis, now)));
-                if let Some(user) = principal.user_id().filter(|_| self.auth.is_enabled()) {
+                if let Some(user) =
+                    principal.user_id().filter(|_| self.replicated.auth.is_enabled())
+                {
                     self.change_table(TableChange::Granter { lease: id, user });
                 }
                 Ok(LeaseReply::Granted { id, ttl_millis })
@@ -140,7 +157,7 @@ impl Store {
             LeaseCommand::Renew { ref ids } => {
                 Ok(LeaseReply::Renewed { ttl_millis: self.renew(ids) })
             }
-            LeaseCommand::Revoke { id } if self.timed.leases.get(id).is_none() => {
+            LeaseCommand::Revoke { id } if self.replicated.timed.leases.get(id).is_none() => {
                 Err(RpcError::LeaseNotFound { lease: id }.into())
             }
             LeaseCommand::Revoke { id } => {
@@ -150,9 +167,9 @@ impl Store {
         }
     }
 
-    /// The limit is part of the replicated state, so every replica refuses the same grants.
-    fn check_room_for_lease(&self) -> Result<(), RpcError> {
-        let count = self.timed.leases.len() as u64 + 1;
+    /// The limit is part of the replicated state, so every replica rejects the same grants.
+    fn check_lease_limit(&self) -> Result<(), RpcError> {
+        let count = self.replicated.timed.leases.len() as u64 + 1;
         let limit = self.settings().limit(Setting::MaxLeases);
         if count <= limit {
             return Ok(());
@@ -160,15 +177,18 @@ impl Store {
         Err(LimitKind::Leases.exceeded(count, limit))
     }
 
-    /// Returns the time to live of each lease, or 0 if there is none.
+    /// Renews leases. Returns the TTL of each, or 0 for a lease that does not exist.
     fn renew(&mut self, ids: &[LeaseId]) -> Vec<u64> {
         let mut ttl_millis = Vec::with_capacity(ids.len());
         for ids in ids.chunks(RENEWED_TOGETHER) {
-            for (id, lease) in ids.iter().zip(self.timed.leases.get_all(ids)) {
+            for (id, lease) in ids.iter().zip(self.replicated.timed.leases.get_all(ids)) {
                 ttl_millis.push(lease.map_or(0, |lease| lease.ttl));
                 let Some(Lease { ttl, .. }) = lease else { continue };
-                self.change_table(TableChange::Lease(*id, Lease::renewed(ttl, self.timed.now)));
-                self.lease_counts.renewed += 1;
+                self.change_table(TableChange::Lease(
+                    *id,
+                    Lease::renewed(ttl, self.replicated.timed.now),
+                ));
+                self.local.lease_counts.renewed += 1;
             }
         }
         ttl_millis
@@ -177,27 +197,35 @@ impl Store {
     /// Advances the clock, and ends the leases that it has reached. Those beyond [`MAX_ENDED`] can
     /// still be renewed before the next tick.
     pub(super) fn tick(&mut self, millis: u64) {
-        let now = self.timed.now.saturating_add(millis);
+        let now = self.replicated.timed.now.saturating_add(millis);
         self.change_table(TableChange::Time(now));
-        if self.cluster.is_importing || self.cluster.are_leases_frozen {
+        if self.replicated.cluster.is_importing || self.replicated.cluster.are_leases_frozen {
             return;
         }
-        let has_own_revisions = self.cluster.feature_level >= OWN_REVISION_LEVEL;
+
+        let has_own_revisions = self.replicated.cluster.feature_level >= OWN_REVISION_LEVEL;
         let max_ended = if has_own_revisions { MAX_ENDED_BRIEFLY } else { MAX_ENDED };
-        let mut ended: Vec<_> = self.timed.leases.ended(now).take(max_ended).collect();
+        let mut ended: Vec<_> = self.replicated.timed.leases.ended(now).take(max_ended).collect();
+
+        // The keys are limited too. The lease that crosses the limit is the last to expire.
         let mut keys = 0;
         ended.retain(|id| {
-            let has_room = keys < max_ended;
-            keys += if has_room { self.count_keys_of_lease(*id) } else { 0 };
-            has_room
+            if keys >= max_ended {
+                return false;
+            }
+            keys += self.count_keys_of_lease(*id);
+            true
         });
-        self.lease_counts.expired += ended.len() as u64;
+        self.local.lease_counts.expired += ended.len() as u64;
+
         if has_own_revisions {
             // A watch cannot resume inside a revision, and etcd's clients get it as one message.
-            let before = self.revision;
+            let before = self.replicated.revision;
             for id in ended {
-                if self.revision > before && self.final_revision == Some(self.revision) {
-                    self.is_cut_short = true;
+                if self.replicated.revision > before
+                    && self.local.final_revision == Some(self.replicated.revision)
+                {
+                    self.local.is_cut_short = true;
                     break;
                 }
                 self.end_leases(&[id]);
@@ -206,26 +234,29 @@ impl Store {
             // Older members, and the first application of older entries, share one revision.
             self.end_leases(&ended);
         }
+
         self.forget_old_outcomes();
     }
 
     /// Ends leases, and deletes all their keys with one revision, in the order of the keys. Returns
-    /// the number of these.
+    /// the number of deleted keys.
     fn end_leases(&mut self, ended: &[LeaseId]) -> u64 {
         let count = ended.iter().map(|id| self.count_keys_of_lease(*id)).sum();
         if count > 0 {
-            self.revision = self.revision.next();
+            self.replicated.revision = self.replicated.revision.next();
         }
+
         if let [id] = *ended
             && self.defers(count)
         {
             let keys = self.leased_keys.take(id);
-            self.delete_later(Doomed::Lease(id, keys), count, 0);
+            self.delete_later(DeletionTarget::Lease(id, keys), count, 0);
         } else {
             let keys = ended.iter().flat_map(|id| self.leased_keys.of(*id, b""));
             let mut keys: Vec<Key> = keys.map(Key::from).collect();
             keys.sort_unstable();
-            let modified = self.revision;
+
+            let modified = self.replicated.revision;
             for (sub, key) in (0..).zip(&keys) {
                 let key = key.as_slice();
                 // A key with a lease exists, so this finds it.
@@ -233,10 +264,11 @@ impl Store {
                 self.change(id, &Record { modified, sub, key, put: None });
             }
         }
+
         for id in ended {
             self.change_table(TableChange::LeaseEnded(*id));
         }
-        self.lease_counts.ended += ended.len() as u64;
+        self.local.lease_counts.ended += ended.len() as u64;
         count as u64
     }
 }

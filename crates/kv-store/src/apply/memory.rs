@@ -1,16 +1,17 @@
 //! The memory of the store, and the limits that the members have announced for it.
 //!
-//! It is counted, not measured: an allocator keeps memory that was freed, so the resident size of a
-//! process would never clear an alarm.
+//! Memory is counted, not measured: an allocator keeps memory that was freed, so the resident size
+//! of a process would never clear an alarm.
 
 use std::collections::BTreeMap;
 
-use super::alarms::less_margin;
+use super::alarms::{Pressure, less_margin};
 use super::history_share;
 use crate::codec::{Cursor, put_number};
 use crate::store::Store;
 use crate::tables::MEMORY_LIMITS;
 
+/// The memory that is counted for each lease.
 const LEASE_BYTES: u64 = 80;
 
 impl Store {
@@ -21,41 +22,46 @@ impl Store {
     }
 
     fn current_memory_bytes(&self) -> u64 {
-        self.index.memory_bytes() + LEASE_BYTES * self.timed.leases.len() as u64
+        self.index.memory_bytes() + LEASE_BYTES * self.replicated.timed.leases.len() as u64
     }
 
     /// Sets the [memory](Self::memory_bytes) above which an [alarm is due](Self::due_alarm), and
     /// the member whose limit that is. A store opens without such a limit.
     pub fn limit_memory(&mut self, member: u64, bytes: u64) {
-        self.memory_limit_member = member;
-        self.memory_limit_bytes = bytes;
+        self.local.memory_limit_member = member;
+        self.local.memory_limit_bytes = bytes;
     }
 
     pub fn memory_limit_member(&self) -> u64 {
-        self.memory_limit_member
+        self.local.memory_limit_member
     }
 
     pub fn memory_limit_bytes(&self) -> u64 {
-        self.memory_limit_bytes
+        self.local.memory_limit_bytes
     }
 
     /// Returns true within the margin in which an alarm would not clear itself.
     pub(crate) fn is_near_memory_limit(&self) -> bool {
-        self.memory_bytes() > less_margin(self.memory_limit_bytes)
+        self.memory_bytes() > less_margin(self.local.memory_limit_bytes)
     }
 
     /// Returns the memory that the history may take: its share of the limit, if that is less than
     /// it was [given](Self::keep_memory).
     pub(crate) fn history_memory_limit(&self) -> u64 {
-        let (given, limit) = (self.links.max_memory_bytes, self.memory_limit_bytes);
-        let (current, holds) = (self.current_memory_bytes(), self.lacks_memory());
+        let given = self.links.max_memory_bytes;
+        let limit = self.local.memory_limit_bytes;
+        let current = self.current_memory_bytes();
+        let pressure = self.pressure(self.memory_bytes(), limit);
+
         // An unlimited history is shortened only to clear the alarm. Its clients may need a put to
         // compact it, as Kubernetes does.
-        let clears = holds && !self.holds_alarm(current, limit);
-        if given == u64::MAX && !clears {
+        let compaction_clears_alarm =
+            pressure == Pressure::HoldsAlarm && self.pressure(current, limit) == Pressure::Normal;
+        if given == u64::MAX && !compaction_clears_alarm {
             return given;
         }
-        given.min(history_share(limit, current, holds))
+
+        given.min(history_share(limit, current, pressure))
     }
 
     /// The limits that members have announced, by their ids.
@@ -65,14 +71,18 @@ impl Store {
     }
 
     pub(super) fn note_memory_limit(&mut self, member: u64, limit_bytes: u64) {
-        let (mut limits, mut bytes) = (self.memory_limits(), Vec::new());
+        let mut limits = self.memory_limits();
         limits.insert(member, limit_bytes);
-        limits.retain(|id, _| !self.member_records.is_removed(*id));
-        for number in limits.into_iter().flat_map(<[u64; 2]>::from) {
-            put_number(number, &mut bytes);
+        limits.retain(|id, _| !self.replicated.member_records.is_removed(*id));
+
+        let mut bytes = Vec::new();
+        for (id, limit) in limits {
+            put_number(id, &mut bytes);
+            put_number(limit, &mut bytes);
         }
-        self.digest.bytes(&bytes);
+
+        self.replicated.digest.bytes(&bytes);
         self.set_table(MEMORY_LIMITS, bytes);
-        self.member_changes += 1;
+        self.local.member_changes += 1;
     }
 }

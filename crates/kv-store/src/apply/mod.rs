@@ -3,7 +3,7 @@
 //! `execute` checks a command again, although its proposer has checked it: a replica must not
 //! depend on that. `kv` has puts and deletes; `transaction`, `compact`, `import`, `cluster`,
 //! `auth`, `keyring`, `alarms` and `memory` have the other commands. `lease` has the leases, and
-//! the ticks that end them; `identified` applies a write once, however many copies of it come.
+//! the ticks that expire them; `identified` applies a write once, however often it is retried.
 //! Every change of a key goes through `Store::change`, and every change of the clock, the leases
 //! and the outcomes through `Store::change_table`.
 
@@ -37,12 +37,12 @@ impl Store {
     /// part, so lowering that setting affects neither an admitted write nor a stored value.
     #[inline]
     fn command_limits(&self) -> Limits {
-        if self.cluster.feature_level < LARGE_REQUESTS_LEVEL {
-            return self.limits;
+        if self.replicated.cluster.feature_level < LARGE_REQUESTS_LEVEL {
+            return self.replicated.limits;
         }
 
         let Limits { max_value_bytes, max_request_bytes, .. } = Limits::highest();
-        Limits { max_value_bytes, max_request_bytes, ..self.limits }
+        Limits { max_value_bytes, max_request_bytes, ..self.replicated.limits }
     }
 
     /// Executes a command, or changes nothing and returns the reason. `admitted` gets the identity
@@ -52,21 +52,23 @@ impl Store {
         command: &[u8],
         admitted: &mut Option<WriteId>,
     ) -> Result<RpcReply, Failure> {
-        let hint = self.ahead.next();
+        let hint = self.local.key_hints.next();
         let (principal, unwrapped) = Principal::split(command);
         let limits = self.command_limits();
         let limit_bytes = limits.max_request_bytes;
         if unwrapped.len() > limit_bytes as usize {
             return Err(too_large(Part::Request, unwrapped.len(), limit_bytes).into());
         }
+
         let command = LogCommand::decode(command);
         if let Ok(command) = &command
-            && (self.auth.is_enabled()
+            && (self.replicated.auth.is_enabled()
                 || matches!(command, LogCommand::Cluster(_))
-                    && self.cluster.feature_level >= PROOF_LEVEL)
+                    && self.replicated.cluster.feature_level >= PROOF_LEVEL)
         {
             self.authorize_command(principal, command)?;
         }
+
         let write = match command {
             Ok(LogCommand::Write(write)) => write,
             Ok(LogCommand::Identified(identity, write)) => {
@@ -88,21 +90,24 @@ impl Store {
                 return Err(RpcError::malformed("a command of an unknown kind").into());
             }
         };
+
         match admitted {
             Some(_) => write.validate(&limits.for_long_writes())?,
             None => write.validate(&limits)?,
         }
-        let imports = match &write {
+
+        let is_allowed_during_import = match &write {
             Write::Import(_) => true,
             Write::Lease(command) => !matches!(command, LeaseCommand::Revoke { .. }),
             _ => false,
         };
-        if self.cluster.is_importing && !imports {
+        if self.replicated.cluster.is_importing && !is_allowed_during_import {
             return Err(RpcError::Importing.into());
         }
-        if !self.alarms.is_empty() {
+        if !self.replicated.alarms.is_empty() {
             self.check_alarms(&write)?;
         }
+
         Ok(match write {
             Write::Command(Command::Put(put)) => RpcReply::Put(self.put(&put, hint)?),
             Write::Command(Command::Delete(delete)) => RpcReply::Delete(self.delete(&delete)?),

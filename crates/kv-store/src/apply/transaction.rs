@@ -23,7 +23,7 @@ use crate::error::{Failure, StoreError};
 use crate::mvcc::key::Key;
 use crate::mvcc::keys::KeyHint;
 use crate::mvcc::live_key::{KeyAt, LiveKey, key_value};
-use crate::mvcc::sweeps::Doomed;
+use crate::mvcc::sweeps::DeletionTarget;
 use crate::mvcc::version::LiveVersion;
 use crate::read::pending::{PageLimits, directed, first_of};
 use crate::read::{MAX_SORT_BYTES, rank};
@@ -63,13 +63,13 @@ impl Store {
         let (mut changes, mut large) = (Vec::from_iter(changes), large.into_iter().peekable());
         changes.sort_unstable_by_key(|(_, change)| change.sub);
         if next_sub > 0 {
-            self.revision = self.revision.next();
+            self.replicated.revision = self.replicated.revision.next();
         }
         for (key, Change { sub, hint, put }) in &changes {
             while let Some(earlier) = large.next_if(|large| large.sub < *sub) {
-                self.delete_later(Doomed::Range(earlier.span), earlier.count, earlier.sub);
+                self.delete_later(DeletionTarget::Range(earlier.span), earlier.count, earlier.sub);
             }
-            let (modified, key) = (self.revision, key.as_slice());
+            let (modified, key) = (self.replicated.revision, key.as_slice());
             let put = put.as_ref().map(|PlannedPut { live, value }| PutRecord {
                 created: live.created,
                 version: live.version,
@@ -80,7 +80,7 @@ impl Store {
             self.change(id, &Record { modified, sub: *sub, key, put });
         }
         for LargeDeletion { span, count, sub } in large {
-            self.delete_later(Doomed::Range(span), count, sub);
+            self.delete_later(DeletionTarget::Range(span), count, sub);
         }
         Ok(reply)
     }
@@ -142,7 +142,7 @@ impl<'s, 't> Plan<'s, 't> {
     fn new(store: &'s Store, hint: Option<KeyHint>) -> Self {
         Self {
             store,
-            modified: store.revision.next(),
+            modified: store.replicated.revision.next(),
             changes: BTreeMap::new(),
             large: Vec::new(),
             next_sub: 0,
@@ -398,7 +398,7 @@ impl Plan<'_, '_> {
         let revision = store.readable_everywhere(revision)?;
         // A page that is not the whole range may have to count the rest of it.
         budget.visit_all(store.index.count(range.span()?) as u64)?;
-        let asked = PageLimits::of(&range.options, &store.limits);
+        let asked = PageLimits::of(&range.options, &store.replicated.limits);
         let limits = PageLimits {
             max_pairs: asked.max_pairs.min(budget.reply_pairs),
             max_bytes: asked.max_bytes.min(budget.reply_bytes),

@@ -29,9 +29,11 @@ pub(crate) struct Certificates {
 impl Certificates {
     pub(crate) fn record(&mut self, certificate: IssuedCertificate) {
         self.issued.entry(certificate.id.serial).or_insert(certificate);
-        let first = self.issued.values().min_by_key(|it| it.expires_at).map(|it| it.id.serial);
-        if let Some(first) = first.filter(|_| self.issued.len() > MAX_RECORDS) {
-            self.issued.remove(&first);
+
+        if self.issued.len() > MAX_RECORDS
+            && let Some(&first_to_expire) = self.issued.values().min_by_key(|it| it.expires_at)
+        {
+            self.issued.remove(&first_to_expire.id.serial);
         }
     }
 
@@ -40,15 +42,18 @@ impl Certificates {
         if *self == Self::default() {
             return Vec::new();
         }
+
         let mut numbers = vec![self.issued.len() as u64];
         for &IssuedCertificate { id, user_id, expires_at } in self.issued.values() {
             let CertificateId { authority, series, serial } = id;
             numbers.extend([serial, authority.into(), series.into(), user_id.into(), expires_at]);
         }
+
         numbers.push(self.series.len() as u64);
         numbers.extend(self.series.iter().flat_map(|(user, it)| [*user, *it].map(u64::from)));
         numbers.push(self.revoked.len() as u64);
         numbers.extend(&self.revoked);
+
         let mut bytes = Vec::new();
         for number in numbers {
             put_number(number, &mut bytes);
@@ -60,13 +65,18 @@ impl Certificates {
         if bytes.is_empty() {
             return Some(Self::default());
         }
+
         let cursor = &mut Cursor(bytes);
-        let record = |it: &mut Cursor<'_>| {
-            let (serial, authority, series) = (it.number()?, it.number_u32()?, it.number_u32()?);
-            let (user_id, expires_at) = (it.number_u32()?, it.number()?);
+        let record = |cursor: &mut Cursor<'_>| {
+            let serial = cursor.number()?;
+            let authority = cursor.number_u32()?;
+            let series = cursor.number_u32()?;
+            let user_id = cursor.number_u32()?;
+            let expires_at = cursor.number()?;
             let id = CertificateId { authority, series, serial };
             Some((serial, IssuedCertificate { id, user_id, expires_at }))
         };
+
         let table = Self {
             issued: list(cursor, record)?,
             series: list(cursor, |it| Some((it.number_u32()?, it.number_u32()?)))?,
@@ -108,8 +118,11 @@ impl Auth {
         let mut records: Vec<_> = self.certificates.issued.values().collect();
         records.retain(|it| self.has_authority(it.id));
         records.sort_by_key(|it| it.expires_at);
+
+        // The records are sorted, so the map keeps the latest expiry of each user.
         let valid = records.iter().filter(|it| !self.is_revoked(it.user_id, it.id));
         let latest: BTreeMap<u32, u64> = valid.map(|it| (it.user_id, it.expires_at)).collect();
+
         let listed = |&IssuedCertificate { id, user_id, expires_at }: &IssuedCertificate| {
             let later_by = latest.get(&user_id).map_or(0, |it| it.saturating_sub(expires_at));
             Some(ListedCertificate {

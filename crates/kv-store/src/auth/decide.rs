@@ -16,6 +16,7 @@ use super::ranges::Ranges;
 use super::{Auth, Rights};
 use crate::store::Store;
 
+/// What a principal needs permission for.
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
     AnyUser,
@@ -64,7 +65,8 @@ impl Auth {
         if !is_reserved || !self.is_secure() {
             return Ok(());
         }
-        // Not an error that asks for a login, because nobody can log in.
+
+        // The error must not ask for a login: nobody can log in without authentication.
         self.decide(principal, need, None).map_err(|_| RpcError::NotPermitted)
     }
 
@@ -104,10 +106,11 @@ impl Auth {
                 (id, self.rights_of(principal).ok_or(AuthError::InvalidToken)?)
             }
         };
+
         let is_permitted = if rights.is_root {
             !is_for_nodes(need)
         } else {
-            Judge { auth: self, id, rights, store }.permits(need)
+            PermissionCheck { auth: self, id, rights, store }.permits(need)
         };
         if is_permitted { Ok(()) } else { Err(RpcError::NotPermitted) }
     }
@@ -118,13 +121,13 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`RpcError::NotPermitted`], or [`RpcError::Auth`] if the principal is no valid user.
+    /// [`RpcError::NotPermitted`], or [`RpcError::Auth`] if the principal is not a valid user.
     #[inline]
     pub fn authorize(&self, principal: Principal, need: Need<'_>) -> Result<(), RpcError> {
-        if self.auth.is_enabled() {
-            self.auth.decide(principal, need, Some(self))
+        if self.replicated.auth.is_enabled() {
+            self.replicated.auth.decide(principal, need, Some(self))
         } else {
-            self.auth.decide_while_disabled(principal, need)
+            self.replicated.auth.decide_while_disabled(principal, need)
         }
     }
 }
@@ -145,7 +148,8 @@ fn is_open_to_all(need: Need<'_>) -> bool {
     )
 }
 
-/// A user who knows the token key stays root after losing that role.
+/// Returns whether even root is denied. For example, a user who could choose the token key would
+/// stay root after losing that role.
 fn is_for_nodes(need: Need<'_>) -> bool {
     let Need::Command(LogCommand::Cluster(ClusterCommand::Auth(command))) = need else {
         return false;
@@ -157,15 +161,15 @@ fn is_for_nodes(need: Need<'_>) -> bool {
 }
 
 /// Decides for a user without the role `root`.
-struct Judge<'a> {
+struct PermissionCheck<'a> {
     auth: &'a Auth,
     id: u32,
     rights: &'a Rights,
-    /// Has the leases.
+    /// The store with the leases. Without it, every check of a lease passes.
     store: Option<&'a Store>,
 }
 
-impl Judge<'_> {
+impl PermissionCheck<'_> {
     fn permits(&self, need: Need<'_>) -> bool {
         let Rights { name, read, .. } = self.rights;
         match need {
@@ -259,13 +263,14 @@ impl Judge<'_> {
     /// A lease that was granted without authentication belongs to everyone.
     fn is_granter(&self, lease: LeaseId) -> bool {
         self.store
-            .and_then(|store| store.timed.granters.get(&lease))
+            .and_then(|store| store.replicated.timed.granters.get(&lease))
             .is_none_or(|id| *id == self.id)
     }
 
     fn covers_keys_of(&self, ranges: &Ranges, lease: LeaseId) -> bool {
         let Some(store) = self.store else { return true };
         let Some((first, last)) = store.leased_keys.ends(lease) else { return true };
+
         // Most leases lie within one permission, however many keys they have.
         ranges.cover(Span::Between(first, last)) && ranges.cover(Span::One(last))
             || store.keys_of_lease(lease, b"").all(|key| ranges.cover(Span::One(key)))

@@ -36,9 +36,9 @@ pub struct Auth {
     table: Table,
     /// Signs tokens. It is in neither the digest nor a backup.
     token_key: Option<Secret>,
-    /// Signs certificates, and is kept out of them too.
+    /// Signs certificates. Like the token key, it is in neither the digest nor a backup.
     keyring: Keyring,
-    /// Derived from the table, by the numbers of the users.
+    /// Derived from the table, by user ID.
     rights: BTreeMap<u32, Rights>,
     certificates: Certificates,
     /// Derived from the keys and the certificates, because every request is checked against them.
@@ -76,6 +76,7 @@ impl Auth {
             };
             (user.id, rights)
         });
+
         let token_key_id = token_key.as_ref().map(token_key_id);
         let revoked = keyring.authorities.iter().flat_map(|it| &it.revoked);
         Self {
@@ -165,6 +166,7 @@ impl Auth {
             AuthCommand::RevokeRole { user, role } => user == ROOT && role == ROOT,
             _ => false,
         };
+
         match command {
             _ if removes_root && self.is_secure() => Err(AuthError::RootRequired.into()),
             AuthCommand::SetPassword { name, .. } if matches!(self.user(name), Some((_, None))) => {
@@ -193,14 +195,16 @@ impl Auth {
         self.rights_of(principal).map(|rights| &rights.read)
     }
 
+    /// Returns the rights of a user, unless its credentials are no longer valid.
     fn rights_of(&self, principal: Principal) -> Option<&Rights> {
         let (Principal::User { id, generation } | Principal::Proven { id, generation, .. }) =
             principal
         else {
             return None;
         };
+
         let is_valid = |rights: &&Rights| match principal.proof() {
-            // It does not depend on the password.
+            // A certificate stays valid when the password changes.
             Some(Proof::Certificate(it)) => self.has_authority(it) && !self.is_revoked(id, it),
             Some(Proof::Token { key_id, .. }) if Some(key_id) != self.token_key_id => false,
             _ => rights.generation == generation,

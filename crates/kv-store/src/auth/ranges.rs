@@ -26,6 +26,8 @@ impl<'a> FromIterator<&'a Permission> for Ranges {
             })
             .collect();
         all.sort_unstable();
+
+        // Each range starts a new one, extends the last one, or lies within the last one.
         let mut merged: Vec<(Vec<u8>, End)> = Vec::new();
         for (start, end) in all {
             match merged.last_mut() {
@@ -46,6 +48,7 @@ impl Ranges {
         let (Span::One(first) | Span::Between(first, _) | Span::From(first)) = span;
         let passed =
             self.0.partition_point(|(_, end)| matches!(end, End::Before(it) if **it <= *first));
+
         self.0[passed..].iter().map_while(move |(start, end)| {
             let start = first.max(start);
             span.contains(start).then(|| match (span, end) {

@@ -31,8 +31,14 @@ pub(super) struct User {
 
 impl Default for Table {
     fn default() -> Self {
-        let (users, roles) = Default::default();
-        Self { is_enabled: false, revision: 1, changes: 0, last_user_id: 0, users, roles }
+        Self {
+            is_enabled: false,
+            revision: 1,
+            changes: 0,
+            last_user_id: 0,
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+        }
     }
 }
 
@@ -40,6 +46,7 @@ impl Table {
     /// Returns the table after a command. The token key is not part of it.
     pub(crate) fn after(&self, command: &AuthCommand) -> Result<Self, AuthError> {
         command.validate()?;
+
         let mut table = self.clone();
         table.change(command)?;
         if table != *self {
@@ -51,6 +58,7 @@ impl Table {
 
     fn change(&mut self, command: &AuthCommand) -> Result<(), AuthError> {
         use AuthCommand as C;
+
         match command {
             C::Enable => {
                 if !self.users.get(ROOT).ok_or(AuthError::NoRootUser)?.roles.contains(ROOT) {
@@ -70,8 +78,13 @@ impl Table {
             }
             C::AddUser { name, hash } => {
                 self.last_user_id = self.last_user_id.checked_add(1).ok_or(AuthError::TooMany)?;
-                let (id, hash, roles) = (self.last_user_id, hash.clone(), BTreeSet::new());
-                self.users.insert(name.clone(), User { id, generation: 0, hash, roles });
+                let user = User {
+                    id: self.last_user_id,
+                    generation: 0,
+                    hash: hash.clone(),
+                    roles: BTreeSet::new(),
+                };
+                self.users.insert(name.clone(), user);
             }
             C::DeleteUser { name } => _ = self.users.remove(name).ok_or(AuthError::UserNotFound)?,
             C::SetPassword { name, hash } => {
@@ -97,7 +110,9 @@ impl Table {
             C::AddRole { name } => _ = self.roles.insert(name.clone(), Vec::new()),
             C::DeleteRole { name } => {
                 self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
+                for user in self.users.values_mut() {
+                    user.roles.remove(name);
+                }
             }
             C::GrantPermission { role, permission } => {
                 let granted = self.role(role)?;
@@ -143,6 +158,7 @@ impl Table {
         for number in [self.revision, self.changes, self.last_user_id.into()] {
             put_number(number, out);
         }
+
         put_number(self.users.len() as u64, out);
         for (name, User { id, generation, hash, roles }) in &self.users {
             put_bytes(name.as_bytes(), out);
@@ -154,6 +170,7 @@ impl Table {
                 put_bytes(role.as_bytes(), out);
             }
         }
+
         put_number(self.roles.len() as u64, out);
         for (name, permissions) in &self.roles {
             put_bytes(name.as_bytes(), out);
@@ -172,10 +189,12 @@ impl Table {
         if bytes.is_empty() {
             return Some(Self::default());
         }
+
         let cursor = &mut Cursor(bytes);
         let user = |cursor: &mut Cursor<'_>| {
-            let (name, id, generation) =
-                (text(cursor)?, cursor.number_u32()?, cursor.number_u32()?);
+            let name = text(cursor)?;
+            let id = cursor.number_u32()?;
+            let generation = cursor.number_u32()?;
             let hash = Some(text(cursor)?).filter(|hash| !hash.is_empty()).map(Secret::from);
             Some((name, User { id, generation, hash, roles: list(cursor, text)? }))
         };
@@ -184,6 +203,7 @@ impl Table {
             let right = *rights.get(usize::from(cursor.byte()?))?;
             Some(Permission::new(right, cursor.bytes()?, cursor.bytes()?))
         };
+
         let table = Self {
             is_enabled: cursor.byte()? != 0,
             revision: cursor.number()?,
@@ -198,7 +218,8 @@ impl Table {
 
 impl User {
     fn set_hash(&mut self, hash: &Secret) {
-        (self.hash, self.generation) = (Some(hash.clone()), self.generation.wrapping_add(1));
+        self.hash = Some(hash.clone());
+        self.generation = self.generation.wrapping_add(1);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builds the index of a state from its records.
 //!
-//! It takes them in their order, as the running store did. So a start needs no more memory than
-//! that store had, however many versions a key has.
+//! The builder takes the records in order, as the running store did. So a restart needs no more
+//! memory than that store had, however many versions a key has.
 
 use kv_proto::Revision;
 
@@ -14,7 +14,7 @@ use crate::value_log::{BadRecord, Checkpoint, LiveRecord};
 #[derive(Debug, Default)]
 pub(crate) struct Builder {
     index: Index,
-    /// They begin with the first record that needs one.
+    /// `None` until the first record that needs a link.
     links: Option<Links>,
     lineage: Lineage,
     has_leases: bool,
@@ -38,11 +38,14 @@ impl Builder {
     ) -> Result<(), BadRecord> {
         let keys: Vec<_> = records.iter().map(|live| live.record.key).collect();
         let mut hints = self.index.hints(&keys).into_iter();
+
         for &LiveRecord { seq, record, value_bytes } in records {
-            let (key, revision) = (record.key, record.modified);
+            let key = record.key;
+            let revision = record.modified;
             if revision <= Revision::FRESH || revision > checkpoint.revision {
                 return Err((seq, "has a revision that the state does not have"));
             }
+
             let id = self.index.find_or_insert(key, hints.next());
             let old = self.index.history(id).latest.as_ref();
             if old.is_some_and(|old| old.modified >= revision) {
@@ -54,11 +57,13 @@ impl Builder {
             if record.put.is_none() && superseded.is_none() && !may_be_released {
                 return Err((seq, "deletes a key that does not exist"));
             }
+
             let is_recent = revision >= checkpoint.compacted;
             if is_recent {
                 self.lineage.push(seq, revision, superseded);
             }
             self.has_leases |= record.put.is_some_and(|put| put.lease.is_some());
+
             let version = Version::with_length(&record, seq, value_bytes);
             if is_recent || old.is_some() || record.put.is_none() {
                 let links = self.links.get_or_insert_with(|| Links::new(checkpoint.compacted, seq));

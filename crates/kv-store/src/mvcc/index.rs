@@ -70,7 +70,7 @@ impl Index {
         self.live.get(key).filter(|id| self.ended_at(*id).is_none())
     }
 
-    /// Returns a key if it exists now. Starts at `hint`, and makes it right.
+    /// Returns a key if it exists now. Starts the search at `hint`, and updates the hint.
     pub(crate) fn find_near<'a>(
         &'a self,
         key: &'a [u8],
@@ -102,12 +102,13 @@ impl Index {
         if self.is_sweeping() {
             self.detach(Span::One(key));
         }
+
         let Self { live, deleted, histories, free, .. } = self;
-        let place = || {
+        let allocate_id = || {
             let id = deleted.remove(key).or_else(|| free.pop());
             id.unwrap_or_else(|| add_history(histories))
         };
-        live.get_or_insert(key, hint, place)
+        live.get_or_insert(key, hint, allocate_id)
     }
 
     pub(crate) fn history(&self, id: KeyId) -> &History {
@@ -122,12 +123,15 @@ impl Index {
         version: Version,
         links: &mut Links,
     ) {
-        let (at, exists) = (version.modified, version.is_live());
+        let at = version.modified;
+        let exists = version.is_live();
         self.count_in(key, &version);
+
         let History { latest, chain } = &mut self.histories[id.place()];
         let old = latest.replace(version);
         let previous = old.as_ref().map_or(Previous::NONE, |old| Previous::of(key, old));
         links.push(at, previous, (!exists).then_some(key), chain);
+
         if let Some(old) = &old {
             self.count_out(key, old);
         }
@@ -155,6 +159,7 @@ impl Index {
         if !self.needs_purge(links) {
             return;
         }
+
         let start = self.purge_from.take();
         let mut gone = Vec::new();
         let mut keys = self.deleted.range(start.as_ref().map_or(&[], Key::as_slice), None);
@@ -166,6 +171,7 @@ impl Index {
         }
         self.purge_from = keys.next().map(|(next, _)| next.clone());
         drop(keys);
+
         for (key, id) in gone {
             self.deleted.remove(key.as_slice());
             self.histories[id.place()] = History::default();
@@ -224,6 +230,7 @@ impl Index {
             Some((key.as_slice(), self.history(id).latest.as_ref()?.modified))
         });
         let deleted = merged(deleted, self.unswept_deletions(span), |(key, _)| *key);
+
         let live = self.live(span).map(|found| (found.modified, true));
         live.chain(deleted.map(|(_, revision)| (revision, false)))
     }
@@ -235,6 +242,7 @@ impl Index {
         &'a self,
         span: Span<'a>,
     ) -> impl Iterator<Item = (&'a [u8], u64)> {
+        // A key that was put again is in several maps. Only its oldest history counts.
         let of = move |keys: &'a Keys, earlier_sweeps: usize| {
             let is_oldest = move |key: &[u8]| {
                 self.sweeps.iter().take(earlier_sweeps).all(|it| it.detached().get(key).is_none())
@@ -244,10 +252,12 @@ impl Index {
                 Some((key.as_slice(), self.history(id).latest.as_ref()?.seq))
             })
         };
+
         let mut unswept: Boxed<'a, (&[u8], u64)> = Box::new(iter::empty());
         for (at, sweep) in self.sweeps.iter().enumerate() {
             unswept = Box::new(merged(unswept, of(sweep.detached(), at), |(key, _)| *key));
         }
+
         let deleted = merged(of(&self.deleted, usize::MAX), unswept, |(key, _)| *key);
         merged(of(&self.live, usize::MAX), deleted, |(key, _)| *key)
     }
@@ -261,7 +271,8 @@ impl Index {
         links: &'a Links,
     ) -> impl Iterator<Item = KeyAt<'a>> {
         let at = move |(key, id): (&'a Key, KeyId), deleted_at: Option<Revision>| {
-            let (key, version) = (key.as_slice(), self.history(id).latest.as_ref()?);
+            let key = key.as_slice();
+            let version = self.history(id).latest.as_ref()?;
             let Version { modified, seq, .. } = *version;
             if deleted_at.is_some_and(|deleted_at| deleted_at <= revision) {
                 return None;
@@ -270,17 +281,21 @@ impl Index {
                 let old = links.version_at(seq, revision)?;
                 return Some(KeyAt::Superseded { key, seq: old.seq, size_bytes: old.size_bytes });
             }
+
             let (_, live) = version.live()?;
             if deleted_at.is_none() {
                 return Some(KeyAt::Latest(LiveKey { key, modified, seq, live }));
             }
-            // The limits of a transaction tell the two apart, so every replica must say the same,
-            // however far it has swept.
+
+            // The key is deleted, but not swept. A transaction's limits distinguish latest from
+            // superseded versions, so report what a replica that has swept the key reports.
             let size_bytes = u32::try_from(key.len() + version.value_bytes()).unwrap_or(u32::MAX);
             Some(KeyAt::Superseded { key, seq, size_bytes })
         };
+
         let live = self.live.within(span).filter_map(move |pair| at(pair, self.ended_at(pair.1)));
         let deleted = self.deleted.within(span).filter_map(move |pair| at(pair, None));
+
         // A key may be in several maps, but only one of them has it at this revision.
         let mut unswept: Boxed<'a, KeyAt<'a>> = Box::new(iter::empty());
         for sweep in self.sweeps.iter().filter(|sweep| revision < sweep.revision) {
@@ -300,7 +315,8 @@ pub(super) fn merged<'a, T>(
     right: impl Iterator<Item = T>,
     key: impl Fn(&T) -> &'a [u8],
 ) -> impl Iterator<Item = T> {
-    let (mut left, mut right) = (left.peekable(), right.peekable());
+    let mut left = left.peekable();
+    let mut right = right.peekable();
     iter::from_fn(move || {
         let other = right.peek().map(&key);
         left.next_if(|next| other.is_none_or(|other| key(next) < other)).or_else(|| right.next())
@@ -358,7 +374,8 @@ mod tests {
 
     impl Life {
         fn of(versions: impl IntoIterator<Item = Version>) -> Self {
-            let (index, links) = (Index::default(), Links::new(Revision::FRESH, 0));
+            let index = Index::default();
+            let links = Links::new(Revision::FRESH, 0);
             let mut life = Self { index, links, revisions: Vec::new() };
             for version in versions {
                 let id = match version.state {

@@ -55,7 +55,7 @@ impl Key {
     fn head(&self) -> Head {
         match &self.0 {
             Repr::Short { bytes, .. } => head(bytes),
-            // At least as long as a head.
+            // A long key is longer than a head, so the fallback is never used.
             Repr::Long(bytes) => bytes.first_chunk().map_or((u128::MAX, u64::MAX), head),
         }
     }
@@ -126,15 +126,19 @@ impl<'a> SearchKey<'a> {
     /// suffix.
     pub(crate) fn tag(&self) -> u8 {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-        let (high, low) = ((self.head.0 >> 64) as u64, self.head.0 & u128::from(u64::MAX));
+
+        let high = (self.head.0 >> 64) as u64;
+        let low = self.head.0 & u128::from(u64::MAX);
         let head = high.rotate_left(21) ^ self.head.1.rotate_left(43);
         let mut folded = head ^ u64::try_from(low).unwrap_or_default();
+
         // The keys of Kubernetes share far more than their head, and may differ anywhere behind it.
         if let Some((_, rest @ [_, ..])) = self.key.split_at_checked(SHORT_BYTES) {
             for word in rest.as_chunks::<8>().0.iter().chain(self.key.last_chunk()) {
                 folded = folded.wrapping_mul(SPREAD).rotate_left(29) ^ u64::from_be_bytes(*word);
             }
         }
+
         // Only the highest byte of a product depends on all bits.
         folded.wrapping_mul(SPREAD).to_be_bytes()[0]
     }
@@ -169,7 +173,8 @@ mod tests {
     fn bytes_of_every_length_come_back_and_keep_their_order() {
         let bytes: Vec<u8> = (0..64).collect();
         for length in 0..64 {
-            let (key, longer) = (Key::from(&bytes[..length]), Key::from(&bytes[..=length]));
+            let key = Key::from(&bytes[..length]);
+            let longer = Key::from(&bytes[..=length]);
             assert_eq!(key.as_slice(), &bytes[..length]);
             assert!(key < longer && key == key.clone());
             let other = Key::from([&bytes[..length], &[0xff]].concat().as_slice());

@@ -36,6 +36,7 @@ impl LeasedKeys {
         if old == new {
             return;
         }
+
         if let Some(Entry::Occupied(mut keys)) = old.map(|old| self.0.entry(old)) {
             let was_last = match keys.get_mut() {
                 Attached::One(one) => one.as_slice() == key,
@@ -45,6 +46,7 @@ impl LeasedKeys {
                 keys.remove();
             }
         }
+
         let Some(new) = new else { return };
         let keys = self.0.entry(new).or_insert_with(|| Attached::One(key.into()));
         match keys {
@@ -108,8 +110,11 @@ impl LeasedKeys {
 /// The keys must come in order.
 impl FromIterator<(LeaseId, Key)> for LeasedKeys {
     fn from_iter<T: IntoIterator<Item = (LeaseId, Key)>>(keys: T) -> Self {
-        let (mut all, mut leased): (Vec<_>, _) = (keys.into_iter().collect(), Self::default());
+        let mut all: Vec<_> = keys.into_iter().collect();
+        // The sort is stable, so the keys of each lease stay in order.
         all.sort_by_key(|(lease, _)| *lease);
+
+        let mut leased = Self::default();
         for keys in all.chunk_by_mut(|(left, _), (right, _)| left == right) {
             let lease = keys[0].0;
             leased.set(lease, keys.iter_mut().map(|(_, key)| key.take()).collect());

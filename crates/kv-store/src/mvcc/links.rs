@@ -48,14 +48,14 @@ const MAX_PINNED_MEMORY_BYTES: u64 = 192 << 20;
 /// What a record takes in memory: its link here, and its lineage in the value log.
 const RECORD_BYTES: u64 = size_of::<PackedLink>() as u64 + 8;
 
-/// The most versions that any entry removes.
+/// The number of versions that every entry may remove.
 const STEPS: u64 = 16;
 
 /// The additional versions that an entry removes for each key that it changed. A change supersedes
 /// at most one version, so removing two for each lets history shrink to its limit under any load.
 const STEPS_PER_CHANGE: u64 = 2;
 
-/// The most versions that a compaction removes by itself, which takes a few milliseconds. The
+/// The number of versions that a compaction may remove itself, which takes a few milliseconds. The
 /// entries after it remove the rest.
 const STEPS_PER_COMPACTION: u64 = 4096;
 
@@ -69,7 +69,7 @@ pub(crate) struct Links {
     linked: Revision,
     /// The oldest revision that must stay intact for a long read.
     pinned: Option<Revision>,
-    /// The size and the memory of the history when that began to delay a removal.
+    /// The size and the memory of the history when the pin began to delay a removal.
     held_at: Option<(u64, u64)>,
     /// All but the last are full, or wait for [reserved] links.
     chunks: VecDeque<Chunk>,
@@ -84,7 +84,7 @@ pub(crate) struct Links {
     deleted_bytes: u64,
     /// The number of reserved links that are not filled.
     unfilled: u64,
-    /// The record before another one, where it is [`FAR`] before.
+    /// The previous record of each link whose distance is [`FAR`].
     far: BTreeMap<u64, u64>,
     /// The number of superseded versions, and the size of their keys and values.
     superseded: u64,
@@ -129,6 +129,7 @@ struct PackedLink {
     skip: u32,
 }
 
+/// Marks a distance that does not fit into a [`PackedLink`]. [`Links::far`] has the record.
 const FAR: u32 = u32::MAX;
 
 /// The record before another one, of the same key.
@@ -148,7 +149,7 @@ impl Previous {
 
     /// The record of this version of `key`.
     pub(crate) fn of(key: &[u8], version: &Version) -> Self {
-        // Both are shorter than a request.
+        // A key and its value fit into one request, so their size fits into a `u32`.
         let size_bytes = u32::try_from(key.len() + version.value_bytes()).unwrap_or(NOTHING - 1);
         let superseded_bytes = if version.is_live() { size_bytes } else { NOTHING };
         Self { seq: version.seq, superseded_bytes }
@@ -164,12 +165,21 @@ pub(crate) struct Chain {
     skip: u32,
 }
 
+impl Chain {
+    /// Appends a link with this skip. The length wraps, which only costs a search some more steps.
+    #[inline]
+    fn push(&mut self, skip: u32) {
+        self.length = self.length % (1 << 30) + 1;
+        self.skip = skip;
+    }
+}
+
 /// Records that no read can need any more.
 #[derive(Debug)]
 pub(crate) struct Superseded {
-    /// That of a version which ended with a later put or with a deletion of its key.
+    /// The record of a version that a later put or deletion has superseded.
     pub(crate) seq: Option<u64>,
-    /// That of such a deletion. It is removed together with the version, or after it.
+    /// The record of such a deletion. It is removed together with the version, or after it.
     pub(crate) deletion: Option<u64>,
 }
 
@@ -232,16 +242,20 @@ impl Links {
         is_sweeping: bool,
     ) {
         if is_sweeping || pinned.is_none_or(|pinned| pinned >= self.compacted) {
-            (self.pinned, self.held_at) = (pinned, None);
+            self.pinned = pinned;
+            self.held_at = None;
             return;
         }
-        let (size_bytes, memory_bytes) = (self.size_bytes(), self.memory_bytes());
-        let held_at = *self.held_at.get_or_insert((size_bytes, memory_bytes));
-        self.pinned = pinned.filter(|_| {
-            size_bytes.saturating_sub(held_at.0.max(retention.history_bytes)) <= MAX_PINNED_BYTES
-                && memory_bytes.saturating_sub(held_at.1.max(self.max_memory_bytes))
-                    <= MAX_PINNED_MEMORY_BYTES
-        });
+
+        let size_bytes = self.size_bytes();
+        let memory_bytes = self.memory_bytes();
+        let (held_size, held_memory) = *self.held_at.get_or_insert((size_bytes, memory_bytes));
+        let size_growth = size_bytes.saturating_sub(held_size.max(retention.history_bytes));
+        let memory_growth = memory_bytes.saturating_sub(held_memory.max(self.max_memory_bytes));
+
+        let is_within_limits =
+            size_growth <= MAX_PINNED_BYTES && memory_growth <= MAX_PINNED_MEMORY_BYTES;
+        self.pinned = if is_within_limits { pinned } else { None };
     }
 
     /// The revision below which links can be removed.
@@ -253,6 +267,7 @@ impl Links {
         link.revision < self.removable() || self.removes_oldest && link.revision == self.removable()
     }
 
+    /// The number of the next record.
     pub(crate) fn next(&self) -> u64 {
         let full = self.chunks.len().saturating_sub(1) * CHUNK_LINKS;
         let last = self.chunks.back().map_or(0, |chunk| chunk.links.len());
@@ -270,8 +285,8 @@ impl Links {
     ) {
         let seq = self.next();
         let skip = if previous.seq < seq { self.skip(seq, previous.seq, *chain) } else { 0 };
-        // Starting again costs a search some more steps.
-        *chain = Chain { length: chain.length % (1 << 30) + 1, skip };
+        chain.push(skip);
+
         let Previous { seq: previous, superseded_bytes } = previous;
         self.add(Link { seq, revision, previous, superseded_bytes, skip });
         if let Some(key) = deleted {
@@ -302,12 +317,14 @@ impl Links {
             self.chunks.push_back(Chunk::new(link.revision));
         }
         let Some(chunk) = self.chunks.back_mut() else { return };
+
         if let Some(superseded) = link.superseded() {
             chunk.superseded += 1;
             chunk.superseded_bytes += u64::from(superseded.size_bytes);
             self.superseded += 1;
             self.superseded_bytes += u64::from(superseded.size_bytes);
         }
+
         let previous = match link.seq.checked_sub(link.previous) {
             None => 0,
             Some(distance) => u32::try_from(distance).unwrap_or(FAR),
@@ -315,6 +332,7 @@ impl Links {
         if previous == FAR {
             self.far.insert(link.seq, link.previous);
         }
+
         let Link { superseded_bytes, skip, .. } = link;
         let revision = chunk.pack(link.revision, self.compacted);
         chunk.links.push(PackedLink { revision, previous, superseded_bytes, skip });
@@ -373,25 +391,28 @@ impl Links {
     pub(crate) fn version_at(&self, latest: u64, revision: Revision) -> Option<OldVersion> {
         // A record without a link is compacted, so it is not later than any revision to read at.
         let later = |seq| self.get(seq).filter(|link| link.revision > revision);
-        let (mut seq, mut link) = (latest, later(latest)?);
+
+        let mut link = later(latest)?;
         loop {
-            let skipped = seq - u64::from(link.skip);
-            if let Some(next) = later(skipped).filter(|_| link.skip > 0) {
-                (seq, link) = (skipped, next);
+            let skipped = link.seq - u64::from(link.skip);
+            if link.skip > 0
+                && let Some(next) = later(skipped)
+            {
+                link = next;
             } else if let Some(next) = later(link.previous) {
-                (seq, link) = (link.previous, next);
+                link = next;
             } else {
                 return link.superseded();
             }
         }
     }
 
-    /// The most versions that an entry that changed `changes` keys may remove.
+    /// The maximum number of versions that an entry that changed `changes` keys may remove.
     pub(crate) fn steps(changes: u64) -> u64 {
         STEPS + STEPS_PER_CHANGE * changes
     }
 
-    /// The most versions that a compaction may remove.
+    /// The maximum number of versions that a compaction may remove.
     pub(crate) fn steps_of_compaction() -> u64 {
         STEPS_PER_COMPACTION
     }
@@ -418,6 +439,7 @@ impl Links {
         current: Revision,
     ) -> Option<Revision> {
         let mut oldest = Revision::new(current.get().saturating_sub(retention.revisions));
+
         let limits =
             [(self.size_bytes(), retention.history_bytes), (self.memory_bytes(), max_memory_bytes)];
         let links = self.next() - self.front();
@@ -429,6 +451,7 @@ impl Links {
                 oldest = oldest.max(first.map_or(current, |link| link.revision));
             }
         }
+
         (oldest > self.compacted).then_some(oldest)
     }
 
@@ -481,6 +504,7 @@ impl Links {
     fn take_version(&mut self, link: Link) -> Option<u64> {
         self.intact = self.intact.max(link.revision);
         let OldVersion { seq, size_bytes } = link.superseded()?;
+
         let (chunk, at) = self.place(link.seq);
         chunk.links[at].superseded_bytes = NOTHING;
         chunk.superseded -= 1;
@@ -510,18 +534,23 @@ impl Links {
         let old = self.take_version(link);
         self.linked = self.linked.max(link.revision.next());
         self.far.remove(&seq);
+
         let (chunk, at) = self.place(seq);
-        let deletion = (chunk.deletions[at / 64] >> (at % 64) & 1 == 1).then_some(seq);
+        let is_deletion = (chunk.deletions[at / 64] >> (at % 64)) & 1 == 1;
+        let deletion = is_deletion.then_some(seq);
         if deletion.is_some() {
             // Only the index knows the key, so the average stands for it.
             self.deleted_bytes -= self.deleted_bytes / self.deletions;
             self.deletions -= 1;
         }
+
         self.removed += 1;
         if self.removed == CHUNK_LINKS {
             self.chunks.pop_front();
-            (self.first, self.removed) = (seq + 1, 0);
+            self.first = seq + 1;
+            self.removed = 0;
         }
+
         (old.is_some() || deletion.is_some()).then_some(Superseded { seq: old, deletion })
     }
 
@@ -539,17 +568,25 @@ impl Links {
     /// The number and the size of the versions that were superseded before `revision`.
     fn superseded_before(&self, revision: Revision) -> (u64, u64) {
         let is_before = |link: &Link| link.revision < revision;
-        let (mut count, mut bytes, mut first) = (0, 0, self.front());
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut first = self.front();
+
+        // Add up whole chunks, and visit single links only in the chunk that reaches `revision`.
         for (at, chunk) in self.chunks.iter().enumerate() {
             let end = self.first + (at * CHUNK_LINKS + chunk.links.len()) as u64;
             if !self.get(end - 1).as_ref().is_none_or(is_before) {
                 let links = (first..end).map_while(|seq| self.get(seq).filter(is_before));
                 for old in links.filter_map(|link| link.superseded()) {
-                    (count, bytes) = (count + 1, bytes + u64::from(old.size_bytes));
+                    count += 1;
+                    bytes += u64::from(old.size_bytes);
                 }
                 break;
             }
-            (count, bytes, first) = (count + chunk.superseded, bytes + chunk.superseded_bytes, end);
+
+            count += chunk.superseded;
+            bytes += chunk.superseded_bytes;
+            first = end;
         }
         (count, bytes)
     }
@@ -576,11 +613,16 @@ impl Links {
 
 impl Chunk {
     fn new(base: Revision) -> Self {
-        let (links, deletions) = (Vec::with_capacity(CHUNK_LINKS), Box::new([0; CHUNK_LINKS / 64]));
-        Self { links, base, superseded: 0, superseded_bytes: 0, deletions }
+        Self {
+            links: Vec::with_capacity(CHUNK_LINKS),
+            base,
+            superseded: 0,
+            superseded_bytes: 0,
+            deletions: Box::new([0; CHUNK_LINKS / 64]),
+        }
     }
 
-    /// Returns a revision as its links have it.
+    /// Returns `revision` as an offset from the base. Moves the base if the offset does not fit.
     fn pack(&mut self, revision: Revision, compacted: Revision) -> u32 {
         let from_base = |base: Revision, revision: Revision| {
             u32::try_from(revision.get().saturating_sub(base.get()))
@@ -588,6 +630,7 @@ impl Chunk {
         if let Ok(packed) = from_base(self.base, revision) {
             return packed;
         }
+
         // A new timeline or an import has jumped over billions of revisions, and compacted all
         // before. Which of those a link has does not matter any more.
         let base = Revision::new(compacted.get().saturating_sub(1));
@@ -607,8 +650,8 @@ impl Link {
     }
 }
 
-/// Whether the link with this number in its chain, from 1 on, skips to where the record that is
-/// skipped to by the one before skips to. Otherwise it skips only to the record before.
+/// Returns whether the link with this number in its chain, from 1 on, has a far skip. Its target is
+/// found by following two skips from the previous link. Any other link skips to the previous one.
 ///
 /// These are the skips of E. W. Myers, "An applicative random-access stack" (1983). The links form
 /// complete binary trees, each behind its two halves. A far skip leads from the end of a tree to
@@ -655,6 +698,7 @@ mod tests {
     fn the_version_at_every_revision_is_found() {
         let (mut links, of_first) = two_keys(1_000);
         let latest = of_first.last().expect("there are some").0;
+
         for compacted in [1, 300, 301, 999] {
             links.compact(Revision::new(compacted));
             while links.pop(Retention::ALL, Revision::new(1_001)).is_some() {}
@@ -671,13 +715,16 @@ mod tests {
     fn a_search_among_many_versions_takes_few_steps() {
         const VERSIONS: u64 = 100_000;
         let mut links = Links::new(Revision::FRESH, 0);
-        let (mut last, mut chain) = (Previous::NONE, Chain::default());
+        let mut last = Previous::NONE;
+        let mut chain = Chain::default();
         for seq in 0..VERSIONS {
             links.push(Revision::new(2 + seq), last, None, &mut chain);
             last = previous(seq, true);
         }
+
         for sought in (0..VERSIONS).step_by(997) {
-            let (mut seq, mut steps) = (VERSIONS - 1, 0);
+            let mut seq = VERSIONS - 1;
+            let mut steps = 0;
             while seq > sought {
                 let link = links.get(seq).expect("nothing was removed");
                 let skipped = seq - u64::from(link.skip);
@@ -698,8 +745,10 @@ mod tests {
     #[test]
     fn links_are_removed_in_order_and_counted() {
         let (mut links, _) = two_keys(10_000);
-        let (all, current) = (links.superseded(), Revision::new(10_001));
+        let all = links.superseded();
+        let current = Revision::new(10_001);
         assert_eq!(links.overdue(), 0);
+
         links.compact(Revision::new(9_000));
         let overdue = links.overdue();
         let mut last = 0;
@@ -709,6 +758,7 @@ mod tests {
             assert_eq!((links.overdue(), links.superseded()), (left, all - overdue + left));
             last = links.first + links.removed as u64;
         }
+
         assert!(links.pop(Retention::ALL, current).is_none());
         assert!((8_990..=8_998).contains(&last), "{last}");
         assert_eq!((links.next(), links.chunks.len()), (10_000, 1));
@@ -721,6 +771,7 @@ mod tests {
         links.push(Revision::new(9), previous(3, true), None, &mut Chain::default());
         let old = OldVersion { seq: 3, size_bytes: 6 };
         assert_eq!(links.version_at(seq, Revision::new(8)), Some(old));
+
         links.compact(Revision::new(10));
         let removed = links.pop(Retention::ALL, Revision::new(10)).map(|old| old.seq);
         assert_eq!((removed, links.far.len()), (Some(Some(3)), 0));
@@ -728,9 +779,11 @@ mod tests {
 
     #[test]
     fn revisions_may_jump_to_those_of_a_new_timeline() {
-        let (mut links, mut chain) = (Links::new(Revision::FRESH, 0), Chain::default());
+        let mut links = Links::new(Revision::FRESH, 0);
+        let mut chain = Chain::default();
         links.push(Revision::new(2), Previous::NONE, None, &mut chain);
         links.push(Revision::new(3), previous(0, true), None, &mut chain);
+
         let timeline = Revision::new(1 << 50);
         links.compact(timeline);
         links.push(timeline.next(), previous(1, true), None, &mut chain);

@@ -11,10 +11,10 @@ use kv_proto::Revision;
 
 /// The pins of a store. Clones share them, on any thread.
 #[derive(Clone, Debug)]
-pub struct Pins(Arc<Shared>);
+pub struct Pins(Arc<PinTable>);
 
 #[derive(Debug)]
-struct Shared {
+struct PinTable {
     /// The compacted revision of the store, or an earlier one.
     compacted: AtomicU64,
     /// The number of pins at each revision.
@@ -37,8 +37,11 @@ pub struct Pin {
 
 impl Default for Pins {
     fn default() -> Self {
-        let (compacted, oldest) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
-        Self(Arc::new(Shared { compacted, counts: Mutex::default(), oldest }))
+        Self(Arc::new(PinTable {
+            compacted: AtomicU64::new(0),
+            counts: Mutex::default(),
+            oldest: AtomicU64::new(u64::MAX),
+        }))
     }
 }
 

@@ -8,7 +8,7 @@
 pub struct Retention {
     /// The number of revisions before the current one that can be read.
     pub revisions: u64,
-    /// The most bytes of superseded versions, approximately. Above it, the oldest versions are
+    /// The approximate maximum size of superseded versions. Above it, the oldest versions are
     /// compacted, even if fewer `revisions` remain.
     pub history_bytes: u64,
 }

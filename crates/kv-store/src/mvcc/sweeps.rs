@@ -30,8 +30,9 @@ use super::links::{Links, Previous};
 use super::version::{KeyId, Version, VersionState};
 use crate::value_log::Record;
 
+/// The keys that a large deletion removes.
 #[derive(Debug)]
-pub(crate) enum Doomed<'a> {
+pub(crate) enum DeletionTarget<'a> {
     Range(Span<'a>),
     Lease(LeaseId, BTreeSet<Key>),
 }
@@ -95,21 +96,22 @@ impl Index {
 
     /// Deletes keys at `revision`. The first of their records has the number `seq`, and the place
     /// `sub` in that revision.
-    pub(crate) fn doom(
+    pub(crate) fn begin_sweep(
         &mut self,
-        doomed: Doomed<'_>,
+        target: DeletionTarget<'_>,
         revision: Revision,
         seq: u64,
         sub: u32,
     ) -> &Sweep {
-        let (detached, attached, lease) = match doomed {
-            Doomed::Range(span) => {
+        let (detached, attached, lease) = match target {
+            DeletionTarget::Range(span) => {
                 // These keys belong to an earlier deletion.
                 self.detach(span);
                 (self.live.take(span), BTreeSet::new(), None)
             }
-            Doomed::Lease(lease, keys) => (Keys::default(), keys, Some(lease)),
+            DeletionTarget::Lease(lease, keys) => (Keys::default(), keys, Some(lease)),
         };
+
         self.sweeps.push_back(Sweep { revision, seq, sub, detached, attached, lease });
         &self.sweeps[self.sweeps.len() - 1]
     }
@@ -191,9 +193,11 @@ impl Index {
     pub(crate) fn histories_of(&self, key: &[u8]) -> Vec<(Option<Revision>, u64)> {
         let newest = self.live.get(key).or_else(|| self.deleted.get(key));
         let newest = newest.map(|id| (self.ended_at(id), id));
+
         let older = self.sweeps.iter().rev();
         let older =
             older.filter_map(|sweep| Some((Some(sweep.revision), sweep.detached.get(key)?)));
+
         let last = |(deleted_at, id)| Some((deleted_at, self.history(id).latest.as_ref()?.seq));
         newest.into_iter().chain(older).filter_map(last).collect()
     }
@@ -213,8 +217,11 @@ impl Index {
     /// deletion has more keys.
     pub(crate) fn sweep(&mut self, links: &mut Links, record: impl FnOnce(Swept<'_>)) -> bool {
         let Some(sweep) = self.sweeps.front_mut() else { return false };
-        let (modified, seq, sub) = (sweep.revision, sweep.seq, sweep.sub);
-        (sweep.seq, sweep.sub) = (seq + 1, sub.saturating_add(1));
+        let Sweep { revision: modified, seq, sub, .. } = *sweep;
+        sweep.seq += 1;
+        sweep.sub = sub.saturating_add(1);
+
+        // Take the lowest key, whether it is attached or detached.
         let is_attached = sweep.attached.first().is_some_and(|attached| {
             sweep.detached.first().is_none_or(|detached| attached < detached)
         });
@@ -229,10 +236,13 @@ impl Index {
         let (key, id) = next.expect("a sweep has a key for every number that it has reserved");
         let bytes = key.as_slice();
         let successor = if is_attached { None } else { self.successor(bytes, 0) };
+
+        // Make the deletion the latest version of the key.
         let deletion = Version { modified, seq, state: VersionState::Deleted };
         let old = self.histories[id.place()].latest.replace(deletion);
         let old = old.expect("a key that was live has a version");
         self.count_out(bytes, &old);
+
         let lease = old.live().and_then(|(_, live)| live.lease);
         record(Swept {
             record: Record { modified, sub, key: bytes, put: None },
@@ -240,16 +250,20 @@ impl Index {
             old_bytes: old.live().map(|(_, live)| live.value_bytes),
             left_lease: lease.filter(|_| successor.is_none() || self.lease_of(bytes) != lease),
         });
+
         if successor.is_none() {
             self.deleted.get_or_insert(bytes, None, || id);
         }
         let previous = Previous::of(bytes, &old);
         links.fill(seq, previous, bytes, &mut self.histories[id.place()].chain);
+
+        // If the key was put again, join its new history to the old one, and free the old id.
         if let Some(latest) = successor.and_then(|id| self.history(id).latest.as_ref()) {
             links.join(latest.seq, seq);
             self.histories[id.place()] = History::default();
             self.free.push(id);
         }
+
         if !has_more {
             self.sweeps.pop_front();
         }

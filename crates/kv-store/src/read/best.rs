@@ -1,4 +1,5 @@
-//! [`Best`]: selects the pairs of a reply from any number of candidates, in the memory of two.
+//! [`Best`]: a top-k selection of the pairs of a reply. It takes any number of candidates, and
+//! keeps only about twice as many as fit into the reply.
 
 use std::cmp::Ordering;
 
@@ -27,25 +28,26 @@ pub(super) struct Candidate {
 impl Candidate {
     pub(super) fn of(found: &KeyAt<'_>) -> Self {
         let (seq, metadata) = match found {
-            KeyAt::Latest(it) => (it.seq, Some((it.modified, it.live.clone()))),
+            KeyAt::Latest(latest) => (latest.seq, Some((latest.modified, latest.live.clone()))),
             KeyAt::Superseded { seq, .. } => (*seq, None),
         };
-        // Both are shorter than a request.
+        // A key and its value fit into one request, so their size fits into a `u32`.
         let size_bytes = u32::try_from(found.size_bytes(false)).unwrap_or(u32::MAX);
         Self { key: found.key().into(), seq, size_bytes, metadata, value: None }
     }
 
-    /// Takes the metadata from its record, and the value if it `needs_value`.
-    pub(super) fn learn(&mut self, put: StoredPut, needs_value: bool) {
+    /// Takes the metadata from the candidate's record, and the value if the sort needs it.
+    pub(super) fn learn(&mut self, put: StoredPut, sort_by: SortBy) {
         let StoredPut { modified, created, version, lease, value } = put;
         let value_bytes = u32::try_from(value.len()).unwrap_or(u32::MAX);
         self.metadata = Some((modified, LiveVersion { created, version, lease, value_bytes }));
-        self.value = needs_value.then_some(value);
+        self.value = (sort_by == SortBy::Value).then_some(value);
     }
 
     /// Returns the pair as a lookup would.
     pub(super) fn found(&self) -> KeyAt<'_> {
-        let (key, seq) = (self.key.as_slice(), self.seq);
+        let key = self.key.as_slice();
+        let seq = self.seq;
         match &self.metadata {
             Some((modified, live)) => {
                 KeyAt::Latest(LiveKey { key, modified: *modified, seq, live })
@@ -61,7 +63,7 @@ pub(super) struct Best {
     order: Order,
     limits: PageLimits,
     candidates: Vec<Candidate>,
-    /// The size that they would have in a reply.
+    /// The size that the candidates would have in a reply.
     bytes: usize,
     /// The index of a candidate that does not fit any more. No later one can.
     left_out: Option<usize>,
@@ -71,12 +73,14 @@ pub(super) struct Best {
 struct Order(SortBy, Direction);
 
 impl Order {
-    fn compare(self, one: (&KeyAt<'_>, Option<&Bytes>), other: &Candidate) -> Ordering {
+    /// Compares the pair `found`, which has `value`, with a candidate. Keys break ties.
+    fn compare(self, found: &KeyAt<'_>, value: Option<&Bytes>, other: &Candidate) -> Ordering {
         let Self(sort_by, direction) = self;
-        let by_key = || one.0.key().cmp(other.key.as_slice());
-        let order = match (sort_by, one.0, &other.metadata) {
+        let by_key = || found.key().cmp(other.key.as_slice());
+
+        let order = match (sort_by, found, &other.metadata) {
             (SortBy::Key, ..) => return directed(direction, by_key()),
-            (SortBy::Value, ..) => one.1.cmp(&other.value.as_ref()),
+            (SortBy::Value, ..) => value.cmp(&other.value.as_ref()),
             (_, KeyAt::Latest(one), Some((modified, live))) => {
                 rank(one.modified, one.live, sort_by).cmp(&rank(*modified, live, sort_by))
             }
@@ -96,7 +100,7 @@ impl Best {
     /// Returns whether a pair can still be in the reply, or be the first one behind it.
     pub(super) fn may_take(&self, found: &KeyAt<'_>, value: Option<&Bytes>) -> bool {
         self.left_out
-            .is_none_or(|at| self.order.compare((found, value), &self.candidates[at]).is_lt())
+            .is_none_or(|at| self.order.compare(found, value, &self.candidates[at]).is_lt())
     }
 
     pub(super) fn push(&mut self, candidate: Candidate) {
@@ -111,7 +115,7 @@ impl Best {
     }
 
     /// Drops candidates if there are twice as many as fit. To sort them more often would cost more.
-    pub(super) fn make_room(&mut self) {
+    pub(super) fn prune(&mut self) {
         if !self.limits.admit(self.candidates.len().saturating_sub(1) / 2, self.bytes / 2) {
             self.sort();
         }
@@ -119,17 +123,20 @@ impl Best {
 
     /// Sorts the candidates, and keeps those that fit and one more.
     pub(super) fn sort(&mut self) {
-        let (order, limits) = (self.order, self.limits);
+        let Self { order, limits, .. } = *self;
         let compare = |one: &Candidate, other: &Candidate| {
-            order.compare((&one.found(), one.value.as_ref()), other)
+            order.compare(&one.found(), one.value.as_ref(), other)
         };
         self.candidates = first_of(std::mem::take(&mut self.candidates), limits.max_pairs, compare);
+
         self.bytes = 0;
         self.left_out = self.candidates.iter().enumerate().position(|(at, candidate)| {
             self.bytes += candidate.found().size_bytes(limits.keys_only);
             !limits.admit(at, self.bytes)
         });
-        self.candidates.truncate(self.left_out.map_or(usize::MAX, |at| at + 1));
+        if let Some(left_out) = self.left_out {
+            self.candidates.truncate(left_out + 1);
+        }
     }
 
     /// Returns the candidates: in order, after a [`sort`](Self::sort).

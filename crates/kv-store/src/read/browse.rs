@@ -1,4 +1,4 @@
-//! [`Browser`]: the names and sizes of keys, for people who look around.
+//! [`Browser`]: lists the names and sizes of keys, for interactive browsing.
 //!
 //! A range read fails unless its caller may read all of it. A browser skips what the caller may not
 //! read instead, and never touches a value.
@@ -39,12 +39,12 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If the principal is no valid user.
+    /// If the principal is not a valid user.
     pub fn browse(&self, principal: Principal) -> Result<Browser<'_>, RpcError> {
         self.authorize(principal, Need::AnyUser)?;
         let readable = match self.authorize(principal, Need::Root) {
             Ok(()) => None,
-            Err(denial) => Some(self.auth.readable(principal).ok_or(denial)?),
+            Err(denial) => Some(self.replicated.auth.readable(principal).ok_or(denial)?),
         };
         Ok(Browser { store: self, principal, readable })
     }
@@ -76,6 +76,7 @@ impl<'a> Browser<'a> {
     pub fn changes(self, key: &[u8]) -> Result<impl Iterator<Item = Revision> + use<'a>, RpcError> {
         let Store { index, links, .. } = self.store;
         self.store.authorize(self.principal, Need::Read(key, b""))?;
+
         let revisions = |(deleted_at, seq): (Option<Revision>, u64)| {
             let deletion = deleted_at.filter(|revision| *revision > links.compacted());
             deletion.into_iter().chain(links.revisions_from(seq))
@@ -93,7 +94,8 @@ impl<'a> Browser<'a> {
         after: Option<LeaseId>,
     ) -> Result<impl Iterator<Item = LeaseSummary>, RpcError> {
         self.store.authorize(self.principal, Need::Lease(&LeaseQuery::List { after }))?;
-        let timed = &self.store.timed;
+
+        let timed = &self.store.replicated.timed;
         Ok(timed.leases.ids_after(after).filter_map(|id| {
             let lease = timed.leases.get(id)?;
             let remaining_millis = lease.ends_at.saturating_sub(timed.now).min(lease.ttl);
@@ -109,6 +111,7 @@ impl<'a> Browser<'a> {
     /// Returns the readable parts of `span`, in order.
     fn parts(self, span: Span<'a>) -> impl Iterator<Item = Span<'a>> {
         let whole = self.readable.is_none().then_some(span);
-        whole.into_iter().chain(self.readable.into_iter().flat_map(move |it| it.within(span)))
+        let permitted = self.readable.into_iter().flat_map(move |ranges| ranges.within(span));
+        whole.into_iter().chain(permitted)
     }
 }

@@ -1,4 +1,4 @@
-//! The numbers of keys in recent lists.
+//! A cache of the key counts of recently listed ranges.
 //!
 //! A reply has the count of all keys of its range, also if only the first ones fit. The index knows
 //! that for the current revision. But the keys of an old revision are visited one by one, and a
@@ -17,7 +17,7 @@ use kv_proto::span::Span;
 
 use crate::store::Store;
 
-/// Fewer keys are quickly counted.
+/// Smaller ranges are not cached, because they are quick to count.
 const MIN_KEYS: u64 = 1_000;
 
 /// The maximum number of remembered counts. A list in pages needs one.
@@ -34,6 +34,7 @@ struct Count {
     keys: u64,
 }
 
+/// An owned [`Span`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(super) start: Vec<u8>,
@@ -60,6 +61,7 @@ impl Bounds {
         if self.end == part.end {
             return (self.start <= part.start).then(|| Span::Between(&self.start, &part.start));
         }
+
         let start = part.end.as_ref().filter(|_| self.start == part.start)?;
         match &self.end {
             Some(end) => (start <= end).then(|| Span::Between(start, end)),
@@ -73,7 +75,9 @@ impl Counts {
         if keys < MIN_KEYS {
             return;
         }
-        let (mut counts, bounds) = (self.0.borrow_mut(), Bounds::of(span));
+
+        let bounds = Bounds::of(span);
+        let mut counts = self.0.borrow_mut();
         counts.retain(|count| count.revision != revision || count.bounds != bounds);
         counts.truncate(MAX_COUNTS - 1);
         counts.push_front(Count { bounds, revision, keys });
@@ -88,12 +92,14 @@ impl Store {
         bounds: &Bounds,
         revision: Revision,
     ) -> Option<(u64, Bounds)> {
-        let counts = self.counts.0.borrow();
+        let counts = self.local.counts.0.borrow();
         let same = counts.iter().filter(|count| count.revision == revision);
         let wider = same.filter_map(|count| Some((count.keys, count.bounds.without(bounds)?)));
         let (keys, surplus) = wider.min_by_key(|(keys, _)| *keys)?;
-        let is_less = self.index.count_retained(surplus) < self.index.count_retained(bounds.span());
-        is_less.then(|| (keys, Bounds::of(surplus)))
+
+        let is_cheaper =
+            self.index.count_retained(surplus) < self.index.count_retained(bounds.span());
+        is_cheaper.then(|| (keys, Bounds::of(surplus)))
     }
 
     /// Counts the keys of `span` at a readable revision, in one step.
@@ -102,13 +108,14 @@ impl Store {
         if matches!(span, Span::One(_)) {
             return visit(span);
         }
+
         let nearby = self.count_nearby(&Bounds::of(span), revision);
         let keys = match &nearby {
-            _ if revision == self.revision => self.index.count(span) as u64,
+            _ if revision == self.replicated.revision => self.index.count(span) as u64,
             Some((keys, surplus)) => keys - visit(surplus.span()),
             None => visit(span),
         };
-        self.counts.note(span, revision, keys);
+        self.local.counts.note(span, revision, keys);
         keys
     }
 }

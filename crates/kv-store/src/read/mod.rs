@@ -1,7 +1,7 @@
 //! Reads a range of keys at one revision.
 //!
-//! The store finds the keys and the values in memory at once. The result is a [`PendingRange`]: it
-//! reads what is only on disk later, on another thread if the caller wants.
+//! The store immediately finds the keys, and the values that are in memory. The result is a
+//! [`PendingRange`], which reads the rest from disk later, on another thread if the caller wants.
 //!
 //! One key, and a page of the current revision in the order of the keys, take one step. Every other
 //! read may have to visit far more keys than it returns, so a `scan` does it in slices. `old` reads
@@ -27,7 +27,7 @@ use crate::error::Failure;
 use crate::mvcc::version::LiveVersion;
 use crate::store::Store;
 
-/// The most bytes of values that a sort may compare.
+/// The maximum total size of the values that a sort compares.
 pub(crate) const MAX_SORT_BYTES: u64 = 64 << 20;
 
 impl Store {
@@ -67,26 +67,23 @@ impl Store {
         range: &Range,
         filters: &Filters,
     ) -> Result<PendingRange, RpcError> {
-        self.find_whole(range, filters, false)
+        self.finish_read(self.begin_read(range, filters, false)?)
     }
 
     /// As [`find_filtered`](Self::find_filtered), for a later step of a read that holds a
     /// [`Pin`](crate::Pin): its revision may be compacted, as long as its versions are still there.
     pub fn find_pinned(&self, range: &Range, filters: &Filters) -> Result<PendingRange, RpcError> {
-        self.find_whole(range, filters, true)
+        self.finish_read(self.begin_read(range, filters, true)?)
     }
 
+    /// Runs all remaining steps of a read on this thread.
     #[inline]
-    fn find_whole(
-        &self,
-        range: &Range,
-        filters: &Filters,
-        is_pinned: bool,
-    ) -> Result<PendingRange, RpcError> {
-        let mut scan = match self.begin_read(range, filters, is_pinned)? {
+    fn finish_read(&self, begun: Begun) -> Result<PendingRange, RpcError> {
+        let mut scan = match begun {
             Begun::Found(found) => return Ok(found),
             Begun::Scan(scan) => scan,
         };
+
         loop {
             match scan.next_step() {
                 ScanStep::Advance => self.advance(&mut scan)?,
@@ -119,18 +116,22 @@ impl Store {
         filters: &Filters,
         oldest: Revision,
     ) -> Result<Begun, Failure> {
-        range.validate(&self.limits)?;
-        let (span, options) = (range.span()?, &range.options);
-        let revision = self.check_readable(options.revision.unwrap_or(self.revision), oldest)?;
-        let limits = PageLimits::of(options, &self.limits);
+        range.validate(&self.replicated.limits)?;
+        let span = range.span()?;
+        let options = &range.options;
+        let asked = options.revision.unwrap_or(self.replicated.revision);
+        let revision = self.check_readable(asked, oldest)?;
+
+        let limits = PageLimits::of(options, &self.replicated.limits);
         let page = || Page::new(limits, self.values.reader());
         let counted = |count| PendingRange::of(RangeReply { count, ..RangeReply::default() });
+
         if let Span::One(_) = span {
-            if revision < self.revision {
-                return self
-                    .pending_at(revision, range, filters, limits, |_| Ok(()))
-                    .map(Begun::Found);
+            if revision < self.replicated.revision {
+                let found = self.pending_at(revision, range, filters, limits, |_| Ok(()))?;
+                return Ok(Begun::Found(found));
             }
+
             let found = self.index.live(span).next();
             let count = u64::from(found.is_some());
             if options.count_only {
@@ -139,7 +140,10 @@ impl Store {
             let found = found.filter(|found| filters.admit(found.live.created, found.modified));
             return Ok(Begun::Found(page().fill(count, found.into_iter())));
         }
-        let is_current = revision == self.revision && !self.index.has_attached(span);
+
+        // The index serves counts and unfiltered pages of the current revision in key order. Every
+        // other read needs a scan.
+        let is_current = revision == self.replicated.revision && !self.index.has_attached(span);
         let count = is_current.then(|| self.index.count(span) as u64);
         let is_plain = options.sort_by == SortBy::Key && *filters == Filters::default();
         let found = match (count, options.direction) {
@@ -154,9 +158,10 @@ impl Store {
             }
             _ => return self.begin_scan(range, filters, revision, count),
         };
+
         // The next page may come at this revision, when it is no longer the current one.
         if found.reply.more {
-            self.counts.note(span, revision, found.reply.count);
+            self.local.counts.note(span, revision, found.reply.count);
         }
         Ok(Begun::Found(found))
     }
@@ -168,11 +173,11 @@ impl Store {
 
     /// Returns the oldest revision that every replica can read.
     pub(crate) fn compacted_everywhere(&self) -> Revision {
-        self.compacted_revision().max(self.cluster.history_since)
+        self.compacted_revision().max(self.replicated.cluster.history_since)
     }
 
     fn check_readable(&self, asked: Revision, compacted: Revision) -> Result<Revision, RpcError> {
-        let current = self.revision;
+        let current = self.replicated.revision;
         match asked {
             _ if asked > current => Err(RpcError::FutureRevision { asked, current }),
             _ if asked < compacted => Err(RpcError::Compacted { asked, compacted }),

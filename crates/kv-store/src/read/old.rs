@@ -1,6 +1,7 @@
 //! Reads at an earlier revision in one step: of a single key, or for a transaction.
 //!
-//! What this charges, and when it fails, decides the results of entries. So it must stay as it is.
+//! The charges and failures of such a read decide the results of log entries. They must not change,
+//! or replicas of different releases would diverge.
 
 use kv_proto::{Filters, Range, RangeReply, Revision, SortBy};
 
@@ -26,12 +27,16 @@ impl Store {
         limits: PageLimits,
         mut charge: impl FnMut(&KeyAt<'_>) -> Result<(), Failure>,
     ) -> Result<PendingRange, Failure> {
-        let (span, options) = (range.span()?, &range.options);
+        let span = range.span()?;
+        let options = &range.options;
         let found = || self.index.at(span, revision, &self.links);
+
         if options.count_only {
             let count = self.count_at(span, revision);
             return Ok(PendingRange::of(RangeReply { count, ..RangeReply::default() }));
         }
+
+        // In key order and without filters, the read stops as soon as the page is full.
         if options.is_by_key_ascending() && *filters == Filters::default() {
             let mut page = Page::new(limits, self.values.reader());
             for next in found() {
@@ -45,11 +50,13 @@ impl Store {
             return Ok(page.finish(count, None));
         }
 
+        // Otherwise collect every pair, and leave the filters and the sort to a `Selection`.
         let needs_values = options.sort_by == SortBy::Value;
         let keys_only = limits.keys_only && !needs_values;
         let limits_of_all = PageLimits { keys_only, ..PageLimits::NONE };
         let mut page = Page::new(limits_of_all, self.values.reader());
-        let (mut unread, mut sorted_bytes) = (Vec::new(), 0);
+        let mut unread = Vec::new();
+        let mut sorted_bytes = 0;
         for found in found() {
             charge(&found)?;
             if needs_values || matches!(found, KeyAt::Superseded { .. }) {
@@ -61,8 +68,14 @@ impl Store {
                 unread.push(page.push_without_value(&found));
             }
         }
-        let (sort_by, direction) = (options.sort_by, options.direction);
-        let selection = Selection { filters: *filters, sort_by, direction, limits, unread };
+
+        let selection = Selection {
+            filters: *filters,
+            sort_by: options.sort_by,
+            direction: options.direction,
+            limits,
+            unread,
+        };
         let count = page.len() as u64;
         Ok(page.finish(count, None).select(selection))
     }

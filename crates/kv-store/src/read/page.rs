@@ -21,8 +21,7 @@ pub(crate) struct Page<'v> {
 
 impl<'v> Page<'v> {
     pub(crate) fn new(limits: PageLimits, values: Reader<'v>) -> Self {
-        let (kvs, missing) = (Vec::new(), Vec::new());
-        Self { limits, values, kvs, bytes: 0, missing, has_unread: false }
+        Self { limits, values, kvs: Vec::new(), bytes: 0, missing: Vec::new(), has_unread: false }
     }
 
     /// Takes pairs up to the limits. The first key beyond them becomes `next_key`. The whole range
@@ -45,10 +44,10 @@ impl<'v> Page<'v> {
             more: left_out.is_some(),
             next_key: left_out.map(Bytes::from),
         };
-        let is_whole = self.missing.is_empty() && !self.has_unread;
-        let file = if is_whole { None } else { self.values.open_file() };
-        let (size_bytes, missing) = (self.bytes, self.missing);
-        PendingRange { reply, size_bytes, missing, file, selection: None }
+
+        let is_complete = self.missing.is_empty() && !self.has_unread;
+        let file = if is_complete { None } else { self.values.open_file() };
+        PendingRange { reply, size_bytes: self.bytes, missing: self.missing, file, selection: None }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -76,6 +75,7 @@ impl<'v> Page<'v> {
         if value.is_none() {
             self.miss(found.seq, Part::Value);
         }
+
         self.bytes += found.size_bytes(keys_only);
         self.kvs.push(found.to_key_value(value.unwrap_or_default()));
     }
@@ -87,13 +87,15 @@ impl<'v> Page<'v> {
             KeyAt::Latest(live) => return self.push(live),
             KeyAt::Superseded { key, seq, .. } => (*key, *seq),
         };
+
         let mut put = self.values.put_in_memory(seq);
         if put.is_none() {
             self.miss(seq, if keys_only { Part::Metadata } else { Part::Both });
         }
-        if let Some(put) = put.as_mut().filter(|_| keys_only) {
+        if keys_only && let Some(put) = &mut put {
             put.value = Bytes::default();
         }
+
         self.bytes += found.size_bytes(keys_only);
         self.kvs.push(put.unwrap_or_else(StoredPut::missing).into_key_value(key.into()));
     }
@@ -108,15 +110,18 @@ impl<'v> Page<'v> {
                 return None;
             }
         };
+
         let value = live.value_in_memory(&self.values);
         let unread = Unread { seq: live.seq, bytes: live.live.value_bytes };
         let unread = value.is_none().then_some(unread);
+
         self.has_unread |= unread.is_some();
         self.bytes += live.size_bytes(unread.is_some());
         self.kvs.push(live.to_key_value(value.unwrap_or_default()));
         unread
     }
 
+    /// Notes that `part` of the next pair must be read from the record `seq`.
     fn miss(&mut self, seq: u64, part: Part) {
         self.missing.push(Missing { at: self.kvs.len(), seq, part });
     }

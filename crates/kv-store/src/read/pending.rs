@@ -7,10 +7,10 @@ use kv_proto::{Bytes, Direction, Filters, KeyValue, Limits, RangeOptions, RangeR
 use crate::error::StoreError;
 use crate::value_log;
 
-/// The most missing values of a reply that are kept in the read cache. A client that reads few keys
-/// will probably read them again. One that reads thousands will not, and caching them would evict
-/// everything else.
-const FEW: usize = 32;
+/// A reply that lacks at most this many values adds them to the read cache. A client that reads few
+/// keys will probably read them again. One that reads thousands will not, and caching them would
+/// evict everything else.
+const MAX_CACHED_VALUES: usize = 32;
 
 /// A range whose result is fixed, as [`Store::find`](crate::Store::find) returns it. It may lack
 /// values which are only on disk, and the metadata of pairs that were superseded since the revision
@@ -120,10 +120,11 @@ impl PendingRange {
     pub fn complete(self) -> Result<RangeReply, StoreError> {
         let Self { mut reply, missing, mut file, selection, .. } = self;
         read(&mut reply.kvs, missing, &mut file)?;
+
         if let Some(selection) = selection {
             let is_by_key = selection.is_by_key_ascending();
-            let (missing, left_out);
-            (reply.kvs, missing, left_out) = selection.select(std::mem::take(&mut reply.kvs));
+            let (selected, missing, left_out) = selection.select(std::mem::take(&mut reply.kvs));
+            reply.kvs = selected;
             read(&mut reply.kvs, missing, &mut file)?;
             reply.more = left_out.is_some();
             reply.next_key = left_out.filter(|_| is_by_key);
@@ -140,13 +141,16 @@ fn read(
 ) -> Result<(), StoreError> {
     // Without a file, nothing is missing.
     let Some(file) = file else { return Ok(()) };
+
     // In the order of the file, so that neighbours are read together.
     missing.sort_unstable_by_key(|missing| missing.seq);
-    let are_few = missing.len() <= FEW;
+    let are_few = missing.len() <= MAX_CACHED_VALUES;
+
     for (done, &Missing { at, seq, part }) in missing.iter().enumerate() {
         if missing.get(done + 1).is_some_and(|next| next.seq == seq + 1) {
             file.expect(missing[done..].iter().map(|missing| missing.seq))?;
         }
+
         let kv = &mut kvs[at];
         match part {
             Part::Value if are_few => kv.value = file.read_and_keep(seq)?,
@@ -196,7 +200,10 @@ impl Selection {
         let compare = |(one, _): &(KeyValue, _), (other, _): &(KeyValue, _)| {
             directed(direction, compare(one, other, sort_by)).then_with(|| one.key.cmp(&other.key))
         };
-        let (mut kvs, mut missing, mut bytes) = (Vec::new(), Vec::new(), 0);
+
+        let mut kvs = Vec::new();
+        let mut missing = Vec::new();
+        let mut bytes = 0;
         for (mut kv, unread) in first_of(pairs, limits.max_pairs, compare) {
             if limits.keys_only {
                 kv.value = Bytes::default();
@@ -207,8 +214,10 @@ impl Selection {
             if !limits.admit(kvs.len(), bytes) {
                 return (kvs, missing, Some(kv.key));
             }
-            let value = |Unread { seq, .. }| Missing { at: kvs.len(), seq, part: Part::Value };
-            missing.extend(unread.map(value));
+
+            if let Some(Unread { seq, .. }) = unread {
+                missing.push(Missing { at: kvs.len(), seq, part: Part::Value });
+            }
             kvs.push(kv);
         }
         (kvs, missing, None)

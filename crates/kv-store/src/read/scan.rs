@@ -25,13 +25,15 @@ use crate::value_log::{self, values};
 /// By default, a slice ends after this number of keys, which takes about a millisecond.
 pub const SLICE_KEYS: usize = 4096;
 
-/// A slice is visited in strides, between which it may end. They double, so that a short page costs
-/// little, from at most the first of these lengths to the second.
-const STRIDE_KEYS: (usize, usize) = (64, 1024);
+/// A slice is visited in strides, between which it may end. Strides start small and double, so that
+/// a short page costs little.
+const MAX_FIRST_STRIDE_KEYS: usize = 64;
+const MAX_STRIDE_KEYS: usize = 1024;
 
-/// To copy this much of a value counts as a key.
+/// Copying this much of a value counts as much work as visiting a key.
 const BYTES_PER_KEY: u64 = 512;
 
+/// A read after its first step.
 #[derive(Debug)]
 #[must_use]
 #[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
@@ -43,6 +45,7 @@ pub enum Begun {
     Scan(Box<Scan>),
 }
 
+/// What to call next: [`Store::advance`], [`Scan::load`] or [`Store::conclude`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanStep {
     Advance,
@@ -58,19 +61,26 @@ pub struct Scan {
     filters: Filters,
     limits: PageLimits,
     revision: Revision,
+
     /// The keys that are still to be visited.
     rest: Option<Bounds>,
+
     /// The number of keys in `bounds`: so far if `is_counting`, and including those of `surplus`.
     count: u64,
     is_counting: bool,
+    /// If `count` is the cached count of a wider range: the keys that are still to be subtracted.
     surplus: Option<Bounds>,
     /// An import may add keys to the revision, so its count must not be remembered.
     is_importing: bool,
+
+    /// Whether further pairs may still enter the reply.
     is_selecting: bool,
     best: Best,
     /// The pairs for [`load`](Self::load), and the file that has those which were not in memory.
     unjudged: Vec<Candidate>,
     file: Option<Box<value_log::Reader>>,
+
+    /// The number of keys in the next stride.
     stride: usize,
     visited: u64,
     copied_bytes: u64,
@@ -80,7 +90,7 @@ pub struct Scan {
 impl Store {
     /// Sets the number of keys after which a slice ends. No result depends on it.
     pub fn slice_reads(&mut self, keys: usize) {
-        self.slice_keys = keys.max(1);
+        self.local.slice_keys = keys.max(1);
     }
 
     /// Begins a scan, and concludes it if one slice is enough. `count` is that of the range, if it
@@ -93,12 +103,16 @@ impl Store {
         revision: Revision,
         count: Option<u64>,
     ) -> Result<Begun, Failure> {
-        let (bounds, options) = (Bounds::of(range.span()?), range.options);
-        let limits = PageLimits::of(&options, &self.limits);
+        let bounds = Bounds::of(range.span()?);
+        let options = range.options;
+        let limits = PageLimits::of(&options, &self.replicated.limits);
+        let max_stride = MAX_FIRST_STRIDE_KEYS.min(self.local.slice_keys);
+
         // A sort visits every key anyway.
         let may_stop = options.count_only || options.sort_by == SortBy::Key;
         let nearby = (count.is_none() && may_stop).then(|| self.count_nearby(&bounds, revision));
         let (wider, surplus) = nearby.flatten().unzip();
+
         let mut scan = Box::new(Scan {
             rest: Some(bounds.clone()),
             bounds,
@@ -109,16 +123,17 @@ impl Store {
             count: count.or(wider).unwrap_or(0),
             is_counting: count.or(wider).is_none(),
             surplus,
-            is_importing: self.cluster.is_importing,
+            is_importing: self.replicated.cluster.is_importing,
             is_selecting: !options.count_only,
             best: Best::new(&options, limits),
             unjudged: Vec::new(),
             file: None,
-            stride: limits.max_pairs.saturating_add(1).min(STRIDE_KEYS.0).min(self.slice_keys),
+            stride: limits.max_pairs.saturating_add(1).min(max_stride),
             visited: 0,
             copied_bytes: 0,
             sorted_bytes: 0,
         });
+
         scan.visit_slice(self)?;
         Ok(match scan.next_step() {
             ScanStep::Conclude => Begun::Found(self.conclude(&scan)?),
@@ -145,8 +160,9 @@ impl Store {
     pub fn conclude(&self, scan: &Scan) -> Result<PendingRange, RpcError> {
         self.check_intact(scan)?;
         if !scan.is_importing {
-            self.counts.note(scan.bounds.span(), scan.revision, scan.count);
+            self.local.counts.note(scan.bounds.span(), scan.revision, scan.count);
         }
+
         let mut page = Page::new(scan.limits, self.values.reader());
         let left_out = scan.best.iter().find(|next| {
             let fits = page.admits(next.size_bytes(scan.limits.keys_only));
@@ -155,11 +171,15 @@ impl Store {
             }
             !fits
         });
+
         let mut found = page.finish(scan.count, left_out.map(|found| found.key()));
-        found.reply.next_key.take_if(|_| !scan.options.is_by_key_ascending());
+        if !scan.options.is_by_key_ascending() {
+            found.reply.next_key = None;
+        }
         Ok(found)
     }
 
+    /// Fails if versions that the scan needs may have been removed.
     fn check_intact(&self, scan: &Scan) -> Result<(), RpcError> {
         match scan.options.revision {
             _ if scan.revision >= self.links.intact() => Ok(()),
@@ -192,28 +212,34 @@ impl Scan {
     ///
     /// As [`PendingRange::complete`].
     pub fn load(&mut self) -> Result<(), StoreError> {
-        let (mut file, by_value) = (self.file.take(), self.options.sort_by == SortBy::Value);
+        let mut file = self.file.take();
+        let by_value = self.options.sort_by == SortBy::Value;
         let mut unjudged = std::mem::take(&mut self.unjudged);
+
         // In the order of the file, so that the kernel reads ahead.
         unjudged.sort_unstable_by_key(|candidate| candidate.seq);
         for mut candidate in unjudged {
             if let Some(file) = &mut file
                 && (candidate.metadata.is_none() || by_value && candidate.value.is_none())
             {
-                candidate.learn(file.read_put(candidate.seq)?, by_value);
+                candidate.learn(file.read_put(candidate.seq)?, self.options.sort_by);
             }
             self.judge(candidate);
         }
+
         self.end_stride();
         Ok(())
     }
 
     fn visit_slice(&mut self, store: &Store) -> Result<(), Failure> {
-        let (index, values) = (&store.index, store.values.reader());
+        let index = &store.index;
+        let values = store.values.reader();
         let work = |scan: &Self| scan.visited + scan.copied_bytes / BYTES_PER_KEY;
-        let end = work(self) + store.slice_keys as u64;
-        let max_stride = STRIDE_KEYS.1.min(store.slice_keys);
+        let end = work(self) + store.local.slice_keys as u64;
+        let max_stride = MAX_STRIDE_KEYS.min(store.local.slice_keys);
+
         while work(self) < end {
+            // First subtract the keys that a cached count includes, but the range does not.
             if let Some(stride) =
                 next_stride(&mut self.surplus, max_stride, Direction::Ascending, index)
             {
@@ -222,6 +248,7 @@ impl Scan {
                 self.count = self.count.saturating_sub(keys as u64);
                 continue;
             }
+
             let Some(stride) =
                 next_stride(&mut self.rest, self.stride, self.options.direction, index)
             else {
@@ -235,15 +262,17 @@ impl Scan {
                     self.offer(&found, &values)?;
                 }
             }
+
             if self.unjudged.is_empty() {
                 self.end_stride();
             } else if self.options.sort_by == SortBy::Key
                 && self.best.overflows(self.unjudged.len())
             {
-                // These may fill the page.
+                // The pairs that were set aside may fill the page, so load them first.
                 break;
             }
         }
+
         if !self.unjudged.is_empty() {
             self.file = values.open_file();
         }
@@ -266,23 +295,26 @@ impl Scan {
             }
             return Ok(());
         }
+
         let value_bytes = (found.size_bytes(false) - found.key().len()) as u64;
         if sort_by == SortBy::Value {
             self.sorted_bytes += value_bytes;
             check_sortable(self.sorted_bytes)?;
         }
         self.copied_bytes += value_bytes;
+
         // A record that is in memory may not be in the file yet.
         let mut candidate = Candidate::of(found);
         match found {
             KeyAt::Latest(live) => candidate.value = live.value_in_memory(values),
             KeyAt::Superseded { seq, .. } => {
                 if let Some(put) = values.put_in_memory(*seq) {
-                    candidate.learn(put, sort_by == SortBy::Value);
+                    candidate.learn(put, sort_by);
                 }
             }
         }
-        // To compare values takes long, so that is left to the other thread too.
+
+        // Comparing values is slow, so it is left to `load`, which may run on another thread.
         if candidate.metadata.is_none() || sort_by == SortBy::Value {
             self.unjudged.push(candidate);
         } else {
@@ -308,8 +340,9 @@ impl Scan {
             self.is_selecting = false;
             self.best.sort();
         }
+
         if self.is_selecting {
-            self.best.make_room();
+            self.best.prune();
         } else if !self.is_counting {
             self.rest = None;
         }
@@ -325,9 +358,11 @@ fn next_stride(
 ) -> Option<Bounds> {
     let all = rest.take()?;
     let Some(border) = index.border(all.span(), keys, direction) else { return Some(all) };
+
     let border = border.as_slice().to_vec();
     let lower = Bounds { start: all.start, end: Some(border.clone()) };
     let upper = Bounds { start: border, end: all.end };
+
     let (next, later) = match direction {
         Direction::Ascending => (lower, upper),
         Direction::Descending => (upper, lower),

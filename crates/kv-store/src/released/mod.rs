@@ -30,13 +30,13 @@ use crate::value_log::{
 
 pub const FILE: &str = "state.redb";
 
-/// Its name until it is complete.
+/// The name of a new database until it is complete.
 const NEW_FILE: &str = "state.redb.new";
 
-/// Where those releases receive a snapshot.
+/// The file in which releases up to 0.1.1 receive a snapshot.
 const SNAPSHOT_FILE: &str = "state.redb.snapshot";
 
-/// The highest feature level that they know.
+/// The highest feature level that releases up to 0.1.1 know.
 pub const FEATURE_LEVEL: u32 = 3;
 
 /// The format in the state row of the fence, and a size that a fence never exceeds.
@@ -80,6 +80,7 @@ fn has_database(files: &Files) -> Result<bool, StoreError> {
     if files.open(FILE, Access::Read)?.size_bytes()? > MAX_FENCE_BYTES {
         return Ok(true);
     }
+
     match Database::open(files) {
         Err(StoreError::TooNew { found: FENCE_FORMAT, .. }) => Ok(false),
         // Most likely a fence. If not, the manifest is older, and the log must still reach it.
@@ -106,8 +107,11 @@ pub fn fence(dir: &Path) -> Result<(), StoreError> {
     if files.has(FILE)? {
         return Ok(());
     }
-    put_in_place(&files, write::fence)
-        .or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
+
+    match put_in_place(&files, write::fence) {
+        Err(error) if error.is_full() => Ok(()),
+        result => result,
+    }
 }
 
 /// Writes a database, and lets it replace the current one atomically.
@@ -144,26 +148,29 @@ pub(crate) fn convert_files(files: &Files, progress: impl FnMut(u64)) -> Result<
         return Ok(());
     }
     let database = open_unless_outdated(files)?;
+
     // Whatever an interrupted attempt has left would take the space of this one.
     Draft::remove(files)?;
     remove_current(files)?;
     [NEW_FILE, SNAPSHOT_FILE].iter().try_for_each(|name| files.remove(name))?;
+
     let free_bytes = files.free_bytes();
-    let no_room =
+    let no_space =
         |needed_bytes| StoreError::NoRoomToConvert { file: files.path(FILE), needed_bytes };
     // The exact amount takes another pass over the database.
     if free_bytes < 2 * database.size_bytes + SPARE_BYTES {
         let needed_bytes = converted_bytes(&database)?;
         if free_bytes < needed_bytes {
-            return Err(no_room(needed_bytes));
+            return Err(no_space(needed_bytes));
         }
     }
+
     match copy(&database, files, progress) {
         // A quota is not part of the free space that a disk reports.
         Err(error) if error.is_full() => {
             Draft::remove(files)?;
             remove_current(files)?;
-            Err(no_room(converted_bytes(&database)?))
+            Err(no_space(converted_bytes(&database)?))
         }
         copied => copied,
     }
@@ -178,6 +185,7 @@ fn copy(
     database.for_each_record(&mut progress, |seq, record| draft.add_record(seq, record))?;
     database.for_each_row(|number, row| draft.add_row(number, row))?;
     draft.finish(&database.state)?;
+
     Draft::put_in_place(files)?;
     put_in_place(files, write::fence)
 }
@@ -189,6 +197,7 @@ fn converted_bytes(database: &Database) -> Result<u64, StoreError> {
         bytes += frame_bytes(number, content.len() as u64);
         Ok(())
     };
+
     database.for_each_record(|_| {}, &mut count)?;
     database.for_each_row(&mut count)?;
     Ok(bytes + bytes / FRAMES_PER_LIST + SPARE_BYTES)
@@ -221,9 +230,12 @@ pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
         if !files.has(MANIFEST_FILE)? {
             return Err(StoreError::damaged(&files.path(MANIFEST_FILE), "it is missing"));
         }
+
         let store = Store::open_on(disk, &Options::default())?;
-        let (level, snapshot) = (store.cluster().feature_level, store.snapshot());
+        let level = store.cluster().feature_level;
+        let snapshot = store.snapshot();
         drop(store);
+
         if level > FEATURE_LEVEL {
             return Err(StoreError::CannotDowngrade(level));
         }
@@ -233,6 +245,7 @@ pub fn downgrade_on(disk: impl StateDisk) -> Result<bool, StoreError> {
     } else if files.has(MANIFEST_FILE)? {
         open_unless_outdated(&files)?;
     }
+
     // An earlier attempt may have been killed before its rename was durable.
     files.sync()?;
     Draft::remove(&files)?;

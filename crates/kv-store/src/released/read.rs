@@ -1,4 +1,4 @@
-//! Reads the tables of a released state.
+//! Reads the `redb` tables of releases up to 0.1.1.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::codec::Cursor;
 use crate::error::StoreError;
-use crate::value_log::{Files, State, in_memory};
+use crate::value_log::{Files, StateRow, in_memory};
 
 /// The database reads each page once, so it needs no large cache.
 const CACHE_BYTES: usize = 8 << 20;
@@ -24,7 +24,7 @@ type Bitmap = [u8; 128];
 /// A released state that has passed the check of the database.
 pub(super) struct Database {
     tables: Tables,
-    pub(super) state: State,
+    pub(super) state: StateRow,
     pub(super) size_bytes: u64,
 }
 
@@ -39,21 +39,25 @@ impl Database {
     /// Opens the database. Its file is never written.
     pub(super) fn open(files: &Files) -> Result<Self, StoreError> {
         let file = files.open(FILE, Access::Read)?;
-        let (path, size_bytes) = (file.path.clone(), file.size_bytes()?);
-        // The database would create a new one.
+        let path = file.path.clone();
+        let size_bytes = file.size_bytes()?;
+        // `redb` would create a new database in an empty file.
         if size_bytes == 0 {
             return Err(file.damaged("it is empty"));
         }
+
         let database = redb::Builder::new()
             .set_cache_size(CACHE_BYTES)
-            // Otherwise a damaged page may make it panic.
+// Without the check, a damaged page may make `redb` panic.
             .set_check_integrity_on_open(true)
             .create_with_backend(Unchanged::new(file, size_bytes))
             .map_err(|error| fault(&path, error))?;
         let transaction = database.begin_read().map_err(|error| fault(&path, error))?;
-        let (tables, mut state) = (Tables { path, transaction, _database: database }, None);
+        let tables = Tables { path, transaction, _database: database };
+
+        let mut state = None;
         tables.for_each(STATE, |_, row, _| {
-            state = Some(State::decode(row).map_err(|bad| bad.in_file(&tables.path))?);
+            state = Some(StateRow::decode(row).map_err(|bad| bad.in_file(&tables.path))?);
             Ok(())
         })?;
         let state =
@@ -89,13 +93,16 @@ impl Database {
     }
 
     fn garbage(&self) -> Result<BTreeMap<u64, Bitmap>, StoreError> {
-        let (tables, mut bitmaps) = (&self.tables, BTreeMap::new());
+        let tables = &self.tables;
+        let mut bitmaps = BTreeMap::new();
         tables.for_each_checked(GARBAGE_BITMAPS, |number, row, _| {
             bitmaps.insert(number, Bitmap::try_from(row).map_err(|_| tables.bad(number))?);
             Ok(())
         })?;
+
         tables.for_each_checked(GARBAGE_LISTS, |number, row, _| {
-            let (mut gaps, mut seq) = (Cursor(row), 0_u64);
+            let mut gaps = Cursor(row);
+            let mut seq = 0_u64;
             while !gaps.is_empty() {
                 let next = gaps.number().and_then(|gap| seq.checked_add(gap));
                 seq = next.ok_or_else(|| tables.bad(number))?;
@@ -124,6 +131,7 @@ impl Tables {
             Err(TableError::TableDoesNotExist(_)) => return Ok(()),
             opened => opened.map_err(|error| fault(&self.path, error))?,
         };
+
         let failed = |error: redb::StorageError| fault(&self.path, error);
         let rows = table.len().map_err(failed)?.max(1);
         for (before, row) in (0..).zip(table.iter().map_err(failed)?) {
@@ -157,11 +165,16 @@ fn place(seq: u64) -> (usize, u8) {
 fn records(first: u64, block: &[u8]) -> Option<Vec<(u64, &[u8])>> {
     let mut directory = Cursor(block);
     let count = u32::from_le_bytes(directory.array()?) as usize;
-    let (area, mut start) = (directory.0.get(count.checked_mul(6)?..)?, 0);
+    // Each directory entry has the distance from `first` (2 bytes) and the record's end (4 bytes).
+    let area = directory.0.get(count.checked_mul(6)?..)?;
+
+    let mut start = 0;
     let next = |_| {
         let seq = first.checked_add(u16::from_le_bytes(directory.array()?).into())?;
         let end = u32::from_le_bytes(directory.array()?) as usize;
-        Some((seq, area.get(std::mem::replace(&mut start, end)..end)?))
+        let record = area.get(start..end)?;
+        start = end;
+        Some((seq, record))
     };
     (0..count).map(next).collect()
 }

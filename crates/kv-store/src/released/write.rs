@@ -1,4 +1,4 @@
-//! Writes the tables of a released state.
+//! Writes the `redb` tables of releases up to 0.1.1.
 
 use std::path::PathBuf;
 
@@ -25,6 +25,7 @@ pub(super) fn fence(file: StateFile) -> Result<(), StoreError> {
 pub(super) fn write(snapshot: &Snapshot, file: StateFile) -> Result<(), StoreError> {
     let mut output = Output::create(file)?;
     let mut block = Block::default();
+
     for piece in snapshot.plain_pieces() {
         match piece? {
             Piece::Chunk(chunk) => {
@@ -41,6 +42,7 @@ pub(super) fn write(snapshot: &Snapshot, file: StateFile) -> Result<(), StoreErr
             Piece::Header(_) | Piece::End(_) => {}
         }
     }
+
     output.add_block(block)?;
     output.finish(snapshot.state().encode())
 }
@@ -55,7 +57,8 @@ struct Output {
 
 impl Output {
     fn create(file: StateFile) -> Result<Self, StoreError> {
-        let (path, file) = (file.path.clone(), Writable(file));
+        let path = file.path.clone();
+        let file = Writable(file);
         let database = redb::Builder::new().set_cache_size(BATCH_BYTES).create_with_backend(file);
         let database = database.map_err(|error| fault(&path, error))?;
         Ok(Self { database, path, rows: Vec::new(), bytes: 0 })
@@ -85,10 +88,12 @@ impl Output {
     fn commit(&mut self) -> Result<(), redb::Error> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_quick_repair(true);
-        // The releases expect these tables, even if they are empty.
+
+        // Releases up to 0.1.1 expect these tables, even if they are empty.
         for table in [RECORDS, GARBAGE_BITMAPS, GARBAGE_LISTS] {
             transaction.open_table(table)?;
         }
+
         for (table, key, row) in self.rows.drain(..) {
             transaction.open_table(table)?.insert(key, row.as_slice())?;
         }
@@ -120,6 +125,7 @@ impl Block {
         }
         self.count += 1;
         self.records.extend_from_slice(record);
+
         // The numbers differ by less than a bitmap, and a record is shorter than a request.
         self.directory.extend_from_slice(&(seq - self.first).to_le_bytes()[..2]);
         self.directory.extend_from_slice(&(self.records.len() as u64).to_le_bytes()[..4]);

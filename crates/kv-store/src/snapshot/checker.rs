@@ -1,4 +1,4 @@
-//! Checks the pieces of a snapshot. Nothing of a piece is trusted before.
+//! Validates the pieces of a snapshot. No part of a piece is trusted until it has passed.
 
 use std::io::Read;
 
@@ -12,8 +12,9 @@ use crate::tables::journal::LoadedJournal;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::timed::TableChange;
 use crate::tables::{AUTHORITY_IDS, MEMBER_RECORDS, MEMBERS, PROFILES, REVISION_TIME};
-use crate::value_log::{Position, Record, State};
+use crate::value_log::{Position, Record, StateRow};
 
+/// What a verified snapshot contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The position of the log that the snapshot was taken at.
@@ -35,11 +36,12 @@ pub struct Summary {
     pub timeline: Option<u64>,
 }
 
+/// Validates pieces in order, and accumulates the totals that the last piece must match.
 #[derive(Debug)]
 pub(crate) struct Checker {
     due: u64,
-    state: Option<State>,
-    /// The least valid number for the next record.
+    state: Option<StateRow>,
+    /// The minimum sequence number of the next record.
     next_seq: u64,
     content: Content,
     journal: LoadedJournal,
@@ -75,7 +77,9 @@ impl Checker {
     pub(super) fn take_size(&mut self) -> Option<u64> {
         let state = self.state.as_mut()?;
         let mut table = Cursor(state.tables.get(SNAPSHOT_SIZE));
-        let (index, size_bytes) = (table.number()?, table.number());
+        let index = table.number()?;
+        let size_bytes = table.number();
+
         state.tables.set(SNAPSHOT_SIZE, Vec::new());
         size_bytes.filter(|_| index == state.checkpoint.position.index)
     }
@@ -84,6 +88,7 @@ impl Checker {
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Taken, SnapshotError> {
         let damaged = |what| SnapshotError::Damaged { due: self.due, what };
         let mut taken = Taken::Nothing;
+
         match (Piece::decode(self.due, bytes)?, &self.state) {
             _ if self.is_done => return Err(damaged("there is data after the end")),
             (Piece::Header(state), None) => {
@@ -101,7 +106,7 @@ impl Checker {
             (Piece::Journal(rows), Some(_)) => {
                 let taken_rows = self.check_journal(&rows);
                 for (number, row) in taken_rows.ok_or(damaged("its journal cannot be read"))? {
-                    // Whatever is wrong with a row was found before.
+                    // `check_journal` has validated the row, so this cannot fail.
                     let _ = self.journal.take(number, row);
                 }
                 self.content.journal = self.journal.digest;
@@ -115,14 +120,17 @@ impl Checker {
             }
             _ => return Err(damaged("it has an unexpected type")),
         }
+
         self.due += 1;
         Ok(taken)
     }
 
     /// Returns the rows of a piece of the journal, if all of them can follow.
     fn check_journal<'a>(&self, rows: &'a [u8]) -> Option<Vec<(u64, &'a [u8])>> {
-        let (mut checked, mut next_row) = (Vec::new(), self.journal.next_row);
+        let mut checked = Vec::new();
+        let mut next_row = self.journal.next_row;
         let mut cursor = Cursor(rows);
+
         while !cursor.is_empty() {
             let (number, row) = take_record(&mut cursor)?;
             if number < next_row || !TableChange::are_valid(row) {
@@ -134,10 +142,17 @@ impl Checker {
         Some(checked)
     }
 
-    fn check_records(&self, state: &State, chunk: &[u8]) -> Result<(u64, Content), SnapshotError> {
+    /// Validates a chunk. Returns the values of `next_seq` and `content` after it.
+    fn check_records(
+        &self,
+        state: &StateRow,
+        chunk: &[u8],
+    ) -> Result<(u64, Content), SnapshotError> {
         let damaged = |what| SnapshotError::Damaged { due: self.due, what };
-        let (mut next_seq, mut content) = (self.next_seq, self.content);
+        let mut next_seq = self.next_seq;
+        let mut content = self.content;
         let mut cursor = Cursor(chunk);
+
         while !cursor.is_empty() {
             let (seq, bytes) = take_record(&mut cursor).ok_or(damaged("a record is truncated"))?;
             if seq < next_seq || seq >= state.checkpoint.next_seq {
@@ -147,6 +162,7 @@ impl Checker {
             if record.modified > state.checkpoint.revision {
                 return Err(damaged("a record has a later revision than the state"));
             }
+
             next_seq = seq + 1;
             content.add_record(seq, bytes);
         }
@@ -154,7 +170,7 @@ impl Checker {
     }
 
     /// Returns the state, the rest of the content, and the timed tables, if no piece is missing.
-    pub(crate) fn finish(self) -> Result<(State, Content, LoadedJournal), SnapshotError> {
+    pub(crate) fn finish(self) -> Result<(StateRow, Content, LoadedJournal), SnapshotError> {
         match self.state {
             Some(state) if self.is_done => Ok((state, self.content, self.journal)),
             _ => Err(SnapshotError::Unfinished { due: self.due }),

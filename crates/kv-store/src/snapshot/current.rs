@@ -32,7 +32,9 @@ impl Current {
     ) -> Result<Option<Self>, StoreError> {
         // A hash of 128 bits with a random seed stands for each key, because keys can be long.
         let hashers = [RandomState::new(), RandomState::new()];
-        let (mut latest, mut journal) = (HashMap::new(), LoadedJournal::default());
+        let mut latest = HashMap::new();
+        let mut journal = LoadedJournal::default();
+
         for piece in snapshot.plain_pieces() {
             if !is_wanted() {
                 return Ok(None);
@@ -55,11 +57,14 @@ impl Current {
                 Piece::Header(_) | Piece::End(_) => {}
             }
         }
+
         let mut live: Vec<u64> = latest.into_values().collect();
         live.sort_unstable();
+
         let leases = journal.tables.leases.by_slot(0).map(|(_, id, lease)| (id, lease.ttl));
         let mut leases: Vec<_> = leases.collect();
         leases.sort_unstable();
+
         Ok(Some(Self { auth: snapshot.auth()?, snapshot, live, leases }))
     }
 
@@ -89,7 +94,9 @@ impl Current {
             let mut pairs = Vec::new();
             for (seq, bytes) in rows(&chunk).filter(|(seq, _)| live.next_if_eq(&seq).is_some()) {
                 let record = decode(&self.snapshot, seq, bytes)?;
-                pairs.extend(StoredPut::of(&record).map(|it| it.into_key_value(record.key.into())));
+                if let Some(put) = StoredPut::of(&record) {
+                    pairs.push(put.into_key_value(record.key.into()));
+                }
             }
             Ok(pairs)
         })

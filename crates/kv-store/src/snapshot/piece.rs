@@ -1,11 +1,15 @@
-//! The format of a piece.
+//! The format of a snapshot piece. The fixed-size numbers are little-endian.
+//!
+//! ```text
+//! CRC-32C of the rest (4) | length of the rest (4) | kind (1) | piece number (8) | content
+//! ```
 
 use std::io::{self, Read};
 
 use super::SnapshotError;
 use crate::codec::{Cursor, put_number};
 use crate::digest::Digest;
-use crate::value_log::{BadState, State};
+use crate::value_log::{BadState, StateRow};
 
 pub(crate) const FORMAT: u16 = 1;
 
@@ -13,7 +17,7 @@ pub(crate) const FORMAT: u16 = 1;
 /// size.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
-/// The most bytes of records in a chunk. Enough for a full chunk and the largest record.
+/// The maximum size of the records in a chunk. Enough for a full chunk and the largest record.
 const MAX_CHUNK_BYTES: usize = 15 << 20;
 
 pub const MAX_PIECE_BYTES: usize = 16 << 20;
@@ -40,7 +44,7 @@ const JOURNAL: u8 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
     /// The first piece: the state of the store besides its records.
-    Header(State),
+    Header(StateRow),
     /// Records, as [`put_record`] writes them.
     Chunk(Vec<u8>),
     End(Totals),
@@ -113,6 +117,7 @@ impl Piece {
             Self::Journal(_) => JOURNAL,
         });
         out.extend_from_slice(&number.to_le_bytes());
+
         match self {
             Self::Header(state) => {
                 out.extend_from_slice(&MAGIC);
@@ -127,6 +132,8 @@ impl Piece {
                 out.extend_from_slice(&totals.digest.to_le_bytes());
             }
         }
+
+        // Fill in the length first, because the checksum covers it.
         let rest = u32::try_from(out.len() - FRONT_BYTES).unwrap_or(u32::MAX);
         out[4..FRONT_BYTES].copy_from_slice(&rest.to_le_bytes());
         let checksum = crc32c::crc32c(&out[4..]);
@@ -138,19 +145,23 @@ impl Piece {
     pub(crate) fn decode(due: u64, bytes: &[u8]) -> Result<Self, SnapshotError> {
         let damaged = |what| SnapshotError::Damaged { due, what };
         let mut cursor = Cursor(bytes);
+
         let stored = cursor.array().ok_or(damaged("it is too short"))?;
         if bytes.len() > MAX_PIECE_BYTES || u32::from_le_bytes(stored) != crc32c::crc32c(cursor.0) {
             return Err(damaged("its checksum does not match"));
         }
+
         let length = cursor.array().map(u32::from_le_bytes);
         if length.is_none_or(|length| length as usize != cursor.0.len()) {
             return Err(damaged("its length does not match"));
         }
+
         let kind = cursor.byte();
         let came = cursor.array().map(u64::from_le_bytes).ok_or(damaged("it is too short"))?;
         if came != due {
             return Err(SnapshotError::OutOfOrder { due, came });
         }
+
         match kind {
             Some(HEADER) => decode_header(due, cursor),
             Some(CHUNK) => {
@@ -173,6 +184,7 @@ fn decode_header(due: u64, mut cursor: Cursor<'_>) -> Result<Piece, SnapshotErro
     if cursor.array() != Some(MAGIC) {
         return Err(damaged("this is not a snapshot"));
     }
+
     match cursor.array().map(u16::from_le_bytes) {
         None => return Err(damaged("its header is truncated")),
         Some(found) if found > FORMAT => {
@@ -180,7 +192,8 @@ fn decode_header(due: u64, mut cursor: Cursor<'_>) -> Result<Piece, SnapshotErro
         }
         Some(_) => {}
     }
-    State::decode(cursor.0).map(Piece::Header).map_err(|bad| match bad {
+
+    StateRow::decode(cursor.0).map(Piece::Header).map_err(|bad| match bad {
         BadState::Damaged => damaged("its state does not match its checksum"),
         BadState::TooNew(found) => SnapshotError::TooNew { found, known: FORMAT },
     })
@@ -213,12 +226,14 @@ pub fn read_piece(from: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
     let Some(front) = bytes.first_chunk::<FRONT_BYTES>() else {
         return if bytes.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
     };
+
     let [.., l0, l1, l2, l3] = *front;
     let rest = u32::from_le_bytes([l0, l1, l2, l3]);
     if rest as usize > MAX_PIECE_BYTES - FRONT_BYTES {
         let what = format!("it announces a piece of {rest} bytes, which exceeds the maximum");
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
+
     // The buffer grows with the data that arrives. The announced length may be wrong.
     from.by_ref().take(u64::from(rest)).read_to_end(&mut bytes)?;
     if bytes.len() < FRONT_BYTES + rest as usize {
@@ -247,7 +262,7 @@ mod tests {
         put_record(3, b"a record, a record, a record, a record", &mut chunk);
         put_record(5, b"", &mut chunk);
         vec![
-            Piece::Header(State { checkpoint, tables: Tables::of_members(b"three") }),
+            Piece::Header(StateRow { checkpoint, tables: Tables::of_members(b"three") }),
             Piece::Chunk(chunk),
             Piece::Chunk(Vec::new()),
             Piece::Journal(b"rows of the journal".to_vec()),

@@ -68,8 +68,9 @@ impl Restore {
     pub fn take(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         match self.checker.take(piece)? {
             Taken::Nothing => {
-                let size = self.checker.take_size();
-                size.map_or(Ok(()), |size_bytes| self.check_room(size_bytes))?;
+                if let Some(size_bytes) = self.checker.take_size() {
+                    self.check_free_space(size_bytes)?;
+                }
             }
             Taken::Records(chunk) => {
                 rows(&chunk).try_for_each(|(seq, record)| self.draft.add_record(seq, record))?;
@@ -81,12 +82,14 @@ impl Restore {
         Ok(())
     }
 
-    fn check_room(&self, size_bytes: u64) -> Result<(), StoreError> {
+    fn check_free_space(&self, size_bytes: u64) -> Result<(), StoreError> {
         let free_bytes = self.files.free_bytes();
         if size_bytes <= free_bytes {
             return Ok(());
         }
-        let (needed, free) = (size_bytes.div_ceil(1 << 20), free_bytes >> 20);
+
+        let needed = size_bytes.div_ceil(1 << 20);
+        let free = free_bytes >> 20;
         let why = format!("it needs {needed} MiB, and {free} MiB are free");
         let full = io::Error::new(io::ErrorKind::StorageFull, why);
         Err(StoreError::system(&self.files.path(DRAFT_FILE), full))
@@ -100,6 +103,7 @@ impl Restore {
     pub fn finish(self) -> Result<Restored, SnapshotError> {
         let Self { files, mut draft, checker, begins_cluster } = self;
         let (mut state, _, journal) = checker.finish()?;
+
         if begins_cluster {
             state.tables.begin_cluster();
             if journal.tables.is_awaiting() {
@@ -108,7 +112,8 @@ impl Restore {
                 draft.add_row(journal.next_row, &change)?;
             }
         }
-        // Reading the draft back builds these tables again.
+
+        // Free the timed tables first: reading the draft back builds them again.
         drop(journal);
         draft.finish(&state)?;
         Ok(Restored { files, position: state.checkpoint.position, tables: state.tables })
@@ -131,7 +136,7 @@ impl Restored {
     ///
     /// # Errors
     ///
-    /// If the operating system refuses. Then either the old or the new state is there.
+    /// If a file operation fails. Then either the old or the new state is there.
     pub fn put_in_place(self) -> Result<(), StoreError> {
         Draft::put_in_place(&self.files)
     }

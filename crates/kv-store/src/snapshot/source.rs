@@ -14,13 +14,13 @@ use crate::error::StoreError;
 use crate::redaction;
 use crate::tables::revision_time::RevisionTime;
 use crate::tables::{AUTH, MEMBERS, REVISION_TIME, SNAPSHOT_SIZE};
-use crate::value_log::{JournalPlace, Position, Run, Sources, State, View, scan};
+use crate::value_log::{JournalPlace, Position, Run, Sources, StateRow, View, scan};
 
 /// Takes snapshots of a store on any thread, without delaying the store.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     sources: Arc<Sources>,
-    /// The least position of the snapshots.
+    /// The minimum position of the snapshots.
     position: Position,
 }
 
@@ -29,8 +29,7 @@ impl Snapshots {
         Self { sources: Arc::clone(sources), position }
     }
 
-    /// The least position of the log that a snapshot is taken at: that of the store when it
-    /// returned this.
+    /// The minimum log position of a snapshot: that of the store when it returned this handle.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -57,9 +56,10 @@ impl Snapshots {
 pub struct Snapshot {
     sources: Arc<Sources>,
     view: Arc<View>,
-    state: State,
+    state: StateRow,
     /// The start of each chunk that was made, and of the next one.
     starts: Vec<Start>,
+    /// The number of the next piece. The header is piece 0.
     next: u64,
 }
 
@@ -86,11 +86,12 @@ enum Rest {
 
 impl Snapshot {
     pub(crate) fn new(sources: &Arc<Sources>) -> Self {
-        let (sources, view) = (Arc::clone(sources), sources.view());
+        let view = sources.view();
+        let sources = Arc::clone(sources);
         Self { sources, state: view.state.clone(), view, starts: vec![Start::FIRST], next: 0 }
     }
 
-    pub(crate) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &StateRow {
         &self.state
     }
 
@@ -187,6 +188,7 @@ impl Snapshot {
         (done, total)
     }
 
+    /// Returns whether the last piece was made.
     pub fn is_over(&self) -> bool {
         let is_end = |start: &Start| matches!(start.rest, Rest::Nothing);
         let ends_at = self.starts.iter().position(is_end);
@@ -209,9 +211,11 @@ impl Snapshot {
             self.next = 1;
             return Ok(Some(Piece::Header(self.state.clone()).encode(0)));
         };
+
         let place = usize::try_from(chunk).unwrap_or(usize::MAX);
         let Some(&start) = self.starts.get(place) else { return Ok(None) };
         self.next = number + 1;
+
         let (piece, after) = self.piece_at(start)?;
         let Some(after) = after else {
             // Perhaps no record was left, so that the last piece gets this number.
@@ -219,6 +223,7 @@ impl Snapshot {
             self.starts.push(Start { rest: Rest::Nothing, ..start });
             return Ok(Some(piece.encode(number)));
         };
+
         if self.starts.len() == place + 1 {
             self.starts.push(after);
         }
@@ -227,7 +232,9 @@ impl Snapshot {
 
     /// Makes the piece at `start`, and returns the start of the next one, if it is not the last.
     fn piece_at(&self, start: Start) -> Result<(Piece, Option<Start>), StoreError> {
-        let (mut next, mut chunk) = (start, Vec::new());
+        let mut next = start;
+        let mut chunk = Vec::new();
+
         while !matches!(next.rest, Rest::Nothing) {
             let is_journal = matches!(next.rest, Rest::Journal(_));
             // Damage must stop this node, or it would fail every node that needs a snapshot.
@@ -237,10 +244,11 @@ impl Snapshot {
                 return Ok((piece, Some(next)));
             }
         }
+
         Ok((Piece::End(next.before.totals()), None))
     }
 
-    /// Fills a chunk with the records or the rows at `next`, and advances that.
+    /// Fills a chunk with the records or the journal rows at `next`, and advances `next`.
     fn fill(&self, next: &mut Start, chunk: &mut Vec<u8>) -> Result<(), StoreError> {
         let Start { rest, before } = next;
         if let Rest::Journal(from) = *rest {
@@ -255,6 +263,7 @@ impl Snapshot {
             })?;
             *rest = stopped.map_or(Rest::Nothing, Rest::Journal);
         }
+
         let mut run = Run::default();
         while let Rest::Records(from) = *rest
             && chunk.len() < CHUNK_BYTES

@@ -14,7 +14,7 @@ pub struct ClusterState {
     /// The revision at which the cluster reached feature level 3. Since then only the log compacts,
     /// so all replicas can read the same revisions. Before, each may have forgotten others.
     pub history_since: Revision,
-    /// Whether the store takes over the content of another one, and refuses other writes.
+    /// Whether an import is in progress. Other writes are rejected until it completes.
     pub is_importing: bool,
     /// Whether no lease expires, because renewals cannot be written.
     pub are_leases_frozen: bool,
@@ -24,15 +24,15 @@ pub struct ClusterState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ImportState {
-    /// None was under way since the store was opened.
+    /// No import was in progress since the store was opened.
     NotBegun,
     /// The store is [importing](ClusterState::is_importing).
     UnderWay,
-    /// It has ended since the store was opened.
+    /// An import has completed since the store was opened.
     Ended,
 }
 
-/// Distinguishes clusters that began with the same state. Two foundings, or two restores of one
+/// Distinguishes clusters that began with the same state. Two bootstraps, or two restores of one
 /// backup, are two clusters, although the members and the addresses may be the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Timeline {
@@ -70,6 +70,7 @@ impl ClusterState {
         if self == Self::default() {
             return out;
         }
+
         put_number(u64::from(self.feature_level), &mut out);
         match self.timeline {
             Timeline::Original => out.push(ORIGINAL),
@@ -78,7 +79,8 @@ impl ClusterState {
             Timeline::Founded(_) => out.push(FOUNDED),
         }
         out.extend(self.timeline.id().into_iter().flat_map(u64::to_le_bytes));
-        // Earlier levels do not know these fields, and pass over them.
+
+        // Nodes of earlier feature levels ignore these trailing fields.
         if self.history_since > Revision::ZERO || self.is_importing || self.are_leases_frozen {
             put_number(self.history_since.get(), &mut out);
             out.push(u8::from(self.is_importing));
@@ -95,6 +97,7 @@ impl ClusterState {
         if bytes.is_empty() {
             return Some(Self::default());
         }
+
         let mut cursor = Cursor(bytes);
         let feature_level = u32::try_from(cursor.number()?).ok()?;
         let timeline = match cursor.byte()? {
@@ -107,6 +110,7 @@ impl ClusterState {
         if cursor.is_empty() {
             return Some(Self { feature_level, timeline, ..Self::default() });
         }
+
         let history_since = Revision::new(cursor.number()?);
         let is_importing = cursor.byte()? != 0;
         let are_leases_frozen = cursor.byte().is_some_and(|byte| byte != 0);
@@ -140,10 +144,9 @@ mod tests {
 
     #[test]
     fn what_a_later_release_adds_is_passed_over() {
-        let (feature_level, timeline) = (9, Timeline::Named(7));
         let state = ClusterState {
-            feature_level,
-            timeline,
+            feature_level: 9,
+            timeline: Timeline::Named(7),
             history_since: Revision::new(300),
             is_importing: false,
             are_leases_frozen: true,

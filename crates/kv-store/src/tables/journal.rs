@@ -13,7 +13,7 @@ use super::timed::{Progress, TableChange, TimedTables};
 use crate::codec::Cursor;
 use crate::digest::Digest;
 
-/// The content is written again when the journal is longer than twice the content and this.
+/// A rewrite starts when the journal exceeds twice the size of the tables by this much.
 const MIN_REWRITTEN_BYTES: usize = 256 << 10;
 
 /// How many bytes of the content are written beside each byte of changes.
@@ -25,7 +25,7 @@ pub(crate) struct JournalRow {
     pub(crate) bytes: Vec<u8>,
     /// The content is written again from this row on.
     pub(crate) starts_rewrite: bool,
-    /// All of it is written: no row before the one that started it is needed any more.
+    /// The rewrite is complete: the rows before its first row are no longer needed.
     pub(crate) ends_rewrite: bool,
 }
 
@@ -33,17 +33,18 @@ impl JournalRow {
     /// Removes the changes, and keeps the memory.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        (self.starts_rewrite, self.ends_rewrite) = (false, false);
+        self.starts_rewrite = false;
+        self.ends_rewrite = false;
     }
 }
 
-/// The side of the journal that knows the tables.
+/// Builds the journal row of the current entry, and decides when to rewrite the tables.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) row: JournalRow,
     /// The size of all rows that are still needed.
     total_bytes: usize,
-    /// How far the content is written again, while that is under way.
+    /// The progress of the rewrite, if one is running.
     rewriting: Option<Progress>,
 }
 
@@ -63,12 +64,13 @@ impl Journal {
     /// Ends an entry with changes: adds some of the content, if the journal is long.
     pub(crate) fn end_entry(&mut self, tables: &TimedTables) {
         let changed_bytes = self.row.bytes.len();
-        let most_bytes = 2 * tables.size_bytes() + MIN_REWRITTEN_BYTES;
-        if self.rewriting.is_none() && self.total_bytes > most_bytes {
+        let max_bytes = 2 * tables.size_bytes() + MIN_REWRITTEN_BYTES;
+        if self.rewriting.is_none() && self.total_bytes > max_bytes {
             self.rewriting = Some(Progress::default());
             self.row.starts_rewrite = true;
             self.total_bytes = 0;
         }
+
         if let Some(progress) = &mut self.rewriting {
             let end = (1 + REWRITTEN_PER_CHANGED) * changed_bytes;
             if tables.write(progress, &mut self.row.bytes, end) {
@@ -76,6 +78,7 @@ impl Journal {
                 self.row.ends_rewrite = true;
             }
         }
+
         self.total_bytes += self.row.bytes.len();
     }
 }
@@ -101,10 +104,12 @@ impl LoadedJournal {
         if number < self.next_row {
             return None;
         }
+
         let mut cursor = Cursor(row);
         while !cursor.is_empty() {
             self.tables.apply(TableChange::decode(&mut cursor)?);
         }
+
         self.next_row = number.checked_add(1)?;
         self.total_bytes += row.len();
         self.digest.number(number);
@@ -124,9 +129,12 @@ mod tests {
     /// moment the rows that are left create the tables.
     #[test]
     fn the_journal_stays_short_and_creates_the_tables() {
-        let (mut tables, mut journal) = (TimedTables::default(), Journal::default());
-        let (mut rows, mut next, mut start) = (Vec::<(u64, Vec<u8>)>::new(), 0, None);
+        let mut tables = TimedTables::default();
+        let mut journal = Journal::default();
+        let mut rows = Vec::<(u64, Vec<u8>)>::new();
+        let mut start = None;
         let mut rewritten = 0;
+
         for number in 0..400_000_u64 {
             // Some of the ids are in use.
             let id = LeaseId::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 53);
@@ -138,18 +146,19 @@ mod tests {
             journal.push(&change);
             tables.apply(change);
             journal.end_entry(&tables);
+
             let JournalRow { bytes, starts_rewrite, ends_rewrite } = &journal.row;
-            rows.push((next, bytes.clone()));
+            rows.push((number, bytes.clone()));
             if *starts_rewrite {
-                start = Some(next);
+                start = Some(number);
             }
             if *ends_rewrite {
                 let first = start.take().expect("it was started");
                 rows.retain(|(number, _)| *number >= first);
                 rewritten += 1;
             }
-            next += 1;
             journal.row.clear();
+
             if number % 20_011 == 0 {
                 let mut loaded = LoadedJournal::default();
                 for (number, row) in &rows {
@@ -160,6 +169,7 @@ mod tests {
                 assert!(loaded.total_bytes < limit, "{} bytes", loaded.total_bytes);
             }
         }
+
         assert!(rewritten > 5, "{rewritten}");
     }
 }

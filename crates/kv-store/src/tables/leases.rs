@@ -1,10 +1,10 @@
-//! The leases: how long each lives, and which ends next.
+//! The lease table: the TTL of each lease, and which lease expires next.
 //!
 //! Nearly all changes are renewals, of leases in no particular order. In a large table each of them
 //! waits for memory at every level of a tree, so a renewal walks through none: it finds the lease
 //! by a hash, and moves it between two linked lists.
 //!
-//! Invariant: no answer or digest depends on the slot of a lease, on its place in a list, or on the
+//! Invariant: no result or digest depends on the slot of a lease, on its place in a list, or on the
 //! order of the hash table. All of these differ between replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use kv_proto::LeaseId;
 pub(crate) struct Lease {
     /// How long it lives after it was granted or renewed.
     pub(crate) ttl: u64,
-    /// The time that ends it.
+    /// The time at which the lease expires.
     pub(crate) ends_at: u64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Leases {
     /// memory of a map.
     by_id: HashTable<SlotId>,
     hasher: RandomState,
-    /// For lists.
+    /// The sorted ids, for listing leases.
     in_order: BTreeSet<LeaseId>,
     /// For each time at which leases end, the first slot of their list.
     ends: BTreeMap<u64, SlotId>,
@@ -55,7 +55,7 @@ type SlotId = u32;
 /// Stands for no slot, at both ends of a list.
 const NONE: SlotId = SlotId::MAX;
 
-/// Stands before a slot without a lease.
+/// The value of [`Slot::previous`] that marks a slot without a lease.
 const FREE: SlotId = NONE - 1;
 
 /// A lease, in the list of those that end at the same time.
@@ -72,10 +72,10 @@ impl Leases {
         self.find(id, self.hasher.hash_one(id)).map(|at| self.slot(at).lease)
     }
 
-    /// As [`get`](Self::get) for each of them, in a third of the time.
+    /// As [`get`](Self::get) for each id, in a third of the time.
     pub(crate) fn get_all(&self, ids: &[LeaseId]) -> Vec<Option<Lease>> {
         // The hashes come first. Then the second loop is so short that the processor waits for the
-        // memory of several leases at once.
+        // memory of several leases concurrently.
         let hashes: Vec<_> = ids.iter().map(|id| self.hasher.hash_one(id)).collect();
         let get = |(id, hash): (&LeaseId, u64)| Some(self.slot(self.find(*id, hash)?).lease);
         ids.iter().zip(hashes).map(get).collect()
@@ -118,11 +118,13 @@ impl Leases {
                 }
             }
         }
+
         let at = self.free.pop().unwrap_or_else(|| {
             self.slots.push(slot);
             SlotId::try_from(self.slots.len() - 1).unwrap_or(NONE)
         });
         *self.slot_mut(at) = slot;
+
         self.index(at);
         self.in_order.insert(slot.id);
         *self.ttls.entry(slot.lease.ttl).or_default() += 1;
@@ -139,6 +141,7 @@ impl Leases {
         let is_it = |at: &SlotId| self.slots[*at as usize].id == id;
         let Ok(entry) = self.by_id.find_entry(self.hasher.hash_one(id), is_it) else { return };
         let (at, _) = entry.remove();
+
         self.in_order.remove(&id);
         self.forget_ttl(self.slot(at).lease.ttl);
         self.unlink(at);
@@ -187,14 +190,14 @@ impl Leases {
         slots.filter(|(_, slot)| slot.previous != FREE).map(|(at, slot)| (at, slot.id, slot.lease))
     }
 
-    /// Lets every lease live for its whole time from now on.
+    /// Restarts the TTL of every lease.
     pub(crate) fn renew_all(&mut self, now: u64) {
         for (_, id, Lease { ttl, .. }) in self.by_slot(0).collect::<Vec<_>>() {
             self.set(id, Lease::renewed(ttl, now));
         }
     }
 
-    /// Makes a slot that is in no list the first in that of its end.
+    /// Puts an unlinked slot at the front of the list for its expiry time.
     fn link(&mut self, at: SlotId) {
         if let Some(next) = self.ends.insert(self.slot(at).lease.ends_at, at) {
             self.slot_mut(at).next = next;
@@ -243,7 +246,8 @@ mod tests {
         fn the_table_answers_as_a_sorted_list_would(
             changes in prop::collection::vec((1..12_u64, prop::option::of(0..4_u64)), 0..200),
         ) {
-            let (mut leases, mut naive) = (Leases::default(), BTreeMap::new());
+            let mut leases = Leases::default();
+            let mut naive = BTreeMap::new();
             for (id, now) in changes {
                 let id = LeaseId::new(id);
                 if let Some(now) = now {
@@ -253,6 +257,7 @@ mod tests {
                     leases.remove(id);
                     naive.remove(&id);
                 }
+
                 prop_assert_eq!(leases.get(id), naive.get(&id).copied());
                 let ids: Vec<_> = (1..12).map(LeaseId::new).collect();
                 let expected: Vec<_> = ids.iter().map(|id| naive.get(id).copied()).collect();
@@ -260,9 +265,11 @@ mod tests {
                 prop_assert_eq!(leases.len(), naive.len());
                 prop_assert_eq!(leases.shortest_ttl(), naive.values().map(|it| it.ttl).min());
                 prop_assert!(leases.ids_after(None).eq(naive.keys().copied()));
+
                 let mut all: Vec<_> = leases.by_slot(0).map(|(_, id, it)| (id, it)).collect();
                 all.sort_unstable_by_key(|(id, _)| *id);
                 prop_assert!(all.into_iter().eq(naive.clone()));
+
                 let mut ends: Vec<_> = naive.iter().map(|(id, it)| (it.ends_at, *id)).collect();
                 ends.sort_unstable();
                 prop_assert_eq!(leases.next_end(), ends.first().map(|(end, _)| *end));

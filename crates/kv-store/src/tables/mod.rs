@@ -17,6 +17,7 @@
 //! | 6 | `kv_proto::keyring::Keyring`; in neither the digest nor a backup | 5 |
 //! | 7 | `kv_proto::MemberProfiles`: names and URLs of members | 5 |
 //! | 8 | `kv_proto::Alarms` | 5 |
+//! | 9 | [`Tables::incomplete_revision`]; not replicated | 5 |
 //! | 10 | the memory limits of members | 6 |
 //! | 11 | issued certificates: see `auth` | 6; in backups 5 |
 //! | 64 | [`revision_time`]: the time of a backup; not replicated | 1 |
@@ -45,8 +46,8 @@ pub(crate) mod outcomes;
 pub(crate) mod revision_time;
 pub(crate) mod timed;
 
-/// The least feature level of a restored or recovered cluster: the first whose nodes know the entry
-/// that names a timeline.
+/// The minimum feature level of a restored or recovered cluster: the first whose nodes know the
+/// entry that names a timeline.
 pub const RESTORED_FEATURE_LEVEL: u32 = kv_proto::levels::ENVELOPE_LEVEL;
 
 /// Identifies a table. The numbers are part of the format.
@@ -143,6 +144,7 @@ impl Tables {
         self.set(AUTHORITY_IDS, Vec::new());
         self.set(STAND_INS, Vec::new());
         self.set(TOKEN_KEY, Vec::new());
+
         let before = self.cluster().unwrap_or_default();
         let feature_level = before.feature_level.max(RESTORED_FEATURE_LEVEL);
         let cluster = ClusterState { feature_level, timeline: Timeline::Awaited, ..before };
@@ -169,13 +171,15 @@ impl Tables {
         let mut cursor = Cursor(bytes);
         let mut tables = BTreeMap::new();
         for _ in 0..cursor.number()? {
-            let (id, bytes) = (TableId(cursor.number()?), cursor.bytes()?);
+            let id = TableId(cursor.number()?);
+            let bytes = cursor.bytes()?;
             let is_in_order = tables.last_key_value().is_none_or(|(last, _)| *last < id);
             if bytes.is_empty() || !is_in_order {
                 return None;
             }
             tables.insert(id, bytes.to_vec());
         }
+
         cursor.is_empty().then(|| Self(Arc::new(tables)))
     }
 }

@@ -1,41 +1,43 @@
-//! The outcomes of writes with an identity, so that no write is applied twice.
+//! The outcomes of writes with a write ID, so that no write is applied twice.
 //!
-//! A client says with each write which of its earlier ones it has the answers of. Their outcomes
-//! go. So a client that lives has as many outcomes here as writes under way, and one that has gone
-//! leaves its last few, until they are too old.
+//! With each write, a client *confirms* the earlier writes whose responses it has received, and
+//! their outcomes are dropped. So an active client has one outcome here per write in flight. A
+//! client that has gone leaves its last few, until they are too old.
+//!
+//! The `until` of a write is its deadline on the store's clock. It is never applied after that.
 //!
 //! # Invariants
 //!
 //! 1. What is in the tables follows from their changes alone, however the journal was rewritten.
 //! 2. `forgotten_until` is at or after the `until` of every outcome and of every client that was
-//!    dropped for its age or for room. A write with a later `until`, whose client has not said that
-//!    it has the answer, was therefore never applied if there is no outcome.
+//!    dropped for its age or for space. An unconfirmed write with a later `until` was therefore
+//!    never applied if there is no outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use kv_proto::{Revision, WriteId};
 
-/// The memory for a client and for an outcome without its answer, in bytes: rather too much.
+/// Generous estimates of the memory for a client, and for an outcome without its response.
 const CLIENT_BYTES: usize = 256;
 const OUTCOME_BYTES: usize = 48;
 
-/// The most memory for all outcomes.
+/// The maximum memory for all outcomes.
 const MAX_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It was not applied, and a client has been told so.
+    /// The write was not applied, and a client has been told so.
     NotApplied,
-    /// A put without a previous pair in its answer: nearly all writes.
+    /// A put without a previous pair in its response: nearly all writes.
     Put(Revision),
-    /// The answer, as `apply::identified` encodes it.
-    Answer(Box<[u8]>),
+    /// The response, as `apply::identified` encodes it.
+    Response(Box<[u8]>),
 }
 
-/// There is no room for another outcome.
+/// There is no space for another outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NoRoom;
+pub(crate) struct TableFull;
 
 /// What is known of a write that arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,14 +111,16 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn memory_bytes(&self) -> usize {
-        let answer = if let Outcome::Answer(answer) = &self.outcome { answer.len() } else { 0 };
-        OUTCOME_BYTES + answer
+        match &self.outcome {
+            Outcome::Response(response) => OUTCOME_BYTES + response.len(),
+            Outcome::NotApplied | Outcome::Put(_) => OUTCOME_BYTES,
+        }
     }
 }
 
 impl Client {
     fn find(&self, number: u64) -> Result<usize, usize> {
-        // Nearly always the last one, or behind it.
+        // A new write nearly always has the highest number, which needs no search.
         match self.outcomes.back() {
             Some(last) if last.number >= number => {
                 self.outcomes.binary_search_by_key(&number, |it| it.number)
@@ -130,6 +134,7 @@ impl Client {
         if self.lowest_unanswered >= lowest_unanswered {
             return;
         }
+
         self.lowest_unanswered = lowest_unanswered;
         while let Some(gone) = self.outcomes.pop_front_if(|it| it.number < lowest_unanswered) {
             ages.free(self.owner, gone.memory_bytes());
@@ -148,7 +153,7 @@ impl Client {
 
     /// Frees the memory of a burst of writes, which is not counted any more.
     fn shrink(&mut self) {
-        // Not so tight that a client with a few writes under way allocates again and again.
+        // Leave slack, so that a client with a few writes in flight does not keep reallocating.
         if self.outcomes.capacity() > 4 * self.outcomes.len() + 16 {
             self.outcomes.shrink_to(2 * self.outcomes.len());
         }
@@ -196,13 +201,13 @@ impl Outcomes {
         }
     }
 
-    /// Whether the client is known to have answers that it has not confirmed yet.
+    /// Returns whether [`confirm`](Self::confirm) would change nothing.
     pub(crate) fn is_confirmed(&self, client: u64, lowest_unanswered: u64) -> bool {
         let client = self.clients.get(&client);
         client.is_none_or(|client| client.lowest_unanswered >= lowest_unanswered)
     }
 
-    /// Notes that a client has the answers of all its writes below this number.
+    /// Notes that a client has the responses to all its writes below this number.
     pub(crate) fn confirm(&mut self, id: u64, lowest_unanswered: u64) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.confirm(id, lowest_unanswered, &mut self.ages);
@@ -217,6 +222,7 @@ impl Outcomes {
         if until != client.until {
             ages.by_until.insert((until, id));
         }
+
         let entry = Entry { number, until, outcome };
         ages.take(client.owner, entry.memory_bytes());
         match client.find(number) {
@@ -266,6 +272,7 @@ impl Outcomes {
             ages.by_until.insert((until, id));
             Client { lowest_unanswered, until, owner: None, outcomes: VecDeque::new() }
         });
+
         client.confirm(id, lowest_unanswered, ages);
         if until > client.until {
             let before = std::mem::replace(&mut client.until, until);
@@ -275,13 +282,18 @@ impl Outcomes {
         (client, ages)
     }
 
-    /// Returns the `until` up to which outcomes must be forgotten, so that there is room for one
-    /// more of this size. Only those that are over at this time can be. `None` if there is room.
-    pub(crate) fn find_room(&self, answer_bytes: usize, now: u64) -> Result<Option<u64>, NoRoom> {
-        let needed = CLIENT_BYTES + OUTCOME_BYTES + answer_bytes;
+    /// Returns the `until` up to which outcomes must be forgotten to make space for one more of
+    /// this size, or `None` if it fits already. Only outcomes past their deadline can be forgotten.
+    pub(crate) fn find_space(
+        &self,
+        response_bytes: usize,
+        now: u64,
+    ) -> Result<Option<u64>, TableFull> {
+        let needed = CLIENT_BYTES + OUTCOME_BYTES + response_bytes;
         let Some(mut excess) = (self.ages.memory_bytes + needed).checked_sub(MAX_BYTES + 1) else {
             return Ok(None);
         };
+
         // Forgets a sixteenth more than it must, because the search takes time.
         excess += MAX_BYTES / 16;
         let mut last = None;
@@ -293,15 +305,18 @@ impl Outcomes {
             last = Some(*until);
             excess = excess.saturating_sub(freed);
         }
-        last.map(Some).ok_or(NoRoom)
+        last.map(Some).ok_or(TableFull)
     }
 
     /// Forgets every outcome and every client whose `until` is at or before this one.
     pub(crate) fn forget(&mut self, upto: u64) {
-        let (ages, forgotten) = (&mut self.ages, &mut self.forgotten_until);
+        let ages = &mut self.ages;
+        let forgotten = &mut self.forgotten_until;
+
         while let Some((until, id)) = ages.by_until.first().copied().filter(|(it, _)| *it <= upto) {
             ages.by_until.pop_first();
             let Some(client) = self.clients.get_mut(&id) else { continue };
+
             client.outcomes.retain(|it| {
                 let stays = it.until > until;
                 if !stays {
@@ -311,6 +326,7 @@ impl Outcomes {
                 stays
             });
             client.shrink();
+
             if client.until <= until {
                 *forgotten = (*forgotten).max(client.until);
                 ages.free(client.owner, CLIENT_BYTES);
@@ -344,19 +360,21 @@ mod tests {
     fn old_outcomes_make_room_and_young_ones_do_not() {
         let mut outcomes = Outcomes::default();
         let mut client = 0;
-        while outcomes.find_room(0, 0) == Ok(None) {
+        while outcomes.find_space(0, 0) == Ok(None) {
             client += 1;
             outcomes.add(&identity(client, 1000 + client / 1000), Outcome::NotApplied);
         }
         assert!(client > 100_000, "{client} clients");
-        assert_eq!(outcomes.find_room(0, 1000), Err(NoRoom));
-        let until = outcomes.find_room(0, 2000).expect("many are old").expect("it is full");
+        assert_eq!(outcomes.find_space(0, 1000), Err(TableFull));
+
+        let until = outcomes.find_space(0, 2000).expect("many are old").expect("it is full");
         assert!((1001..1100).contains(&until), "{until}");
         outcomes.forget(until);
-        assert_eq!(outcomes.find_room(0, 2000), Ok(None));
+        assert_eq!(outcomes.find_space(0, 2000), Ok(None));
         assert_eq!(outcomes.find(&identity(1, 1000), 0), Known::Forgotten);
         let last = Known::Outcome(&Outcome::NotApplied);
         assert_eq!(outcomes.find(&identity(client, 9000), 0), last);
+
         outcomes.forget(u64::MAX);
         assert_eq!((outcomes.is_empty(), outcomes.ages.memory_bytes), (true, 0));
     }
@@ -364,7 +382,8 @@ mod tests {
     /// The limit counts clients and outcomes, so nothing else may stay.
     #[test]
     fn confirmed_writes_leave_nothing_behind() {
-        let (mut outcomes, mut fresh) = (Outcomes::default(), Outcomes::default());
+        let mut outcomes = Outcomes::default();
+        let mut fresh = Outcomes::default();
         // Each has another `until`, and every third an earlier one than the write before.
         let until = |number: u64| 10 * number - 15 * u64::from(number.is_multiple_of(3));
         for number in 1..=5000 {
@@ -372,6 +391,7 @@ mod tests {
             let identity = WriteId::new(7, number, lowest_unanswered, until(number));
             outcomes.add(&identity, Outcome::NotApplied);
         }
+
         fresh.add(&WriteId::new(7, 5000, 5000, until(5000)), Outcome::NotApplied);
         assert_eq!(outcomes, fresh);
         assert!(outcomes.clients[&7].outcomes.capacity() <= 20);

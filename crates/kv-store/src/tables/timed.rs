@@ -12,7 +12,7 @@ use super::leases::{Lease, Leases};
 use super::outcomes::{Entry, Outcome, Outcomes};
 use crate::codec::{Cursor, put_bytes, put_number};
 
-/// The clock of the store, and all that it ends.
+/// The clock of the store, and everything that expires by that clock.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct TimedTables {
     /// The time, in milliseconds. Only ticks of the log advance it.
@@ -31,12 +31,12 @@ pub(crate) enum TableChange {
     Time(u64),
     Lease(LeaseId, Lease),
     LeaseEnded(LeaseId),
-    /// Every lease lives for its whole time again: after a freeze, or in the initial state of
-    /// another cluster, which its owner has yet to find.
+    /// The TTL of every lease restarts: after a freeze, or in the initial state of a new cluster,
+    /// which the lease's owner has yet to find.
     AllRenewed,
     /// A write has an outcome. Its identity confirms earlier ones.
     Outcome(WriteId, Outcome),
-    /// A client has the answers of all its writes below this number.
+    /// A client has the responses to all its writes below this number.
     Confirmed {
         client: u64,
         lowest_unanswered: u64,
@@ -70,7 +70,7 @@ const LEASE_ENDED: u8 = 2;
 const ALL_RENEWED: u8 = 3;
 const PUT_OUTCOME: u8 = 4;
 const NOT_APPLIED_OUTCOME: u8 = 5;
-const ANSWER_OUTCOME: u8 = 6;
+const RESPONSE_OUTCOME: u8 = 6;
 const CONFIRMED: u8 = 7;
 const CLIENT: u8 = 8;
 const OUTCOMES_FORGOTTEN: u8 = 9;
@@ -86,6 +86,7 @@ impl TableChange {
                 put_number(*number, out);
             }
         };
+
         match self {
             Self::Time(now) => put(TIME, &[*now]),
             Self::Lease(id, Lease { ttl, ends_at }) => put(LEASE, &[id.get(), *ttl, *ends_at]),
@@ -102,9 +103,9 @@ impl TableChange {
                         put(PUT_OUTCOME, &numbers);
                         put_number(revision.get(), out);
                     }
-                    Outcome::Answer(answer) => {
-                        put(ANSWER_OUTCOME, &numbers);
-                        put_bytes(answer, out);
+                    Outcome::Response(response) => {
+                        put(RESPONSE_OUTCOME, &numbers);
+                        put_bytes(response, out);
                     }
                 }
             }
@@ -132,7 +133,7 @@ impl TableChange {
         true
     }
 
-    /// Removes the first change.
+    /// Decodes the next change, and advances `cursor` past it.
     pub(crate) fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
         let kind = cursor.byte()?;
         Some(match kind {
@@ -143,13 +144,16 @@ impl TableChange {
             }
             LEASE_ENDED => Self::LeaseEnded(LeaseId::new(cursor.number()?)),
             ALL_RENEWED => Self::AllRenewed,
-            PUT_OUTCOME | NOT_APPLIED_OUTCOME | ANSWER_OUTCOME => {
-                let (client, number) = (cursor.number()?, cursor.number()?);
-                let (lowest_unanswered, until) = (cursor.number()?, cursor.number()?);
+            PUT_OUTCOME | NOT_APPLIED_OUTCOME | RESPONSE_OUTCOME => {
+                let client = cursor.number()?;
+                let number = cursor.number()?;
+                let lowest_unanswered = cursor.number()?;
+                let until = cursor.number()?;
                 let identity = WriteId::new(client, number, lowest_unanswered, until);
+
                 let outcome = match kind {
                     PUT_OUTCOME => Outcome::Put(Revision::new(cursor.number()?)),
-                    ANSWER_OUTCOME => Outcome::Answer(cursor.bytes()?.into()),
+                    RESPONSE_OUTCOME => Outcome::Response(cursor.bytes()?.into()),
                     _ => Outcome::NotApplied,
                 };
                 Self::Outcome(identity, outcome)
@@ -250,11 +254,13 @@ impl TimedTables {
     /// Appends the changes that create the next items behind `progress`, until `out` has at least
     /// `end` bytes. Returns whether all items are written.
     pub(crate) fn write(&self, progress: &mut Progress, out: &mut Vec<u8>, end: usize) -> bool {
-        if !std::mem::replace(&mut progress.has_time, true) {
+        if !progress.has_time {
+            progress.has_time = true;
             TableChange::Time(self.now).encode(out);
             let forgotten_until = self.outcomes.forgotten_until();
             TableChange::OutcomesForgotten { until: 0, forgotten_until }.encode(out);
         }
+
         for (slot, id, lease) in self.leases.by_slot(progress.lease_slot) {
             if out.len() >= end {
                 return false;
@@ -265,12 +271,14 @@ impl TimedTables {
             }
             progress.lease_slot = slot + 1;
         }
+
         for (id, client) in self.outcomes.clients_after(progress.client) {
             if out.len() >= end {
                 return false;
             }
-            let (lowest_unanswered, until) = (client.lowest_unanswered, client.until);
-            TableChange::Client { client: id, lowest_unanswered, until }.encode(out);
+
+            let lowest_unanswered = client.lowest_unanswered;
+            TableChange::Client { client: id, lowest_unanswered, until: client.until }.encode(out);
             if let Some(user) = client.owner {
                 TableChange::Owner { client: id, user }.encode(out);
             }

@@ -23,12 +23,14 @@ pub(crate) fn copy_corrected(from: &Files, to: &Files, name: &str) -> Result<(),
         let (identity, marks) = header.split_at_mut(in_memory(DURABLE_AT));
         correct_sealed(identity);
         correct_sealed(&mut marks[..12]);
+
         let id = u32::from_le_bytes([identity[10], identity[11], identity[12], identity[13]]);
         let mut at = 0;
         while let Some(size) = correct_commit(&mut commits[at..], id, HEADER_BYTES + at as u64) {
             at += size;
         }
     }
+
     to.create(name)?.write(&bytes, 0)
 }
 
@@ -45,15 +47,19 @@ fn correct_commit(bytes: &mut [u8], id: u32, offset: u64) -> Option<usize> {
     let (stored, rest) = bytes.split_first_chunk_mut::<4>()?;
     let (length, rest) = rest.split_first_chunk_mut::<8>()?;
     let checksum = |length| Some(commit_checksum(id, offset, rest.get(..in_memory(length))?));
+
     // No checksum covers the length itself, but only the right one leads to a match.
     let given = u64::from_le_bytes(*length);
     let mut lengths = [given].into_iter().chain((0..64).map(|bit| given ^ 1 << bit));
     let right = lengths.find(|it| *it > 0 && checksum(*it) == Some(u32::from_le_bytes(*stored)));
+
     if let Some(right) = right {
         *length = right.to_le_bytes();
     } else {
         let found = checksum(given).filter(|_| given > 0)?;
-        correct(&mut rest[..in_memory(given)], stored, found).then_some(())?;
+        if !correct(&mut rest[..in_memory(given)], stored, found) {
+            return None;
+        }
     }
     Some(in_memory(FRONT_BYTES + u64::from_le_bytes(*length)))
 }
@@ -66,10 +72,12 @@ fn correct(bytes: &mut [u8], stored: &mut [u8; 4], found: u32) -> bool {
         *stored = found.to_le_bytes();
         return true;
     }
+
     // The checksum is linear: what a flip changes depends only on its distance from the end.
     let mut effect = 1;
     for bit in (0..8 * bytes.len()).rev().take(8 * MAX_CORRECTED_BYTES) {
-        effect = effect >> 1 ^ if effect & 1 == 1 { POLYNOMIAL } else { 0 };
+        let feedback = if effect & 1 == 1 { POLYNOMIAL } else { 0 };
+        effect = (effect >> 1) ^ feedback;
         if effect == difference {
             bytes[bit / 8] ^= 1 << (bit % 8);
             return true;

@@ -42,7 +42,7 @@ pub(crate) struct Checkpoint {
 
 /// A checkpoint and the tables: all content of the state row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct StateRow {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) tables: Tables,
 }
@@ -64,7 +64,7 @@ impl BadState {
     }
 }
 
-impl State {
+impl StateRow {
     /// Encodes the row of a state file. `docs/internals/formats/state.md` describes it.
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.encode_as(FILE_WITHOUT_TABLES)
@@ -81,6 +81,8 @@ impl State {
         let has_tables = !self.tables.has_only_members();
         let format = if has_tables { FORMAT } else { without_tables };
         let Checkpoint { position, revision, compacted, digest, next_seq } = self.checkpoint;
+
+        // The first four bytes are for the checksum.
         let mut out = vec![0; 4];
         out.extend_from_slice(&format.to_le_bytes());
         let numbers =
@@ -91,6 +93,7 @@ impl State {
         } else {
             out.extend_from_slice(self.tables.get(MEMBERS));
         }
+
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_le_bytes());
         out
@@ -102,10 +105,12 @@ impl State {
         if u32::from_le_bytes(stored) != crc32c::crc32c(cursor.0) {
             return Err(BadState::Damaged);
         }
+
         let format = u16::from_le_bytes(cursor.array().ok_or(BadState::Damaged)?);
         if format > FORMAT {
             return Err(BadState::TooNew(format));
         }
+
         let mut number = || cursor.array().map(u64::from_le_bytes).ok_or(BadState::Damaged);
         let checkpoint = Checkpoint {
             position: Position { term: number()?, index: number()? },
@@ -117,6 +122,7 @@ impl State {
         if checkpoint.revision < Revision::FRESH || checkpoint.compacted > checkpoint.revision {
             return Err(BadState::Damaged);
         }
+
         let tables = if format == FORMAT {
             Tables::decode(cursor.0).ok_or(BadState::Damaged)?
         } else {
@@ -131,7 +137,7 @@ mod tests {
     use super::*;
     use crate::tables::CLUSTER;
 
-    fn state() -> State {
+    fn state() -> StateRow {
         let checkpoint = Checkpoint {
             position: Position { term: 3, index: 400 },
             revision: Revision::new(300),
@@ -139,10 +145,10 @@ mod tests {
             digest: u64::MAX,
             next_seq: 512,
         };
-        State { checkpoint, tables: Tables::of_members(b"three of them") }
+        StateRow { checkpoint, tables: Tables::of_members(b"three of them") }
     }
 
-    fn state_with_tables() -> State {
+    fn state_with_tables() -> StateRow {
         let mut state = state();
         state.tables.set(CLUSTER, vec![1, 2, 3]);
         state
@@ -152,15 +158,17 @@ mod tests {
     fn it_comes_back_and_every_damage_is_noticed() {
         for state in [state(), state_with_tables()] {
             let row = state.encode();
-            assert_eq!(State::decode(&row), Ok(state.clone()));
-            assert_eq!(State::decode(&state.encode_for_snapshot()), Ok(state));
+            assert_eq!(StateRow::decode(&row), Ok(state.clone()));
+            assert_eq!(StateRow::decode(&state.encode_for_snapshot()), Ok(state));
+
             for cut in 0..row.len() {
-                assert_eq!(State::decode(&row[..cut]), Err(BadState::Damaged), "cut at {cut}");
+                assert_eq!(StateRow::decode(&row[..cut]), Err(BadState::Damaged), "cut at {cut}");
             }
+
             for bit in 0..8 * row.len() {
                 let mut flipped = row.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(State::decode(&flipped), Err(BadState::Damaged), "bit {bit}");
+                assert_eq!(StateRow::decode(&flipped), Err(BadState::Damaged), "bit {bit}");
             }
         }
     }
@@ -181,6 +189,7 @@ mod tests {
         row[4] = 9;
         let checksum = crc32c::crc32c(&row[4..]);
         row[..4].copy_from_slice(&checksum.to_le_bytes());
-        assert_eq!(State::decode(&row), Err(BadState::TooNew(9)));
+
+        assert_eq!(StateRow::decode(&row), Err(BadState::TooNew(9)));
     }
 }

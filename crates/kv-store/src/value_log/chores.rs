@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Default)]
-pub(crate) struct Chores(Mutex<Inner>);
+pub(crate) struct Chores(Mutex<ChoreStatus>);
 
 #[derive(Debug, Default)]
-pub(super) struct Inner {
+pub(super) struct ChoreStatus {
     /// The numbers of the segments to collect, however little garbage they have.
     pub(super) condemned: BTreeSet<u64>,
     /// Whether a collection has written records that no view has yet.
@@ -32,7 +32,7 @@ pub struct ScrubProgress {
 }
 
 impl Chores {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ChoreStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -45,9 +45,11 @@ impl Chores {
         self.lock().free_bytes.unwrap_or(u64::MAX)
     }
 
-    /// Has a segment replaced that has a [flaw](super::segment).
+    /// Schedules the replacement of a segment that has a [flaw](super::segment).
     pub(super) fn note_flaw(&self, number: u64) {
-        let mut inner = self.lock();
-        inner.scrub.flaws += u64::from(inner.condemned.insert(number));
+        let mut status = self.lock();
+        if status.condemned.insert(number) {
+            status.scrub.flaws += 1;
+        }
     }
 }

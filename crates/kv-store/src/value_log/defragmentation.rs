@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use super::reader::Sources;
 use crate::error::StoreError;
 
-/// It goes on if this is dropped.
+/// A handle to poll a defragmentation. Dropping the handle does not cancel the work.
 #[derive(Debug)]
 pub struct Defragmentation {
     /// Weak, because a store that is replaced must release its files.
@@ -28,6 +28,7 @@ impl Defragmentation {
         // A snapshot has replaced the files, and has no garbage.
         let Some(sources) = self.sources.upgrade() else { return Ok(true) };
         sources.queue.outcome()?;
+
         let (ended, had_space) = sources.chores.lock().defragmented;
         if ended >= self.number && !had_space {
             return Err(sources.view().manifest.file.fault(ErrorKind::StorageFull.into()));

@@ -115,6 +115,13 @@ enum Handle {
     },
 }
 
+/// What happens to the temporary descriptor of a closed segment after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AfterChange {
+    KeepUntilSync,
+    Close,
+}
+
 impl SegmentFile {
     fn reopen(&self) -> io::Result<Box<File>> {
         self.disk.open_file(&self.name, self.access)
@@ -129,7 +136,7 @@ impl SegmentFile {
 
     fn change(
         &self,
-        needs_sync: bool,
+        after: AfterChange,
         operation: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut unsynced = match &self.handle {
@@ -140,7 +147,7 @@ impl SegmentFile {
         // An error closes the file too, because the writer then abandons all unsynced records.
         let file = unsynced.take().map_or_else(|| self.reopen(), Ok)?;
         operation(&*file)?;
-        *unsynced = needs_sync.then_some(file);
+        *unsynced = (after == AfterChange::KeepUntilSync).then_some(file);
         Ok(())
     }
 }
@@ -164,16 +171,16 @@ impl DiskFile for SegmentFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
-        self.change(true, |file| file.write_at(bytes, offset_bytes))
+        self.change(AfterChange::KeepUntilSync, |file| file.write_at(bytes, offset_bytes))
     }
 
     fn set_size(&self, size_bytes: u64) -> io::Result<()> {
         // A segment is only ever cut back to a size that was synced.
-        self.change(false, |file| file.set_size(size_bytes))
+        self.change(AfterChange::Close, |file| file.set_size(size_bytes))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.change(false, File::sync)
+        self.change(AfterChange::Close, File::sync)
     }
 }
 

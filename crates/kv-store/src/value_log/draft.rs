@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_storage::Access;
 
-use super::checkpoint::{Position, State};
+use super::checkpoint::{Position, StateRow};
 use super::files::{DRAFT_FILE, Files, MANIFEST_FILE, segment_name};
 use super::load::load;
 use super::manifest::{Commit, Item, Manifest};
@@ -74,7 +74,7 @@ impl Draft {
 
     /// Makes the draft durable with this state. Then reads all of it back, because the state that
     /// it replaces may be the only other copy.
-    pub(crate) fn finish(mut self, state: &State) -> Result<(), StoreError> {
+    pub(crate) fn finish(mut self, state: &StateRow) -> Result<(), StoreError> {
         self.segments.sync()?;
         self.segments.iter().for_each(|segment| self.commit.push(Item::Segment(segment.extent)));
         self.commit.push(Item::State(state));

@@ -34,18 +34,21 @@ pub fn is_state_file(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
-/// Returns the name of a segment. The random id of its manifest keeps the files of two states
-/// apart, while one replaces the other.
-/// The most that one bad sector makes unreadable.
+/// The maximum number of bytes that one bad sector makes unreadable.
 pub(super) const SECTOR_BYTES: usize = 4096;
 
+/// Returns the name of a segment. The random id of its manifest keeps the files of two states
+/// apart, while one replaces the other.
 pub(super) fn segment_name(id: u32, number: u64) -> String {
     format!("{PREFIX}{id:08x}-{number:06}.seg")
 }
 
 fn parse_segment_name(name: &str) -> Option<(u32, u64)> {
     let (id, number) = name.strip_prefix(PREFIX)?.strip_suffix(".seg")?.split_once('-')?;
-    let (id, number) = (u32::from_str_radix(id, 16).ok()?, number.parse().ok()?);
+    let id = u32::from_str_radix(id, 16).ok()?;
+    let number = number.parse().ok()?;
+
+    // Only the canonical spelling is a segment.
     (segment_name(id, number) == name).then_some((id, number))
 }
 
@@ -75,6 +78,7 @@ impl Drop for Lock {
     }
 }
 
+/// The directory of a state. Its errors name the affected file.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     disk: Arc<dyn AnyDisk>,
@@ -129,6 +133,7 @@ impl Files {
             Err(error) if error.is_damage() => return Ok(Vec::new()),
             file => file?,
         };
+
         let mut bytes = vec![0; in_memory(file.size_bytes()?)];
         for (sector, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
             match file.read(sector, offset) {
@@ -206,6 +211,7 @@ impl Files {
         let names = self.names()?;
         let [a, b, c, d, ..] = self.disk.random().to_le_bytes();
         let mut id = u32::from_le_bytes([a, b, c, d]);
+
         while names.iter().filter_map(|name| parse_segment_name(name)).any(|(used, _)| used == id) {
             id = id.wrapping_add(1);
         }

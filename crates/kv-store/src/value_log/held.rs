@@ -25,7 +25,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(super) struct Held {
     /// Consecutive records, by the number of the first.
     pub(super) pieces: BTreeMap<u64, (Chunk, Lineage)>,
-    /// That of the records that have gone ahead.
+    /// The lineage of the records that were written ahead.
     pub(super) lineage: Lineage,
     pub(super) journal: Vec<JournalRow>,
     /// The number of the first record in [`Changes`].
@@ -54,10 +54,13 @@ impl Changes {
         if self.records.is_empty() {
             return;
         }
-        let (first, mut lineage) = (end - self.records.len() as u64, Lineage::default());
+
+        let first = end - self.records.len() as u64;
+        let mut lineage = Lineage::default();
         for (seq, (revision, superseded)) in (first..).zip(self.superseded.drain(..)) {
             lineage.push(seq, revision, superseded);
         }
+
         held.pieces.insert(first, (self.records.numbered_from(first), lineage));
         self.records.clear();
     }
@@ -74,15 +77,19 @@ impl Changes {
         if self.records.memory_bytes() >= PIECE_BYTES {
             self.hold_records(next_seq, next_seq);
         }
+
         let held = self.held.get_or_insert_default();
         if !self.journal.bytes.is_empty() {
             held.entry_bytes += self.journal.bytes.len();
             add_journal(&mut held.journal, &self.journal);
             self.journal.clear();
         }
+
+        // An entry that uses a fraction of the remaining budget makes that fraction of the records.
         let before = std::mem::replace(&mut held.paced_bytes, held.entry_bytes);
-        let (added, room) = (held.entry_bytes - before, max_bytes.saturating_sub(before));
-        if added >= room { missing } else { missing * added as u64 / room as u64 }
+        let added = held.entry_bytes - before;
+        let budget = max_bytes.saturating_sub(before);
+        if added >= budget { missing } else { missing * added as u64 / budget as u64 }
     }
 
     pub(super) fn held_record(&self, seq: u64) -> Option<Record<'_>> {
@@ -90,6 +97,7 @@ impl Changes {
         if let Some(at) = seq.checked_sub(held.open) {
             return self.records.nth(at);
         }
+
         let (first, (chunk, _)) = held.pieces.range(..=seq).next_back()?;
         chunk.nth(seq - first)
     }

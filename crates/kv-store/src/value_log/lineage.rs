@@ -1,8 +1,8 @@
-//! The revision of each recent record, and the record that it superseded.
+//! The *lineage* of a record: its revision, and the record that it superseded.
 //!
-//! A watch reports the pair before a change if it is asked to, and the record of the change does
-//! not say where that is. So this remembers it, for each record that a watch may still begin with,
-//! in eight bytes. The records themselves tell it when a file is loaded.
+//! A watch may ask for the pair before a change, but the record of the change does not point to it.
+//! So [`Lineage`] keeps that pointer, in eight bytes, for each record at which a watch may still
+//! begin. It is rebuilt from the records when a store is opened.
 
 use std::collections::VecDeque;
 
@@ -24,8 +24,8 @@ pub(crate) struct Lineage(VecDeque<Block>);
 #[derive(Debug)]
 struct Block {
     first: u64,
-    /// The revision of the first record, and of the last.
-    revisions: (Revision, Revision),
+    first_revision: Revision,
+    last_revision: Revision,
     /// The number of the superseded record of each, and whether the record begins a revision.
     records: Vec<u64>,
 }
@@ -38,28 +38,35 @@ impl Lineage {
             && block.end() == seq
             && block.records.len() < BLOCK_RECORDS
         {
-            let last = block.revisions.1;
+            let last = block.last_revision;
             if revision == last {
                 return block.records.push(superseded);
             }
             if revision == last.next() {
-                block.revisions.1 = revision;
+                block.last_revision = revision;
                 return block.records.push(superseded | BEGINS_REVISION);
             }
         }
+
         // The last record of the block before may be of the same revision.
-        let begins = self.0.back().is_none_or(|block| block.revisions.1 < revision);
+        let begins = self.0.back().is_none_or(|block| block.last_revision < revision);
         let flag = if begins { BEGINS_REVISION } else { 0 };
+
         // Most blocks are full in the end.
         let mut records = Vec::with_capacity(self.0.back().map_or(0, |block| block.records.len()));
         records.push(superseded | flag);
-        self.0.push_back(Block { first: seq, revisions: (revision, revision), records });
+        self.0.push_back(Block {
+            first: seq,
+            first_revision: revision,
+            last_revision: revision,
+            records,
+        });
     }
 
     /// Adds the records of `other`, which must come after all others.
     pub(super) fn append(&mut self, mut other: Self) {
         if let (Some(last), Some(next)) = (self.0.back(), other.0.front_mut())
-            && last.revisions.1 == next.revisions.0
+            && last.last_revision == next.first_revision
         {
             next.records[0] &= !BEGINS_REVISION;
         }
@@ -68,11 +75,9 @@ impl Lineage {
 
     /// Forgets records of revisions below `compacted`, except those from `in_memory` on.
     pub(crate) fn forget(&mut self, compacted: Revision, in_memory: u64) {
-        while self
-            .0
-            .pop_front_if(|block| block.revisions.1 < compacted && block.end() <= in_memory)
-            .is_some()
-        {}
+        let is_obsolete =
+            |block: &mut Block| block.last_revision < compacted && block.end() <= in_memory;
+        while self.0.pop_front_if(is_obsolete).is_some() {}
     }
 
     /// Returns the number of the record that the record `seq` superseded.
@@ -87,9 +92,10 @@ impl Lineage {
 
     /// Returns the number of the first record of a later revision than this one.
     pub(crate) fn first_after(&self, revision: Revision) -> Option<u64> {
-        let at = self.0.partition_point(|block| block.revisions.1 <= revision);
+        let at = self.0.partition_point(|block| block.last_revision <= revision);
         let block = self.0.get(at)?;
-        let mut current = block.revisions.0;
+
+        let mut current = block.first_revision;
         for (seq, record) in (block.first..).zip(&block.records) {
             if seq > block.first && record & BEGINS_REVISION > 0 {
                 current = current.next();
@@ -138,6 +144,7 @@ mod tests {
             assert_eq!(lineage.superseded_by(seq), (place % 5 > 0).then_some(50 + place));
             assert_eq!(lineage.begins_revision(seq), place % 3 == 0, "{seq}");
         }
+
         for revision in 0..1676 {
             let first = 100 + 3 * (revision + 1_u64).saturating_sub(10);
             assert_eq!(lineage.first_after(Revision::new(revision)), Some(first), "{revision}");
@@ -152,6 +159,7 @@ mod tests {
         for (seq, revision) in [(7, 3), (8, 9), (20, 9), (21, 10)] {
             lineage.push(seq, Revision::new(revision), Some(revision));
         }
+
         let first = |revision| lineage.first_after(Revision::new(revision));
         assert_eq!([2, 3, 8, 9, 10].map(first), [Some(7), Some(8), Some(8), Some(21), None]);
         assert_eq!(
@@ -167,6 +175,7 @@ mod tests {
         lineage.forget(Revision::new(1000), 2000);
         assert_eq!(lineage.superseded_by(101), None);
         assert_eq!(lineage.superseded_by(2001), Some(1951), "it is in memory");
+
         lineage.forget(Revision::new(1000), 5000);
         assert_eq!(lineage.first_after(Revision::new(999)), Some(3070));
     }

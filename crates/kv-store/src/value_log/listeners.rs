@@ -6,25 +6,25 @@ use std::time::Duration;
 
 /// The listeners of a store. They must not wait for its writer.
 #[derive(Default)]
-pub(crate) struct Listeners(Mutex<Inner>);
+pub(crate) struct Listeners(Mutex<Registry>);
 
 #[derive(Default)]
-struct Inner {
+struct Registry {
     is_short: bool,
     of_space: Vec<Box<dyn Fn(bool) + Send>>,
     of_commits: Vec<Box<dyn Fn(Duration) + Send>>,
 }
 
 impl Listeners {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, Registry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `listener` with whether the disk is short of space: now, and after every change.
     pub(crate) fn on_space(&self, listener: impl Fn(bool) + Send + 'static) {
-        let mut inner = self.lock();
-        listener(inner.is_short);
-        inner.of_space.push(Box::new(listener));
+        let mut registry = self.lock();
+        listener(registry.is_short);
+        registry.of_space.push(Box::new(listener));
     }
 
     /// Calls `listener` with the time that each batch takes to become durable.
@@ -37,9 +37,10 @@ impl Listeners {
     }
 
     pub(super) fn set_short(&self, is_short: bool) {
-        let mut inner = self.lock();
-        if std::mem::replace(&mut inner.is_short, is_short) != is_short {
-            inner.of_space.iter().for_each(|listener| listener(is_short));
+        let mut registry = self.lock();
+        if registry.is_short != is_short {
+            registry.is_short = is_short;
+            registry.of_space.iter().for_each(|listener| listener(is_short));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc::sync_channel;
 
 use raft_storage::Access;
 
-use super::checkpoint::State;
+use super::checkpoint::StateRow;
 use super::files::{Files, MANIFEST_FILE, StateFile, segment_name};
 use super::frame::{KeyList, Listed};
 use super::manifest::{JournalPlace, Manifest};
@@ -48,18 +48,21 @@ pub(crate) type BadRecord = (u64, &'static str);
 pub(crate) fn load(
     files: &Files,
     name: &str,
-    mut take: impl FnMut(&State, &[LiveRecord<'_>]) -> Result<(), BadRecord>,
+    mut take: impl FnMut(&StateRow, &[LiveRecord<'_>]) -> Result<(), BadRecord>,
 ) -> Result<Loaded, StoreError> {
     let (manifest, mut contents) = Manifest::open(files, name)?;
     let damaged = |what| manifest.file.damaged(what);
     let state = contents.state.ok_or_else(|| damaged("it has no state"))?;
     let next_seq = state.checkpoint.next_seq;
+
     #[expect(clippy::stable_sort_primitive, reason = "it makes use of the order within commits")]
     contents.garbage.sort();
-    // Such a record would be acknowledged, and gone after the next start.
+    // A new record would get that number, be acknowledged, and vanish at the next start.
     if contents.garbage.last().is_some_and(|seq| *seq >= next_seq) {
         return Err(damaged("a record that does not exist yet is marked as garbage"));
     }
+
+    // Load the segments in record order. Each must end before the next one begins.
     let mut extents: Vec<Extent> = contents.segments.into_values().collect();
     extents.sort_unstable_by_key(|extent| extent.first);
     let limits = extents.iter().skip(1).map(|next| next.first).chain([next_seq]);
@@ -68,29 +71,38 @@ pub(crate) fn load(
         let loaded = Segment::load(file, *extent, &contents.garbage, limit)?;
         if loaded.segment.end > limit { Err(damaged("its segments overlap")) } else { Ok(loaded) }
     });
-    let (mut segments, mut flawed, mut tail_list) = (Vec::new(), BTreeSet::new(), None);
+
+    let mut segments = Vec::new();
+    let mut flawed = BTreeSet::new();
+    let mut tail_list = None;
     read_ahead(load_all, |loaded| {
         let loaded = loaded?;
         pass_on(&loaded, &contents.garbage, |records| take(&state, records))?;
+
         let LoadedSegment { segment, list, has_flaw } = loaded;
-        flawed.extend(has_flaw.then_some(segment.extent.number));
+        if has_flaw {
+            flawed.insert(segment.extent.number);
+        }
         let may_grow = !has_flaw && segment.extent.list_bytes == 0;
         tail_list = (may_grow && extents.last() == Some(&segment.extent)).then_some(list);
         segments.push(segment);
         Ok(())
     })?;
 
-    let (mut journal, mut journal_rows) = (LoadedJournal::default(), 0);
+    let mut journal = LoadedJournal::default();
+    let mut journal_rows = 0;
     manifest.for_each_row(JournalPlace::FIRST, |number, row| {
         journal_rows += 1;
         let taken = journal.take(number, row).map(ControlFlow::Continue);
         taken.ok_or_else(|| damaged("its journal of leases cannot be read"))
     })?;
+
     let view = View { state, manifest, segments, ahead: None };
     // Otherwise a damaged node would serve again after each restart, until it meets the damage.
     if contents.is_suspect {
         view.verify()?;
     }
+
     let was_suspect = contents.is_suspect;
     Ok(Loaded { view, journal, journal_rows, tail_list, flawed, was_suspect })
 }
@@ -101,9 +113,12 @@ fn read_ahead<T: Send>(
     take: impl FnMut(T) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     std::thread::scope(|scope| {
-        let ((sender, made), mut ahead) = (sync_channel(0), items.clone());
+        let (sender, made) = sync_channel(0);
+        let mut ahead = items.clone();
         let produce = move || ahead.try_for_each(|item| sender.send(item)).is_ok();
         let helper = || std::thread::Builder::new().name("load".into());
+
+        // With a single item, or if no thread can be started, this thread does both jobs.
         if items.size_hint().0 > 1 && helper().spawn_scoped(scope, produce).is_ok() {
             made.into_iter().try_for_each(take)
         } else {
@@ -112,15 +127,18 @@ fn read_ahead<T: Send>(
     })
 }
 
+/// Passes the live records of a segment to `take`, in batches. `garbage` must be sorted.
 fn pass_on(
     LoadedSegment { segment, list, .. }: &LoadedSegment,
     garbage: &[u64],
     mut take: impl FnMut(&[LiveRecord<'_>]) -> Result<(), BadRecord>,
 ) -> Result<(), StoreError> {
-    let (first, file) = (segment.extent.first, &segment.file);
+    let first = segment.extent.first;
+    let file = &segment.file;
     let mut take = |records: &[LiveRecord<'_>]| {
         take(records).map_err(|(seq, why)| file.damaged(format!("record {seq} {why}")))
     };
+
     let mut garbage = garbage[garbage.partition_point(|seq| *seq < first)..].iter().peekable();
     let mut records = Vec::with_capacity(AHEAD);
     for entry in KeyList::entries(list, first) {
@@ -130,6 +148,7 @@ fn pass_on(
         if garbage.peek() == Some(&&seq) {
             continue;
         }
+
         let record = Record::decode(head).ok_or_else(invalid)?;
         records.push(LiveRecord { seq, record, value_bytes });
         if records.len() == AHEAD {
@@ -141,7 +160,7 @@ fn pass_on(
 }
 
 /// Returns the state in a directory and its manifest, if that can be read.
-pub(crate) fn stored_state(files: &Files) -> Option<(State, Arc<StateFile>)> {
+pub(crate) fn stored_state(files: &Files) -> Option<(StateRow, Arc<StateFile>)> {
     let (manifest, contents) = Manifest::open(files, MANIFEST_FILE).ok()?;
     Some((contents.state?, manifest.file))
 }

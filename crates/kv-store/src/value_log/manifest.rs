@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use raft_storage::Access;
 
-use super::checkpoint::{BadState, Checkpoint, State};
+use super::checkpoint::{BadState, Checkpoint, StateRow};
 use super::files::{Files, MANIFEST_FILE, StateFile, in_memory};
 use super::segment::Extent;
 use crate::codec::{Cursor, put_bytes, put_number};
@@ -49,8 +49,8 @@ const JOURNAL_START: u8 = 7;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Item<'a> {
-    State(&'a State),
-    /// The same if no table has changed.
+    State(&'a StateRow),
+    /// Replaces [`Item::State`] if no table has changed.
     Checkpoint(Checkpoint),
     /// A segment is new, or has grown.
     Segment(Extent),
@@ -76,10 +76,11 @@ impl Commit {
             }
             bytes
         };
+
         let (kind, content) = match item {
             Item::State(state) => (STATE, state.encode()),
             Item::Checkpoint(checkpoint) => {
-                (CHECKPOINT, State { checkpoint, tables: Tables::default() }.encode())
+                (CHECKPOINT, StateRow { checkpoint, tables: Tables::default() }.encode())
             }
             Item::Segment(Extent { number, first, frame_bytes, list_bytes, checksum }) => {
                 (SEGMENT, numbers(&[number, first, frame_bytes, list_bytes, checksum.into()]))
@@ -87,15 +88,18 @@ impl Commit {
             Item::Removed(number) => (REMOVED, numbers(&[number])),
             Item::Garbage([]) => return,
             Item::Garbage(seqs) => {
-                let (mut gaps, mut last) = (Vec::new(), 0);
+                let mut gaps = Vec::new();
+                let mut last = 0;
                 for &seq in seqs {
-                    put_number(seq - std::mem::replace(&mut last, seq), &mut gaps);
+                    put_number(seq - last, &mut gaps);
+                    last = seq;
                 }
                 (GARBAGE, gaps)
             }
             Item::JournalRow(number, row) => (JOURNAL_ROW, [&numbers(&[number]), row].concat()),
             Item::JournalStart(number) => (JOURNAL_START, numbers(&[number])),
         };
+
         self.0.push(kind);
         put_bytes(&content, &mut self.0);
     }
@@ -104,7 +108,7 @@ impl Commit {
 /// The sum of all commits, without the rows of the journal.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    pub(super) state: Option<State>,
+    pub(super) state: Option<StateRow>,
     /// By their numbers.
     pub(super) segments: BTreeMap<u64, Extent>,
     /// In no order. Some of the records may be in no segment any more.
@@ -132,7 +136,7 @@ pub(crate) struct Manifest {
     pub(super) id: u32,
     /// The end of the last commit.
     pub(super) size_bytes: u64,
-    /// The part of that which the header vouches for.
+    /// The size that the header records as durable.
     durable_bytes: u64,
     /// The first row of the journal that is needed.
     pub(super) journal_start: u64,
@@ -157,14 +161,14 @@ impl Manifest {
     /// Makes a new manifest durable, with this last commit.
     pub(super) fn finish(&mut self, commit: &Commit) -> Result<(), StoreError> {
         self.append(commit)?;
-        self.vouch()?;
+        self.mark_durable()?;
         self.file.sync()
     }
 
     /// Makes a [finished](Self::finish) manifest with this name the current one.
     pub(super) fn put_in_place(&mut self, files: &Files, name: &str) -> Result<(), StoreError> {
         files.rename(name, MANIFEST_FILE)?;
-        // Errors should have its new name.
+        // Reopen the file, so that errors show its new name.
         self.file = Arc::new(files.open(MANIFEST_FILE, Access::Write)?);
         Ok(())
     }
@@ -173,6 +177,7 @@ impl Manifest {
         if commit.0.is_empty() {
             return Ok(());
         }
+
         let checksum = commit_checksum(self.id, self.size_bytes, &commit.0);
         let length = commit.0.len() as u64;
         let bytes = [&checksum.to_le_bytes()[..], &length.to_le_bytes(), &commit.0].concat();
@@ -190,20 +195,21 @@ impl Manifest {
             undone.map_err(StoreError::into_final)?;
             return Err(error);
         }
+
         self.file.sync().map_err(StoreError::into_final)?;
-        // Without a sync of its own: the old header is true as well.
-        self.vouch_if_possible()
+        // The header needs no sync: the old one only understates what is durable.
+        self.mark_durable_if_possible()
     }
 
     /// Records in the header that all commits are durable.
-    fn vouch(&mut self) -> Result<(), StoreError> {
+    fn mark_durable(&mut self) -> Result<(), StoreError> {
         self.durable_bytes = self.size_bytes;
         self.file.write(&sealed(self.size_bytes.to_le_bytes().to_vec()), DURABLE_AT)
     }
 
     /// On a copy-on-write file system, even the header needs free space.
-    fn vouch_if_possible(&mut self) -> Result<(), StoreError> {
-        self.vouch().or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
+    fn mark_durable_if_possible(&mut self) -> Result<(), StoreError> {
+        self.mark_durable().or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
     }
 
     /// Sets whether the next start reads every value.
@@ -215,6 +221,7 @@ impl Manifest {
     pub(super) fn read_id(file: &StateFile) -> Result<u32, StoreError> {
         let mut bytes = [0; 18];
         file.read(&mut bytes, 0)?;
+
         let mut fields = Cursor(unsealed(&bytes).unwrap_or_default());
         match (fields.array(), fields.array().map(u16::from_le_bytes), fields.array()) {
             (Some(MAGIC), Some(FORMAT), Some(id)) => Ok(u32::from_le_bytes(id)),
@@ -229,6 +236,7 @@ impl Manifest {
     fn read_marks(file: &StateFile) -> Result<(u64, bool), StoreError> {
         let mut header = [0; 13];
         file.read(&mut header, DURABLE_AT)?;
+
         let [durable @ .., suspect] = header;
         let durable = unsealed(&durable).and_then(|bytes| Cursor(bytes).array());
         let durable =
@@ -247,11 +255,21 @@ impl Manifest {
     pub(super) fn open(files: &Files, name: &str) -> Result<(Self, Contents), StoreError> {
         let file = Arc::new(files.open(name, Access::Write)?);
         let id = Self::read_id(&file)?;
-        let ((durable_bytes, is_suspect), size_bytes) =
-            (Self::read_marks(&file)?, file.size_bytes()?);
+        let (durable_bytes, is_suspect) = Self::read_marks(&file)?;
+        let size_bytes = file.size_bytes()?;
+
         let manifest = Self { file, id, size_bytes, durable_bytes, journal_start: 0 };
         let (manifest, contents) = manifest.read_commits()?;
         Ok((manifest, Contents { is_suspect, ..contents }))
+    }
+
+    /// Opens a manifest for reading and ignores its durable size. A bad commit then counts as the
+    /// end of the file, not as damage.
+    fn open_lenient(files: &Files, name: &str) -> Result<Self, StoreError> {
+        let file = Arc::new(files.open(name, Access::Read)?);
+        let id = Self::read_id(&file)?;
+        let size_bytes = file.size_bytes()?;
+        Ok(Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 })
     }
 
     /// Opens a manifest for reading, up to its first commit that is damaged or has the record with
@@ -261,16 +279,16 @@ impl Manifest {
         name: &str,
         limit: u64,
     ) -> Result<(Self, Contents), StoreError> {
-        let file = Arc::new(files.open(name, Access::Read)?);
-        let (id, size_bytes) = (Self::read_id(&file)?, file.size_bytes()?);
-        let whole = Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 };
+        let whole = Self::open_lenient(files, name)?;
+
         let mut commit_at = HEADER_BYTES;
         let end = whole.for_each_item(HEADER_BYTES, |offset, kind, content| {
             commit_at = offset;
             let is_later = matches!(kind, STATE | CHECKPOINT)
-                && State::decode(content.0).is_ok_and(|it| it.checkpoint.next_seq > limit);
+                && StateRow::decode(content.0).is_ok_and(|it| it.checkpoint.next_seq > limit);
             Ok(if is_later { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
+
         // After a bad sector, only the start of the last commit that was read is known.
         let end = end.or_else(|error| if error.is_damage() { Ok(commit_at) } else { Err(error) });
         Self { size_bytes: end?, ..whole }.read_commits()
@@ -282,7 +300,9 @@ impl Manifest {
     }
 
     fn read_commits(self) -> Result<(Self, Contents), StoreError> {
-        let (mut contents, mut journal_start) = (Contents::default(), 0);
+        let mut contents = Contents::default();
+        let mut journal_start = 0;
+
         let size_bytes = self.for_each_item(HEADER_BYTES, |_, kind, mut content| {
             if kind == JOURNAL_START {
                 journal_start = content.number().ok_or_else(|| self.invalid())?;
@@ -304,15 +324,20 @@ impl Manifest {
         name: &str,
         mut exists: impl FnMut(u32, &Extent) -> bool,
     ) -> Result<bool, StoreError> {
-        let file = Arc::new(files.open(MANIFEST_FILE, Access::Read)?);
-        let (id, size_bytes) = (Self::read_id(&file)?, file.size_bytes()?);
-        let old = Self { file, id, size_bytes, durable_bytes: 0, journal_start: 0 };
-        let (mut contents, mut commit_at, mut usable_bytes) = (Contents::default(), 0, None);
+        let old = Self::open_lenient(files, MANIFEST_FILE)?;
+        let id = old.id;
+
+        // Replay the commits, and remember the end of the last one that leaves a usable state.
+        let mut contents = Contents::default();
+        let mut commit_at = 0;
+        let mut usable_bytes = None;
         let mut is_usable = |contents: &Contents| {
             contents.state.is_some() && contents.segments.values().all(|it| exists(id, it))
         };
         let end = old.for_each_item(HEADER_BYTES, |offset, kind, content| {
-            if std::mem::replace(&mut commit_at, offset) != offset && is_usable(&contents) {
+            let begins_commit = offset != commit_at;
+            commit_at = offset;
+            if begins_commit && is_usable(&contents) {
                 usable_bytes = Some(offset);
             }
             if kind != JOURNAL_START {
@@ -321,11 +346,15 @@ impl Manifest {
             Ok(ControlFlow::Continue(()))
         })?;
         let usable_bytes = if is_usable(&contents) { Some(end) } else { usable_bytes };
+
         let is_whole = Self::read_marks(&old.file).is_ok_and(|(durable, _)| durable <= end);
         let Some(usable_bytes) = usable_bytes.filter(|bytes| *bytes < end || !is_whole) else {
             return Ok(false);
         };
-        let (mut new, mut bytes) = (Self::create(files, name, id)?, Vec::new());
+
+        // The commits keep their id and their offsets, which their checksums cover.
+        let mut new = Self::create(files, name, id)?;
+        let mut bytes = Vec::new();
         while new.size_bytes < usable_bytes {
             bytes.resize(COMMIT_BYTES.min(in_memory(usable_bytes - new.size_bytes)), 0);
             old.file.read(&mut bytes, new.size_bytes)?;
@@ -345,13 +374,14 @@ impl Manifest {
         if self.durable_bytes == self.size_bytes {
             return Ok(());
         }
+
         // After a killed process or a failed sync, the last commits may be in the page cache only,
-        // and count as written there.
+        // and count as written there. Writing them again makes the sync reach the disk.
         let mut commits = vec![0; in_memory(self.size_bytes - self.durable_bytes)];
         self.file.read(&mut commits, self.durable_bytes)?;
         self.file.write(&commits, self.durable_bytes)?;
         self.file.sync()?;
-        self.vouch_if_possible()
+        self.mark_durable_if_possible()
     }
 
     /// Passes the rows of the journal from `from` on to `take`, until that breaks. Returns the
@@ -370,6 +400,7 @@ impl Manifest {
             if row < from.row.max(self.journal_start) {
                 return Ok(ControlFlow::Continue(()));
             }
+
             let flow = take(row, content.0)?;
             stopped = flow.is_break().then_some(JournalPlace { offset, row });
             Ok(flow)
@@ -384,22 +415,27 @@ impl Manifest {
         mut offset: u64,
         mut take: impl FnMut(u64, u8, Cursor<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<u64, StoreError> {
-        let (mut stream, mut commit) = (self.file.stream(offset..self.size_bytes), Vec::new());
+        let mut stream = self.file.stream(offset..self.size_bytes);
+        let mut commit = Vec::new();
         let mut read =
             |bytes: &mut [u8]| stream.read_exact(bytes).map_err(|e| self.file.read_fault(e));
-        while let Some(room) = self.size_bytes.checked_sub(offset + FRONT_BYTES) {
-            let (mut checksum, mut length) = ([0; 4], [0; 8]);
+
+        while let Some(remaining) = self.size_bytes.checked_sub(offset + FRONT_BYTES) {
+            let mut checksum = [0; 4];
+            let mut length = [0; 8];
             read(&mut checksum)?;
             read(&mut length)?;
             let length = u64::from_le_bytes(length);
-            if !(1..=room).contains(&length) {
+            if !(1..=remaining).contains(&length) {
                 break;
             }
+
             commit.resize(in_memory(length), 0);
             read(&mut commit)?;
             if commit_checksum(self.id, offset, &commit) != u32::from_le_bytes(checksum) {
                 break;
             }
+
             let mut items = Cursor(&commit);
             while let Some(kind) = items.byte() {
                 let content = items.bytes().ok_or_else(|| self.invalid())?;
@@ -409,6 +445,8 @@ impl Manifest {
             }
             offset += FRONT_BYTES + length;
         }
+
+        // A bad commit is an interrupted write, unless the header says that it was durable.
         if offset < self.durable_bytes {
             let what = format!("the commit at byte {offset} is missing or has a wrong checksum");
             return Err(self.file.damaged(what));
@@ -421,11 +459,12 @@ impl Contents {
     fn add(&mut self, kind: u8, mut content: Cursor<'_>) -> Result<(), BadState> {
         let bytes = content.0;
         let mut number = || content.number().ok_or(BadState::Damaged);
+
         match kind {
-            STATE => self.state = Some(State::decode(bytes)?),
+            STATE => self.state = Some(StateRow::decode(bytes)?),
             CHECKPOINT => {
                 let state = self.state.as_mut().ok_or(BadState::Damaged)?;
-                state.checkpoint = State::decode(bytes)?.checkpoint;
+                state.checkpoint = StateRow::decode(bytes)?.checkpoint;
             }
             SEGMENT => {
                 let extent = Extent {

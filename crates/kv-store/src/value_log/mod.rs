@@ -98,7 +98,7 @@ pub use self::descriptors::limit_open_segments;
 pub use self::files::{DRAFT_FILE, MANIFEST_FILE, is_state_file};
 pub use self::steps::Steps;
 
-pub(crate) use self::checkpoint::{BadState, Checkpoint, State};
+pub(crate) use self::checkpoint::{BadState, Checkpoint, StateRow};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::files::{Files, StateFile, directory, in_memory, lock};
 pub(crate) use self::frame::frame_bytes;

@@ -45,7 +45,9 @@ impl ReadCache {
             .weight_capacity(max_bytes as u64)
             .build()
             .unwrap_or_else(|error| unreachable!("both capacities are given: {error}"));
-        let (hash, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
+
+        let hash = BuildHasherDefault::default();
+        let lifecycle = DefaultLifecycle::default();
         Self {
             values: Cache::with_options(options, Weight, hash, lifecycle),
             max_bytes: max_bytes.into(),
@@ -134,10 +136,12 @@ mod tests {
         for seq in 0..200 {
             cache.keep(seq, &value(seq, 100));
         }
+
         for seq in 1_000..20_000 {
             cache.keep(seq, &value(seq, 100));
             let _ = cache.get(seq % 200);
         }
+
         let often = (0..200).filter(|seq| cache.get(*seq).is_some()).count();
         assert!(often > 190, "{often} of 200 are left");
     }
@@ -148,6 +152,7 @@ mod tests {
         cache.keep(1, &value(1, 1_000 - OVERHEAD_BYTES));
         cache.keep(2, &value(2, 1_001 - OVERHEAD_BYTES));
         assert_eq!((cache.get(1).is_some(), cache.get(2)), (true, None));
+
         let none = ReadCache::up_to(0);
         none.keep(1, &value(1, 0));
         assert_eq!(none.get(1), None);

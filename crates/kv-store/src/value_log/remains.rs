@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use super::checkpoint::State;
+use super::checkpoint::StateRow;
 use super::files::{Files, StateFile, in_memory, segment_name};
 use super::frame::{Frame, KeyList, Listed, frame_bytes};
 use super::manifest::{JournalPlace, Manifest};
@@ -16,7 +16,7 @@ const MIN_FRAME_BYTES: u64 = 11;
 /// A state as one intact commit describes it, whatever has become of its segments.
 #[derive(Debug)]
 pub(crate) struct Remains {
-    pub(crate) state: State,
+    pub(crate) state: StateRow,
     files: Files,
     manifest: Manifest,
     /// In the order of their records.

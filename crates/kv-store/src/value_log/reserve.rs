@@ -1,4 +1,4 @@
-//! [`Reserve`]: disk space that the state keeps for the way out of a full disk.
+//! [`Reserve`]: disk space that the state sets aside to recover from a full disk.
 //!
 //! A deletion frees space only when it is committed, and a collection only after it has made its
 //! copy. Both need space first, which another program may have taken to the last block. So an empty
@@ -16,12 +16,22 @@ const STEPS: u64 = 16;
 /// What a write may take beyond its size: the last blocks of two files, and a directory's.
 const SLACK_BYTES: u64 = 16 << 10;
 
+/// What a write does, which decides how much of the reserve it may use.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WriteEffect {
+    /// The write may use the whole reserve.
+    FreesSpace,
+    /// The write must leave half of the reserve.
+    TakesSpace,
+}
+
 #[derive(Debug)]
 pub(super) struct Reserve {
     files: Files,
     max_bytes: u64,
-    /// What it should hold for a state of the current size.
+    /// The target size of the reserve, for a state of the current size.
     wanted_bytes: u64,
+    /// The reserve file and its size.
     held: Option<(StateFile, u64)>,
 }
 
@@ -40,24 +50,29 @@ impl Reserve {
     pub(super) fn fill(&mut self, wanted_bytes: u64, spare_bytes: u64) {
         let step_bytes = (self.max_bytes / STEPS).max(1);
         self.wanted_bytes = wanted_bytes.min(self.max_bytes) / step_bytes * step_bytes;
-        if !(1..=spare_bytes).contains(&self.wanted_bytes.saturating_sub(self.held_bytes())) {
+        let missing_bytes = self.wanted_bytes.saturating_sub(self.held_bytes());
+        if missing_bytes == 0 || missing_bytes > spare_bytes {
             return;
         }
-        // The state works without it, and the next call tries again.
+
+        // Errors are ignored: the state works without a reserve, and the next call retries.
         let file = self.held.take().map(|(file, _)| file);
         let Some(file) = file.or_else(|| self.files.create(RESERVE_FILE).ok()) else { return };
         let _ = extend(&file, self.wanted_bytes);
         self.held = file.size_bytes().ok().map(|bytes| (file, bytes));
     }
 
-    /// Gives up space for a write of this size, and returns whether it could. Half of the reserve
-    /// is only for writes that `free_space`.
-    pub(super) fn release(&mut self, bytes: u64, frees_space: bool) -> Result<bool, StoreError> {
-        let kept_bytes = if frees_space { 0 } else { self.wanted_bytes / 2 };
+    /// Gives up space for a write of this size, and returns whether it could.
+    pub(super) fn release(&mut self, bytes: u64, effect: WriteEffect) -> Result<bool, StoreError> {
+        let kept_bytes = match effect {
+            WriteEffect::FreesSpace => 0,
+            WriteEffect::TakesSpace => self.wanted_bytes / 2,
+        };
         let Some((file, held_bytes)) = &mut self.held else { return Ok(false) };
         if *held_bytes <= kept_bytes || *held_bytes - kept_bytes < bytes {
             return Ok(false);
         }
+
         *held_bytes = held_bytes.saturating_sub(bytes + SLACK_BYTES);
         // A journaling file system reuses the blocks only when that is durable.
         match file.truncate(*held_bytes).and_then(|()| file.sync()) {
@@ -69,6 +84,7 @@ impl Reserve {
 
 fn extend(file: &StateFile, size_bytes: u64) -> Result<(), StoreError> {
     file.file.allocate(size_bytes).map_err(|error| file.fault(error))?;
+
     // Not every file system can reserve space.
     let allocated_bytes = file.size_bytes()?;
     if allocated_bytes < size_bytes {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::segment::Extent;
 
-/// Under steady writes, the files stay for this many times the pause that ends their stay.
+/// Files are removed once none was retired for one pause, and at the latest after this many pauses.
 const PAUSES_PER_STAY: u32 = 12;
 
 /// They are removed immediately if less than this is free, or if they take this part of it.
@@ -46,6 +46,7 @@ impl Retired {
     }
 
     pub(super) fn clear(&mut self) {
-        (self.between, self.bytes) = (None, 0);
+        self.between = None;
+        self.bytes = 0;
     }
 }

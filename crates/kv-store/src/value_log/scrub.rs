@@ -35,7 +35,7 @@ pub(super) struct Scrub {
     files: Files,
     bytes_per_second: u64,
     pass: Pass,
-    /// Holds [`Pass::next`].
+    /// The file that stores [`Pass::next`] across restarts.
     bookmark: Option<StateFile>,
     step_at: Instant,
     check_at: Instant,
@@ -45,7 +45,7 @@ pub(super) struct Scrub {
 struct Pass {
     /// The number of the next record to check.
     next: u64,
-    /// The number at which it ends. New records may come faster than it reads.
+    /// The record at which the pass ends. It is fixed, because writes may outpace the scrub.
     end: Option<u64>,
     read_bytes: u64,
 }
@@ -56,13 +56,17 @@ impl Scrub {
         if bytes_per_second == 0 {
             return None;
         }
-        // Any number will do, so the file needs neither a checksum nor a sync.
-        let (bookmark, mut next) = (files.open(SCRUB_FILE, Access::Write).ok(), [0; 8]);
+
+        // A pass may start at any record, so the bookmark needs neither a checksum nor a sync.
+        let bookmark = files.open(SCRUB_FILE, Access::Write).ok();
+        let mut next = [0; 8];
         if let Some(file) = &bookmark {
             let _ = file.read(&mut next, 0);
         }
         let pass = Pass { next: u64::from_le_bytes(next), ..Pass::default() };
-        let (files, step_at) = (files.clone(), Instant::now());
+
+        let files = files.clone();
+        let step_at = Instant::now();
         let check_at = step_at + CHECK_INTERVAL;
         let mut scrub = Self { files, bytes_per_second, pass, bookmark, step_at, check_at };
         scrub.pause(DELAY_BYTES);
@@ -88,6 +92,7 @@ impl Scrub {
         if now < self.step_at {
             return Ok(());
         }
+
         let before = self.pass.read_bytes;
         if self.pass.step(sources)? {
             self.pause(self.pass.read_bytes - before);
@@ -95,12 +100,15 @@ impl Scrub {
             let read_bytes = std::mem::take(&mut self.pass).read_bytes;
             self.pause(PAUSE_BYTES.max(PAUSE_PER_PASS * read_bytes));
         }
+
         // A pass that ends in its first step needs no file.
         if self.bookmark.is_none() && self.pass.next > 0 {
             self.bookmark = self.files.create(SCRUB_FILE).ok();
         }
-        // On a full disk, the next process repeats a part.
-        self.bookmark.iter().for_each(|file| _ = file.write(&self.pass.next.to_le_bytes(), 0));
+        if let Some(file) = &self.bookmark {
+            // If this fails, as on a full disk, the next process only repeats a part of the pass.
+            let _ = file.write(&self.pass.next.to_le_bytes(), 0);
+        }
         Ok(())
     }
 }
@@ -109,7 +117,9 @@ impl Scrub {
 pub(crate) fn scrub_all(sources: &Sources) -> Result<bool, StoreError> {
     let mut pass = Pass::default();
     while pass.step(sources).map_err(|error| sources.fail(error))? {}
-    let (view, chores) = (sources.view(), sources.chores.lock());
+
+    let view = sources.view();
+    let chores = sources.chores.lock();
     let is_condemned = |segment: &Segment| chores.condemned.contains(&segment.extent.number);
     Ok(chores.is_collecting || view.written().iter().any(is_condemned))
 }
@@ -117,14 +127,17 @@ pub(crate) fn scrub_all(sources: &Sources) -> Result<bool, StoreError> {
 impl Pass {
     /// Checks about [`STEP_BYTES`]. Returns false if the pass has ended.
     fn step(&mut self, sources: &Sources) -> Result<bool, StoreError> {
-        let (view, before) = (sources.view(), self.read_bytes);
+        let view = sources.view();
+        let before = self.read_bytes;
         let end = *self.end.get_or_insert(view.written_seq());
+
         let mut goes_on = true;
         while goes_on && self.read_bytes - before < STEP_BYTES {
             let at = view.written().partition_point(|it| it.end <= self.next);
             if let Some(segment) = view.written().get(at).filter(|_| self.next < end) {
                 self.check(segment, sources)?;
             } else {
+                // The manifest comes last. If only its cached copy is intact, it is rewritten.
                 let manifest = &view.manifest;
                 if manifest.verify(manifest.file.uncached()).is_err() {
                     manifest.verify(Arc::clone(&manifest.file))?;
@@ -134,6 +147,7 @@ impl Pass {
                 goes_on = false;
             }
         }
+
         let progress = &mut sources.chores.lock().scrub;
         progress.read_bytes += self.read_bytes - before;
         progress.passes += u64::from(!goes_on);
@@ -143,10 +157,15 @@ impl Pass {
     /// Checks the next records of a segment, and its key list after the last.
     fn check(&mut self, segment: &Segment, sources: &Sources) -> Result<(), StoreError> {
         let note_flaw = |error: StoreError| {
-            error.is_damage().then(|| sources.chores.note_flaw(segment.extent.number)).ok_or(error)
+            if !error.is_damage() {
+                return Err(error);
+            }
+            sources.chores.note_flaw(segment.extent.number);
+            Ok(())
         };
         let mut run = Run::default();
         let mut read = |segment| scan(&[segment], self.next, &mut run);
+
         // Without a key list, a start reads the garbage too.
         let is_listed = segment.extent.list_bytes > 0;
         let on_device = segment.uncached();
@@ -161,6 +180,7 @@ impl Pass {
                 next
             }
         };
+
         self.read_bytes += run.size_bytes();
         self.next = next.unwrap_or(segment.end);
         if self.next == segment.end && is_listed {
@@ -177,7 +197,8 @@ fn check_names(files: &Files, view: &View) -> Result<(), StoreError> {
     if let Some(gone) = segments.chain([&view.manifest.file]).find(|it| it.file.is_removed()) {
         return Err(StoreError::Removed { file: gone.path.clone() });
     }
-    // A file may also have been moved. An error does not say so: descriptors may be short.
+
+    // A file may also have been moved. A failed listing proves nothing: descriptors may be short.
     let Ok(names) = files.names() else { return Ok(()) };
     let names: BTreeSet<String> = names.into_iter().collect();
     let segments = view.segments.iter().map(|it| segment_name(view.manifest.id, it.extent.number));

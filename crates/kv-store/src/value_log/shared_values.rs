@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use kv_proto::Bytes;
 
-/// The least size of a shared value. Below it, a lookup costs as much as a copy.
+/// The minimum size of a shared value. Below it, a lookup costs as much as a copy.
 const LARGE_BYTES: usize = 4 << 10;
 
-/// The least number of entries before unused ones are removed.
-const FEWEST: usize = 64;
+/// The minimum number of entries before unused ones are removed.
+const MIN_SWEPT_ENTRIES: usize = 64;
 
 /// Weak references to large values that replies hold. A further read of the same record gets the
 /// same copy. So a hundred replies that wait for slow clients hold a value once.
@@ -32,11 +32,14 @@ impl SharedValues {
 
     /// Returns the copy of a value that a reply holds already, or else this one.
     pub(crate) fn share(&self, seq: u64, value: Bytes) -> Bytes {
-        let shared = (value.len() >= LARGE_BYTES).then(|| self.get(seq)).flatten();
-        shared.unwrap_or_else(|| {
-            self.insert(seq, &value);
-            value
-        })
+        if value.len() >= LARGE_BYTES
+            && let Some(shared) = self.get(seq)
+        {
+            return shared;
+        }
+
+        self.insert(seq, &value);
+        value
     }
 
     /// Adds a value that a reply is about to hold.
@@ -44,8 +47,9 @@ impl SharedValues {
         if value.len() < LARGE_BYTES {
             return;
         }
+
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if values.by_record.len() >= values.sweep_at.max(FEWEST) {
+        if values.by_record.len() >= values.sweep_at.max(MIN_SWEPT_ENTRIES) {
             values.by_record.retain(|_, value| value.strong_count() > 0);
             // Doubling makes the cost of the removal constant for each insert.
             values.sweep_at = 2 * values.by_record.len();
@@ -65,11 +69,14 @@ mod tests {
     #[test]
     fn a_large_value_that_is_in_use_is_shared() {
         let shared_values = SharedValues::default();
-        let (large, small) = (value(LARGE_BYTES), value(LARGE_BYTES - 1));
+        let large = value(LARGE_BYTES);
+        let small = value(LARGE_BYTES - 1);
+
         shared_values.insert(1, &large);
         shared_values.insert(2, &small);
         assert!(shared_values.get(1).is_some_and(|again| Arc::ptr_eq(&again, &large)));
         assert_eq!(shared_values.get(2), None);
+
         drop(large);
         assert_eq!(shared_values.get(1), None);
     }
@@ -82,6 +89,7 @@ mod tests {
             let value = if seq % 100 == 0 { Arc::clone(&kept) } else { value(LARGE_BYTES) };
             shared_values.insert(seq, &value);
         }
+
         assert!(shared_values.0.lock().expect("no panic").by_record.len() < 400);
         assert!(shared_values.get(9_900).is_some());
     }

@@ -12,10 +12,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 /// Moves the writer of one store. Clones move the same one.
 #[derive(Clone, Default)]
-pub struct Steps(Arc<Shared>);
+pub struct Steps(Arc<WriterControl>);
 
 #[derive(Default)]
-struct Shared {
+struct WriterControl {
     state: Mutex<WriterState>,
     changed: Condvar,
 }

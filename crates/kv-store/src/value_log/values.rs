@@ -126,10 +126,12 @@ impl Reader<'_> {
         if let Some(value) = self.in_memory(seq) {
             return Ok(value);
         }
+
         let mut file = self.file.borrow_mut();
         if file.is_none() {
             *file = self.open_file();
         }
+
         // Without a file, all values are in memory.
         file.as_mut().map_or_else(|| Ok(Bytes::default()), |file| file.read(seq))
     }

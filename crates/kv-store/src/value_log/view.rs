@@ -1,6 +1,6 @@
 //! [`View`]: the state as one commit has left it.
 
-use super::checkpoint::State;
+use super::checkpoint::StateRow;
 use super::manifest::Manifest;
 use super::segment::{Run, Segment};
 use super::segments::scan;
@@ -10,7 +10,7 @@ use crate::error::StoreError;
 /// not get back the space of its segments that are removed meanwhile.
 #[derive(Debug)]
 pub(crate) struct View {
-    pub(crate) state: State,
+    pub(crate) state: StateRow,
     pub(crate) manifest: Manifest,
     /// In the order of their records.
     pub(crate) segments: Vec<Segment>,
@@ -41,20 +41,22 @@ impl View {
         run.clear();
         let mut seqs = seqs.peekable();
         let Some(&first) = seqs.peek() else { return Ok(()) };
+
         let at = self.written().partition_point(|segment| segment.end <= first);
         self.written().get(at).map_or(Ok(()), |segment| segment.read(seqs, max_bytes, run))
     }
 
     /// Reads and checks every live record.
     pub(super) fn verify(&self) -> Result<(), StoreError> {
-        let (mut next, mut run) = (Some(0), Run::default());
+        let mut next = Some(0);
+        let mut run = Run::default();
         while let Some(from) = next {
             next = scan(&self.segments, from, &mut run)?;
         }
         Ok(())
     }
 
-    /// The least size of a copy.
+    /// The minimum size of a copy of this state.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::live_bytes).sum()
     }

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::checkpoint::State;
+use super::checkpoint::StateRow;
 use super::collection::{Collection, select};
 use super::files::{DRAFT_FILE, Files, NEW_MANIFEST_FILE};
 use super::frame::frame_bytes;
@@ -22,7 +22,7 @@ use super::manifest::{Commit, Item, JournalPlace, Manifest};
 use super::queue::{Batch, Queue, Wait};
 use super::read_cache::ReadCache;
 use super::reader::Sources;
-use super::reserve::Reserve;
+use super::reserve::{Reserve, WriteEffect};
 use super::retired::Retired;
 use super::scrub::{CHECK_INTERVAL, Scrub};
 use super::segment::{FRAMES_PER_LIST, Segment};
@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const COPIED_PER_WRITTEN: u64 = 3;
 
 /// Space is short when less is free than a segment and this. Writes that were accepted already must
-/// still fit then, and so must the deletions and the collection that make room.
+/// still fit then, and so must the deletions and the collection that free space.
 const SHORT_BYTES: u64 = 128 << 20;
 
 /// A small state needs less: at most this part of its size.
@@ -63,7 +63,7 @@ pub(super) struct Writer {
     scrub: Option<Scrub>,
     reserve: Reserve,
     retired: Retired,
-    /// Whether the disk has less free space than it needs to recover from that.
+    /// Whether the disk is short of space: see [`SHORT_BYTES`].
     is_short: bool,
 }
 
@@ -77,6 +77,13 @@ struct JournalRows {
     rewritten_from: Option<(u64, u64)>,
 }
 
+/// When the manifest is rewritten without its outdated items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rewrite {
+    IfMostlyOutdated,
+    Always,
+}
+
 impl Writer {
     /// Takes over a loaded state, and removes what a crash has left beside it.
     pub(super) fn new(
@@ -86,13 +93,17 @@ impl Writer {
         queue: Queue,
     ) -> Result<Self, StoreError> {
         let Loaded { mut view, journal, journal_rows, tail_list, flawed, was_suspect } = loaded;
+
         view.manifest.recover()?;
         // The last process may have been killed between a rename and its sync.
         files.sync()?;
         if was_suspect {
             view.manifest.set_suspect(false)?;
         }
-        let (id, sealed) = (view.manifest.id, view.segments.clone());
+
+        // Remove what no commit has: the tail of the last segment, and leftover files.
+        let id = view.manifest.id;
+        let sealed = view.segments.clone();
         if let Some(last) = sealed.last() {
             last.file.truncate(last.size_bytes())?;
         }
@@ -100,15 +111,18 @@ impl Writer {
             files.remove_segments(|other, _| other != id)?;
         }
         files.remove(NEW_MANIFEST_FILE)?;
+
         let segments = Segments::new(files.clone(), id, options.segment_bytes, sealed, tail_list);
         let bytes = journal.total_bytes as u64 + ITEM_BYTES * journal_rows;
         let journal = JournalRows { next: journal.next_row, bytes, rewritten_from: None };
-        let (view, scrub) = (Arc::new(view), Scrub::new(&files, options.scrub_bytes_per_second));
+        let view = Arc::new(view);
+        let scrub = Scrub::new(&files, options.scrub_bytes_per_second);
         let read = ReadCache::up_to(options.read_cache_bytes);
-        let (sources, collection) = (Arc::new(Sources::new(Arc::clone(&view), queue, read)), None);
+        let sources = Arc::new(Sources::new(Arc::clone(&view), queue, read));
         for number in flawed {
             sources.chores.note_flaw(number);
         }
+
         let mut writer = Self {
             reserve: Reserve::open(&files, options.reserve_bytes),
             retired: Retired::new(options.retired_for),
@@ -118,9 +132,10 @@ impl Writer {
             view,
             segments,
             journal,
-            collection,
+            collection: None,
             scrub,
         };
+
         // Before the first batch, so that it leaves the right part of the reserve alone.
         writer.reserve.fill(writer.view.size_bytes() / SHORT_PART, 0);
         writer.remove_unused()?;
@@ -138,6 +153,7 @@ impl Writer {
         }
     }
 
+    /// The main loop. Each round commits at most one batch, and then does some maintenance.
     fn work(&mut self) -> Result<(), StoreError> {
         let sources = self.sources();
         // The batch for which the disk had no space.
@@ -145,6 +161,7 @@ impl Writer {
         let mut wait = Wait::ForBatch(Duration::ZERO);
         // The number of the last defragmentation that has begun.
         let mut defragmentation = 0;
+
         loop {
             let (batch, is_closing) = sources.queue.take(wait, blocked.take());
             let mut written_bytes = 0;
@@ -162,29 +179,33 @@ impl Writer {
                     }
                 }
             }
+
             if is_closing {
                 self.collection = None;
                 self.remove_unused()?;
-                // For its header.
+                // A commit does not sync the header of the manifest.
                 return self.view.manifest.file.sync();
             }
+
             self.write_ahead(blocked.is_some())?;
             self.check_space(blocked.is_some())?;
+
             let due = sources.queue.due_defragmentation();
-            if std::mem::replace(&mut defragmentation, due) < due {
+            let previous = std::mem::replace(&mut defragmentation, due);
+            if previous < due {
                 self.condemn_garbage();
             }
-            let has_more = self.tidy(written_bytes).or_else(|error| {
-                self.collection = None;
-                self.roll_back(error).map(|()| false)
-            })?;
+            let tidied = self.tidy(written_bytes);
+            let has_more = self.abandon_if_full(tidied)?;
             sources.chores.lock().is_collecting = self.collection.is_some();
             if self.view.ahead.is_none() || blocked.is_some() {
                 self.end_defragmentation(defragmentation, has_more, blocked.is_some())?;
             }
+
             if let Some(scrub) = &mut self.scrub {
                 scrub.advance(&sources)?;
             }
+
             wait = match (&blocked, has_more) {
                 (_, true) => Wait::ForBatch(Duration::ZERO),
                 (Some(_), false) => Wait::Exactly(RETRY_PAUSE),
@@ -200,22 +221,28 @@ impl Writer {
     fn write_ahead(&mut self, is_blocked: bool) -> Result<(), StoreError> {
         let chunks = self.sources.queue.ahead();
         let Some(end) = chunks.last().map(|last| last.end()) else { return Ok(()) };
+
         // Until their commit they free nothing, and no garbage can be collected. In their batch, a
         // compaction may spare them altogether.
         if is_blocked || self.is_short {
             self.sources.queue.written_ahead(None);
             return Ok(());
         }
+
         let mut records = chunks.iter().flat_map(|chunk| chunk.numbered());
         let appended = records.try_for_each(|(seq, record)| self.segments.append(seq, record));
         if let Err(error) = appended.and_then(|()| self.segments.sync()) {
             self.sources.queue.written_ahead(None);
             return self.roll_back(error);
         }
+
         let View { state, manifest, segments, .. } = &*self.view;
-        let (state, manifest, segments) = (state.clone(), manifest.clone(), segments.clone());
-        let ahead = Some(self.segments.iter().cloned().collect());
-        self.view = Arc::new(View { state, manifest, segments, ahead });
+        self.view = Arc::new(View {
+            state: state.clone(),
+            manifest: manifest.clone(),
+            segments: segments.clone(),
+            ahead: Some(self.segments.iter().cloned().collect()),
+        });
         self.sources.publish(Arc::clone(&self.view));
         self.sources.queue.written_ahead(Some(end));
         Ok(())
@@ -228,6 +255,8 @@ impl Writer {
             written => return written,
         };
         self.roll_back(full.clone())?;
+
+        // Estimate the space that the batch takes, and the space that its garbage frees.
         let (garbage, records) = batch.split(self.view.written_seq());
         let record_bytes = records.map(|(seq, it)| frame_bytes(seq, it.len() as u64)).sum::<u64>();
         let needed_bytes = record_bytes
@@ -240,15 +269,16 @@ impl Writer {
             after.discard(garbage);
             segment.live_bytes() - after.live_bytes()
         });
-        let frees_space = freed.sum::<u64>() > needed_bytes;
+        let effect = if freed.sum::<u64>() > needed_bytes {
+            WriteEffect::FreesSpace
+        } else {
+            WriteEffect::TakesSpace
+        };
+
         // If enough seems to be free, a quota is full, which the disk does not report.
         let missing_bytes =
             needed_bytes.checked_sub(self.files.free_bytes()).unwrap_or(needed_bytes);
-        if self.reserve.release(missing_bytes, frees_space)? {
-            self.write(batch)
-        } else {
-            Err(full)
-        }
+        if self.reserve.release(missing_bytes, effect)? { self.write(batch) } else { Err(full) }
     }
 
     /// Makes a batch durable. Returns the size of its records.
@@ -257,17 +287,22 @@ impl Writer {
         batch.garbage.sort_unstable();
         let (garbage, mut records) = batch.split(self.view.written_seq());
         let bytes = records.clone().map(|(_, record)| record.len() as u64).sum();
-        // An attempt would take the last space from the Raft log for a moment.
+        // Fail early: an attempt would take the last space from the Raft log for a moment.
         if bytes > self.files.free_bytes() {
             return Err(self.view.manifest.file.fault(std::io::ErrorKind::StorageFull.into()));
         }
+
+        // The records must be durable before a commit refers to them.
         records.try_for_each(|(seq, record)| self.segments.append(seq, record))?;
         self.segments.sync()?;
         self.segments.discard(garbage)?;
 
         let mut commit = Commit::default();
         commit.push(Item::Garbage(garbage));
-        let (mut journal, mut manifest) = (self.journal, self.view.manifest.clone());
+
+        // Change copies, so that a failed commit leaves the journal and the manifest as they were.
+        let mut journal = self.journal;
+        let mut manifest = self.view.manifest.clone();
         for row in &batch.journal {
             if row.starts_rewrite {
                 journal.rewritten_from = Some((journal.next, journal.bytes));
@@ -277,14 +312,17 @@ impl Writer {
             journal.bytes += ITEM_BYTES + row.bytes.len() as u64;
             if let Some((start, bytes)) = journal.rewritten_from.take_if(|_| row.ends_rewrite) {
                 commit.push(Item::JournalStart(start));
-                (manifest.journal_start, journal.bytes) = (start, journal.bytes - bytes);
+                manifest.journal_start = start;
+                journal.bytes -= bytes;
             }
         }
+
         let checkpoint = batch.checkpoint;
         let tables = batch.tables.as_ref().unwrap_or(&self.view.state.tables).clone();
-        let state = State { checkpoint, tables };
+        let state = StateRow { checkpoint, tables };
         let has_tables = batch.tables.is_some();
         commit.push(if has_tables { Item::State(&state) } else { Item::Checkpoint(checkpoint) });
+
         self.commit(manifest, commit, state)?;
         self.journal = journal;
         self.sources.listeners.committed(begun.elapsed());
@@ -296,7 +334,7 @@ impl Writer {
         &mut self,
         mut manifest: Manifest,
         mut commit: Commit,
-        state: State,
+        state: StateRow,
     ) -> Result<(), StoreError> {
         let before = self.view.segments.iter().map(|it| (it.extent.number, it.extent));
         let mut gone: BTreeMap<_, _> = before.collect();
@@ -310,13 +348,14 @@ impl Writer {
         }
         manifest.commit(&commit)?;
         self.publish(manifest, state);
+
         if gone.is_empty() || self.retired.keep(gone.into_values(), self.files.free_bytes()) {
             return Ok(());
         }
         self.remove_unused().map_err(StoreError::into_final)
     }
 
-    fn publish(&mut self, manifest: Manifest, state: State) {
+    fn publish(&mut self, manifest: Manifest, state: StateRow) {
         let segments = self.segments.iter().cloned().collect();
         self.view = Arc::new(View { state, manifest, segments, ahead: None });
         self.sources.publish(Arc::clone(&self.view));
@@ -332,6 +371,16 @@ impl Writer {
         self.remove_unused()
     }
 
+    /// Passes on the result of a maintenance step. If the disk was full, abandons the step and the
+    /// current collection, and returns false.
+    fn abandon_if_full(&mut self, result: Result<bool, StoreError>) -> Result<bool, StoreError> {
+        let Err(error) = result else { return result };
+
+        self.collection = None;
+        self.roll_back(error)?;
+        Ok(false)
+    }
+
     /// Removes the segments of this state that neither a commit nor the collection has.
     fn remove_unused(&mut self) -> Result<(), StoreError> {
         self.retired.clear();
@@ -339,6 +388,7 @@ impl Writer {
         let mut used: Vec<_> =
             self.view.written().iter().chain(output).map(|it| it.extent.number).collect();
         used.sort_unstable();
+
         let own = self.view.manifest.id;
         self.files.remove_segments(|id, number| id == own && used.binary_search(&number).is_err())
     }
@@ -348,18 +398,21 @@ impl Writer {
         if self.retired.is_due(|| self.files.free_bytes()) {
             self.remove_unused()?;
         }
+
         let largest_bytes = self.segments.iter().map(Segment::size_bytes).max().unwrap_or(0);
         let part_bytes = self.view.size_bytes() / SHORT_PART;
-        let (bytes, free_bytes) =
-            ((SHORT_BYTES + largest_bytes).min(part_bytes), self.files.free_bytes());
-        // Otherwise the answer would change with every segment of the Raft log.
-        let margin_bytes = if self.is_short { bytes / 8 } else { 0 };
+        let threshold = (SHORT_BYTES + largest_bytes).min(part_bytes);
+        let free_bytes = self.files.free_bytes();
+
+        // Without hysteresis, the result would flip with every segment of the Raft log.
+        let margin_bytes = if self.is_short { threshold / 8 } else { 0 };
         let held_bytes = self.reserve.held_bytes();
         // The reserve counts as free, except that ordinary writes must not come to depend on it.
-        let needed_bytes = bytes.saturating_sub(held_bytes).max(bytes / 8);
+        let needed_bytes = threshold.saturating_sub(held_bytes).max(threshold / 8);
         self.is_short = is_blocked || free_bytes < needed_bytes + margin_bytes;
         self.sources.chores.lock().free_bytes = Some(free_bytes.saturating_add(held_bytes));
-        let spare_bytes = if self.is_short { 0 } else { free_bytes.saturating_sub(bytes / 4) };
+
+        let spare_bytes = if self.is_short { 0 } else { free_bytes.saturating_sub(threshold / 4) };
         self.reserve.fill(part_bytes, spare_bytes);
         self.sources.queue.set_has_no_room(is_blocked);
         // Beside a small state, the Raft log runs out of space first.
@@ -370,12 +423,15 @@ impl Writer {
 
     /// Frees some space, in proportion to what was written. Returns whether there is more to do.
     fn tidy(&mut self, written_bytes: u64) -> Result<bool, StoreError> {
-        // A commit would include records of an entry that it does not have.
+        // A commit now would include the records that were written ahead of their entry.
         if self.view.ahead.is_some() {
             return Ok(false);
         }
+
         let is_condemned = std::mem::take(&mut self.sources.chores.lock().is_manifest_condemned);
-        self.shorten_manifest(is_condemned)?;
+        let rewrite = if is_condemned { Rewrite::Always } else { Rewrite::IfMostlyOutdated };
+        self.shorten_manifest(rewrite)?;
+
         let mut budget_bytes =
             (COPIED_PER_WRITTEN * written_bytes).max(self.segments.min_bytes / 2);
         loop {
@@ -387,6 +443,7 @@ impl Writer {
                 self.collection = Some(collection);
                 return Ok(true);
             }
+
             let mut commit = Commit::default();
             commit.push(Item::Garbage(&collection.finish(&mut self.segments)?));
             self.commit(self.view.manifest.clone(), commit, self.view.state.clone())?;
@@ -394,17 +451,20 @@ impl Writer {
     }
 
     fn begin_collection(&mut self) -> Result<Option<Collection>, StoreError> {
-        let (free_bytes, condemned) = (self.files.free_bytes(), self.condemned());
+        let free_bytes = self.files.free_bytes();
+        let condemned = self.condemned();
         let reserve_bytes = if self.is_short { self.reserve.held_bytes() } else { 0 };
-        let room_bytes = free_bytes.saturating_add(reserve_bytes);
-        let due = select(&mut self.segments, room_bytes, self.is_short, &condemned)?;
+        let available_bytes = free_bytes.saturating_add(reserve_bytes);
+
+        let due = select(&mut self.segments, available_bytes, self.is_short, &condemned)?;
         let Some((seqs, bytes)) = due else { return Ok(None) };
         if self.is_short
             && bytes >= free_bytes
-            && !self.reserve.release(bytes - free_bytes, true)?
+            && !self.reserve.release(bytes - free_bytes, WriteEffect::FreesSpace)?
         {
             return Ok(None);
         }
+
         Collection::begin(&mut self.segments, seqs).map(Some)
     }
 
@@ -415,14 +475,15 @@ impl Writer {
         condemned.clone()
     }
 
+    /// Marks every segment that has any garbage for collection.
     fn condemn_garbage(&mut self) {
-        // It may have copied records that are garbage by now.
+        // The current collection may have copied records that are garbage by now.
         self.collection = None;
         let with_garbage = self.segments.iter().filter(|segment| segment.garbage_records > 0);
         self.sources.chores.lock().condemned.extend(with_garbage.map(|it| it.extent.number));
     }
 
-    /// Ends the defragmentation with this number, if it is under way and can do no more.
+    /// Ends the defragmentation with this number, if it is in progress and can do no more.
     fn end_defragmentation(
         &mut self,
         number: u64,
@@ -436,21 +497,23 @@ impl Writer {
         if has_more && !is_collected {
             return Ok(());
         }
-        // Its outdated tables have old password hashes and keys.
-        let is_done = is_collected
-            && !is_blocked
-            && self.shorten_manifest(true).or_else(|error| {
-                self.collection = None;
-                self.roll_back(error).map(|()| false)
-            })?;
+
+        let is_done = if is_collected && !is_blocked {
+            // The outdated tables in the manifest have old password hashes and keys.
+            let shortened = self.shorten_manifest(Rewrite::Always);
+            self.abandon_if_full(shortened)?
+        } else {
+            false
+        };
+
         self.remove_unused()?;
         self.sources.chores.lock().defragmented = (number, is_done);
         Ok(())
     }
 
-    /// Replaces the manifest by one without outdated items, if those are most of it or that
-    /// `is_forced`. Returns whether it has.
-    fn shorten_manifest(&mut self, is_forced: bool) -> Result<bool, StoreError> {
+    /// Replaces the manifest by one without outdated items, if the disk has space for that. Returns
+    /// whether the manifest was replaced.
+    fn shorten_manifest(&mut self, rewrite: Rewrite) -> Result<bool, StoreError> {
         let view = Arc::clone(&self.view);
         let of_segment =
             |segment: &Segment| 2 * ITEM_BYTES + GARBAGE_BYTES * segment.garbage_records;
@@ -458,9 +521,11 @@ impl Writer {
             + view.segments.iter().map(of_segment).sum::<u64>()
             + view.state.tables.size_bytes();
         let is_long = view.manifest.size_bytes > 2 * needed_bytes + self.segments.min_bytes / 8;
-        if !(is_long || is_forced) || needed_bytes >= self.files.free_bytes() {
+        let is_due = is_long || rewrite == Rewrite::Always;
+        if !is_due || needed_bytes >= self.files.free_bytes() {
             return Ok(false);
         }
+
         let mut manifest = Manifest::create(&self.files, NEW_MANIFEST_FILE, view.manifest.id)?;
         let mut commit = Commit::default();
         view.manifest.for_each_row(JournalPlace::FIRST, |number, row| {
@@ -472,6 +537,7 @@ impl Writer {
         }
         commit.push(Item::State(&view.state));
         manifest.finish(&commit)?;
+
         manifest.put_in_place(&self.files, NEW_MANIFEST_FILE)?;
         self.publish(manifest, view.state.clone());
         Ok(true)

@@ -28,7 +28,8 @@ impl Decoder for Verifier {
 /// piece. The function adds the right checksum and length, because a piece with wrong ones is
 /// refused at once.
 pub(crate) fn pieces(bytes: &[u8]) -> Vec<Vec<u8>> {
-    let (mut rest, mut pieces) = (bytes, Vec::new());
+    let mut rest = bytes;
+    let mut pieces = Vec::new();
     while let [low, high, behind @ ..] = rest {
         let length = usize::from(u16::from_le_bytes([*low, *high])).min(behind.len());
         let (content, after) = behind.split_at(length);

@@ -55,7 +55,9 @@ fn the_feed_tells_the_revisions_of_one_import_apart() {
 /// No key is left that has the latest revision: only the deletion tells of it.
 #[test]
 fn a_compaction_at_a_delete_keeps_its_event_and_its_revision_through_a_crash() {
-    let (key, lease, prev) = (b"a".to_vec(), LeaseChange::Detach, false);
+    let key = b"a".to_vec();
+    let lease = LeaseChange::Detach;
+    let prev = false;
     let put = model::Write::Put { key: key.clone(), value: Some(Vec::new()), lease, prev };
     let delete = model::Write::Delete { key, range_end: Vec::new(), prev };
     let [put, delete] = [put, delete].map(|write| Step::Change(Change::Keys(write)));
@@ -87,7 +89,9 @@ fn open(disk: &SimDisk) -> (Store, Steps) {
 
 impl Run {
     fn new() -> Self {
-        let (naive, undisturbed, disk) = (Naive::default(), Fed::new(), new_disk());
+        let naive = Naive::default();
+        let undisturbed = Fed::new();
+        let disk = new_disk();
         let (store, writer) = open(&disk);
         let (log, identified) = Default::default();
         let mut run = Self { naive, undisturbed, store, disk, writer, log, identified };
@@ -113,7 +117,8 @@ impl Run {
                 (enclose(&Write::Import(import), None), result)
             }
             Step::Identified { client, unanswered, valid_millis, is_delayed, ref change } => {
-                let (place, until_millis) = (self.identified.len(), naive.now + valid_millis);
+                let place = self.identified.len();
+                let until_millis = naive.now + valid_millis;
                 let number = place as u64 + 1;
                 let lowest_unanswered = number.saturating_sub(unanswered);
                 let identity = WriteId::new(client, number, lowest_unanswered, until_millis);
@@ -187,6 +192,7 @@ impl Run {
             _ => {}
         }
         assert_as_expected(&applied, &expected.result);
+
         let Self { store, naive, .. } = self;
         assert_eq!((applied.revision, store.revision()), (expected.revision, naive.revision()));
         assert_eq!((store.clock(), store.compacted_revision()), (naive.clock(), naive.compacted()));
@@ -194,26 +200,31 @@ impl Run {
             let query = LeaseQuery::TimeToLive { id, keys: true };
             assert_eq!(store.find_lease(&query, 0), naive.time_to_live(id));
         }
+
         let ids = naive.keys.leases.keys().copied().collect();
         let list = store.find_lease(&LeaseQuery::List { after: None }, 0);
         assert_eq!(list, LeaseReply::Leases { ids, more: false });
     }
 
     fn check_feed(&self, after: u64, step_bytes: usize) {
-        let (keys, compacted) = (&self.naive.keys, self.naive.compacted());
+        let keys = &self.naive.keys;
+        let compacted = self.naive.compacted();
         let feed = self.store.feed().expect("it has a file");
         let start = feed.after(Revision::new(after));
         let found = start.and_then(|start| feed::read(&feed, start, step_bytes));
         if after + 1 < compacted.get() {
             return assert!(matches!(found, Err(FeedError::Compacted(it)) if it == compacted));
         }
+
         let changes = keys.history.iter().filter(|(_, revision, _)| *revision > after);
         let events = changes.map(|(key, revision, pair)| {
             let deleted = feed::deleted(key.as_slice().into(), Revision::new(*revision));
             let kind = if pair.is_some() { EventKind::Put } else { EventKind::Delete };
             Event::new(kind, pair.clone().unwrap_or(deleted), keys.get(key, revision - 1))
         });
-        let (found, mut events) = (found.expect("it is not compacted"), events.collect::<Vec<_>>());
+
+        let found = found.expect("it is not compacted");
+        let mut events = events.collect::<Vec<_>>();
         // The pairs before the compacted revision are removed sooner or later.
         for (found, event) in found.iter().zip(&mut events) {
             if found.kv.mod_revision == compacted && found.prev.is_none() {

@@ -112,7 +112,8 @@ impl Naive {
     }
 
     fn end_leases(&mut self, ids: &[LeaseId]) -> u64 {
-        let (pairs, revision) = (self.pairs_of(ids), self.keys.revision() + 1);
+        let pairs = self.pairs_of(ids);
+        let revision = self.keys.revision() + 1;
         self.keys.history.extend(pairs.iter().map(|pair| (pair.key.to_vec(), revision, None)));
         self.keys.made += u64::from(!pairs.is_empty());
         self.keys.leases.retain(|id, _| !ids.contains(id));
@@ -146,11 +147,13 @@ impl Naive {
         if matches!(change, Some(Change::Keys(Write::Txn(txn))) if txn.borrowed().is_read_only()) {
             return self.applied(INVALID);
         }
+
         let lowest = self.clients.get_mut(&client).map_or(lowest_unanswered, |(lowest, _)| {
             *lowest = lowest_unanswered.max(*lowest);
             *lowest
         });
         self.outcomes.retain(|(it, _)| it.client != client || it.number >= lowest);
+
         let kept = self.outcomes.iter().find(|(it, _)| (it.client, it.number) == (client, number));
         let not_applied = Ok(RpcReply::Outcome(WriteOutcome::NotApplied));
         let result = match kept {
@@ -183,6 +186,7 @@ impl Naive {
         if let Some(lease) = leases.find(|id| !self.keys.leases.contains_key(id)) {
             return Err(RpcError::LeaseNotFound { lease });
         }
+
         for change in &import.changes {
             let pair = change.put.map(|put| KeyValue {
                 key: change.key.into(),
@@ -194,8 +198,10 @@ impl Naive {
             });
             self.keys.history.push((change.key.to_vec(), change.revision.get(), pair));
         }
+
         self.keys.made = import.revision.get() - 1;
-        (self.compacted, self.is_importing) = (import.revision, !import.is_last);
+        self.compacted = import.revision;
+        self.is_importing = !import.is_last;
         if import.is_last {
             self.keys.leases.values_mut().for_each(|(_, renewed)| *renewed = self.now);
         }

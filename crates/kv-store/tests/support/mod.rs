@@ -113,7 +113,8 @@ pub(crate) fn encode(command: &Command<'_>) -> Vec<u8> {
 
 /// A write as the log has it.
 pub(crate) fn enclose(write: &Write<'_>, identity: Option<WriteId>) -> Vec<u8> {
-    let (mut bytes, mut command) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut command = Vec::new();
     let enclosed = write.encode(&mut bytes).and_then(|()| match identity {
         Some(identity) => identity.enclose(&bytes, &mut command),
         None => write.enclose(&bytes, &mut command),

@@ -45,6 +45,7 @@ pub(crate) fn left_by(disk: &SimDisk, dice: &mut Dice) -> Vec<Image> {
         let mut nth = 0..;
         images.push(disk.after_power_loss(|| nth.next().is_some_and(&mut *kept)));
     };
+
     keep(&mut |_| true);
     if changes <= 3 {
         for subset in 1..1_u64 << changes {
@@ -55,6 +56,7 @@ pub(crate) fn left_by(disk: &SimDisk, dice: &mut Dice) -> Vec<Image> {
         keep(&mut |nth| nth < first);
         keep(&mut |_| dice.roll(2) == 0);
     }
+
     images.sort_unstable();
     images.dedup();
     images

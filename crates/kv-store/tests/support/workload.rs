@@ -14,7 +14,9 @@ use super::{at, enclose, encode, entry};
 /// A store that forgets quickly, so that cleaning has something to do.
 pub(crate) fn forgetful() -> Options {
     let retention = Retention { revisions: 20, history_bytes: u64::MAX };
-    let (cache_bytes, read_cache_bytes, segment_bytes) = (2_000, 20_000, 16_000);
+    let cache_bytes = 2_000;
+    let read_cache_bytes = 20_000;
+    let segment_bytes = 16_000;
     Options { retention, cache_bytes, read_cache_bytes, segment_bytes, ..unscrubbed() }
 }
 
@@ -39,6 +41,7 @@ pub(crate) fn command(index: u64) -> Vec<u8> {
     };
     let value = vec![index.to_le_bytes()[0]; usize::try_from(value_bytes).unwrap_or(0)];
     let lease = LeaseId::new(1 + dice.roll(12));
+
     match dice.roll(if index < FIRST_LEASE { 10 } else { 18 }) {
         0 => encode(&Command::Delete(Delete::key(&name))),
         1 => {

@@ -21,18 +21,23 @@ impl Keys {
     /// Splits off the keys from `key` on.
     fn split_off(&mut self, key: &[u8]) -> Self {
         let search_key = SearchKey::new(key);
-        let Some((node_at, leaf_at)) = self.way(&search_key) else { return Self::default() };
+        let Some((node_at, leaf_at)) = self.path(&search_key) else { return Self::default() };
+
+        // Split each level on the path to the key, from the top down.
         let mut nodes = self.nodes.split_off(node_at + 1);
         let node = &mut self.nodes.children[node_at];
         let mut leaves = node.split_off(leaf_at + 1);
         let leaf = &mut node.children[leaf_at];
         let upper = leaf.split_off(leaf.place(&search_key));
+
+        // Put the upper parts together, and leave no empty leaf or node on either side.
         if leaf.entries.is_empty() {
             node.remove(leaf_at);
         }
         if !upper.entries.is_empty() {
             leaves.insert(0, key.into(), upper);
         }
+
         let leaves = leaves.counted();
         node.keys -= leaves.keys;
         if node.children.is_empty() {
@@ -47,10 +52,12 @@ impl Keys {
     /// Appends keys that are above all others.
     fn append(&mut self, mut other: Self) {
         let Some(first) = other.first().cloned() else { return };
+
         // The first bounds of a level are ignored, so they may be wrong. From now on they count.
         other.nodes.children[0].bounds[0] = first.clone();
         other.nodes.bounds[0] = first;
-        // Otherwise every cut would leave one more node behind.
+
+        // Merge the nodes at the seam. Otherwise every cut would leave one more node behind.
         if let Some(last) = self.nodes.children.last_mut()
             && last.children.len() + other.nodes.children[0].children.len() <= NODE_LEAVES
         {
@@ -59,6 +66,7 @@ impl Keys {
             last.children.append(&mut next.children);
             last.keys += next.keys;
         }
+
         self.nodes.bounds.append(&mut other.nodes.bounds);
         self.nodes.children.append(&mut other.nodes.children);
     }

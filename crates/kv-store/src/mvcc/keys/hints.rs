@@ -37,14 +37,19 @@ impl Keys {
         if self.nodes.children.is_empty() {
             return Vec::new();
         }
+
+        // Descend one level at a time, for all keys together.
         let search_keys: Vec<_> = keys.iter().map(|key| SearchKey::new(key)).collect();
         let nodes = places(search_keys.iter().map(|search_key| (&self.nodes, search_key)));
         let node = |place: &usize| &self.nodes.children[*place];
         let leaves = places(nodes.iter().map(node).zip(&search_keys));
         let leaf = |(at, place): (&usize, &usize)| &node(at).children[*place];
         let sought: Vec<_> = nodes.iter().zip(&leaves).map(leaf).zip(&search_keys).collect();
+
+        // Prefetch the tags of the leaves, and then the entries that the tags point to.
         touch(sought.iter().map(|(leaf, _)| (leaf.tags, leaf.entries.len())));
         touch(sought.iter().map(|(leaf, search_key)| leaf.compare_first_hit(search_key)));
+
         let hint =
             |((node, leaf), (here, search_key)): ((usize, usize), (&Leaf, &SearchKey<'_>))| {
                 let seen = here.find(search_key).map(|entry| (entry, here.entries[entry].id));
@@ -62,15 +67,16 @@ impl Keys {
             // The key may have been deleted and put again, under another id.
             return Some(KeyHint { seen: hint.seen.map(|(entry, _)| (entry, id)), ..hint });
         }
+
         let search_key = SearchKey::new(key);
-        let way = hint.and_then(|hint| self.way_to(hint, &search_key));
-        let (node, leaf) = way.or_else(|| self.way(&search_key))?;
+        let path = hint.and_then(|hint| self.path_from_hint(hint, &search_key));
+        let (node, leaf) = path.or_else(|| self.path(&search_key))?;
         let here = &self.nodes.children[node].children[leaf];
         let seen = here.find(&search_key).map(|entry| (entry, here.entries[entry].id));
         Some(KeyHint { node, leaf, seen })
     }
 
-    /// The place of a key, if the key is at this hint.
+    /// The id of a key, if the key is at this hint.
     pub(super) fn get_at(&self, hint: KeyHint, key: &[u8]) -> Option<KeyId> {
         let leaf = self.nodes.children.get(hint.node)?.children.get(hint.leaf)?;
         let entry = leaf.entries.get(hint.seen?.0)?;
@@ -78,7 +84,7 @@ impl Keys {
     }
 
     /// The places of node and leaf at this hint, if a key belongs there.
-    pub(super) fn way_to(
+    pub(super) fn path_from_hint(
         &self,
         hint: KeyHint,
         search_key: &SearchKey<'_>,
@@ -106,10 +112,16 @@ fn places<'a, T: 'a>(
     let mut searches: Vec<_> = searches
         .map(|(level, search_key)| BinarySearch { place: 0, among: &level.bounds, search_key })
         .collect();
-    // All of them, in every round.
-    while searches.iter_mut().map(BinarySearch::halve).filter(|was_halved| *was_halved).count() > 0
-    {
+
+    // Each round advances every search by one step, so that their cache misses overlap.
+    let mut has_advanced = true;
+    while has_advanced {
+        has_advanced = false;
+        for search in &mut searches {
+            has_advanced |= search.halve();
+        }
     }
+
     searches.into_iter().map(|search| search.place).collect()
 }
 
@@ -129,6 +141,7 @@ impl BinarySearch<'_> {
         if lower.is_empty() {
             return false;
         }
+
         if self.search_key.is_at_or_after(&upper[0]) {
             self.place += lower.len();
             self.among = upper;
@@ -182,8 +195,8 @@ mod tests {
             let search_key = SearchKey::new(name);
             assert!(id.is_none() || id == keys.get(name), "{}", name.escape_ascii());
             assert_eq!(keys.locate(name, Some(*hint)).and_then(KeyHint::id), keys.get(name));
-            let way = keys.way_to(*hint, &search_key);
-            assert!(way.is_none() || way == keys.way(&search_key), "{}", name.escape_ascii());
+            let path = keys.path_from_hint(*hint, &search_key);
+            assert!(path.is_none() || path == keys.path(&search_key), "{}", name.escape_ascii());
         }
     }
 
@@ -199,6 +212,7 @@ mod tests {
             for number in there {
                 keys.get_or_insert(&name(number), None, || KeyId::new(number));
             }
+
             let names: Vec<_> = sought.into_iter().map(name).collect();
             let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
             let mut hints = keys.hints(&names);
@@ -207,8 +221,9 @@ mod tests {
             prop_assert_eq!(hints.iter().map(|hint| hint.id()).collect::<Vec<_>>(), found);
             for (hint, name) in hints.iter().zip(&names) {
                 let search_key = SearchKey::new(name);
-                prop_assert_eq!(keys.way_to(*hint, &search_key), keys.way(&search_key));
+                prop_assert_eq!(keys.path_from_hint(*hint, &search_key), keys.path(&search_key));
             }
+
             for number in added {
                 keys.get_or_insert(&name(number), None, || KeyId::new(number));
             }
@@ -216,6 +231,7 @@ mod tests {
                 keys.remove(&name(number));
             }
             assert_no_other(&keys, &hints, &names);
+
             // The hint for another key is as good as an outdated one.
             hints.reverse();
             assert_no_other(&keys, &hints, &names);

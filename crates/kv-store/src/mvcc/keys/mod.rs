@@ -27,7 +27,7 @@ use super::version::KeyId;
 
 pub(crate) use hints::{KeyHint, touch};
 
-/// The most keys of a leaf. To insert one moves less than two kilobytes.
+/// The maximum number of keys in a leaf. An insertion moves less than two kilobytes.
 const LEAF_KEYS: usize = 64;
 
 const NODE_LEAVES: usize = 512;
@@ -44,36 +44,41 @@ impl Keys {
 
     pub(crate) fn get_pair(&self, key: &[u8]) -> Option<(&Key, KeyId)> {
         let search_key = SearchKey::new(key);
-        let (node, leaf) = self.way(&search_key)?;
+        let (node, leaf) = self.path(&search_key)?;
         let leaf = &self.nodes.children[node].children[leaf];
         leaf.find(&search_key).map(|at| leaf.entries[at].pair())
     }
 
-    /// Returns the id of a key, or inserts it with the id that `place` returns. `hint` saves the
+    /// Returns the id of a key, or inserts it with the id that `new_id` returns. `hint` saves the
     /// search if it is right.
     pub(crate) fn get_or_insert(
         &mut self,
         key: &[u8],
         hint: Option<KeyHint>,
-        place: impl FnOnce() -> KeyId,
+        new_id: impl FnOnce() -> KeyId,
     ) -> KeyId {
         if let Some(id) = hint.and_then(|hint| self.get_at(hint, key)) {
             return id;
         }
+
         let search_key = SearchKey::new(key);
-        let way = hint.and_then(|hint| self.way_to(hint, &search_key));
-        let Some((node_at, leaf_at)) = way.or_else(|| self.way(&search_key)) else {
-            let id = place();
+        let path = hint.and_then(|hint| self.path_from_hint(hint, &search_key));
+        let Some((node_at, leaf_at)) = path.or_else(|| self.path(&search_key)) else {
+            // The map is empty.
+            let id = new_id();
             let leaf = Leaf::of(&search_key, Entry { key: key.into(), id });
             self.nodes = Level::of(key.into(), Level::of(key.into(), leaf).counted());
             return id;
         };
+
         let node = &mut self.nodes.children[node_at];
         let leaf = &mut node.children[leaf_at];
         if let Some(at) = leaf.find(&search_key) {
             return leaf.entries[at].id;
         }
-        let id = place();
+
+        // Insert the key. A full leaf splits, which may split its node too.
+        let id = new_id();
         node.keys += 1;
         if let Some((bound, upper)) = leaf.insert(&search_key, Entry { key: key.into(), id }) {
             node.insert(leaf_at + 1, bound, upper);
@@ -87,7 +92,7 @@ impl Keys {
     }
 
     /// The indices of the node and of the leaf that a key belongs in; `None` if the map is empty.
-    fn way(&self, search_key: &SearchKey<'_>) -> Option<(usize, usize)> {
+    fn path(&self, search_key: &SearchKey<'_>) -> Option<(usize, usize)> {
         let place = self.nodes.place(search_key);
         self.nodes.children.get(place).map(|node| (place, node.place(search_key)))
     }
@@ -95,7 +100,7 @@ impl Keys {
     /// Removes a key, and returns its id if it was in the map.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<KeyId> {
         let search_key = SearchKey::new(key);
-        let (node_at, leaf_at) = self.way(&search_key)?;
+        let (node_at, leaf_at) = self.path(&search_key)?;
         let at = self.nodes.children[node_at].children[leaf_at].find(&search_key)?;
         Some(self.remove_at(node_at, leaf_at, at).id)
     }
@@ -119,14 +124,15 @@ impl Keys {
         let leaf = &mut node.children[leaf_at];
         let entry = leaf.remove(at);
         node.keys -= 1;
+
         if leaf.entries.is_empty() {
             node.remove(leaf_at);
             if node.children.is_empty() {
                 self.nodes.remove(node_at);
             }
         } else if leaf.entries.len() <= LEAF_KEYS / 4 {
-            node.unite(leaf_at);
-            node.unite(leaf_at.saturating_sub(1));
+            node.merge_with_next(leaf_at);
+            node.merge_with_next(leaf_at.saturating_sub(1));
         }
         entry
     }
@@ -178,9 +184,12 @@ impl Keys {
         let nodes = self.nodes.between(ends);
         let inner = nodes.get(1..nodes.len().saturating_sub(1)).unwrap_or_default();
         let outer = nodes.first().into_iter().chain(nodes.last().filter(|_| nodes.len() > 1));
+
         let mut leaves = outer.flat_map(move |node| node.between(ends));
         let whole = leaves.clone().map(|leaf| leaf.entries.len());
         let whole: usize = whole.chain(inner.iter().map(|node| node.keys)).sum();
+
+        // Subtract the keys of the first and the last leaf that lie outside the range.
         let before = leaves.clone().next().map_or(0, |leaf| leaf.place(&ends.0));
         let last = ends.1.zip(leaves.next_back());
         let after = last.map_or(0, |(end, leaf)| leaf.entries.len() - leaf.place(&end));
@@ -243,7 +252,7 @@ impl Level<Leaf> {
     }
 
     /// Merges a leaf with the next one if both are small.
-    fn unite(&mut self, at: usize) {
+    fn merge_with_next(&mut self, at: usize) {
         let (Some(leaf), Some(next)) = (self.children.get(at), self.children.get(at + 1)) else {
             return;
         };
@@ -305,11 +314,13 @@ impl Leaf {
             self.insert_at(at, search_key, entry);
             return None;
         }
+
         // Keys that come in ascending order always land here. To split in halves would leave all
         // leaves half empty.
         if at == LEAF_KEYS {
             return Some((entry.key.clone(), Self::of(search_key, entry)));
         }
+
         let mut upper = self.split_off(LEAF_KEYS / 2);
         match at.checked_sub(LEAF_KEYS / 2) {
             Some(at) if at > 0 => upper.insert_at(at, search_key, entry),
@@ -337,7 +348,8 @@ impl Leaf {
 
     /// Appends the entries of the next leaf, which must fit.
     fn append(&mut self, mut next: Self) {
-        let (here, there) = (self.entries.len(), next.entries.len());
+        let here = self.entries.len();
+        let there = next.entries.len();
         self.tags[here..here + there].copy_from_slice(&next.tags[..there]);
         self.entries.append(&mut next.entries);
     }
@@ -347,6 +359,7 @@ impl Leaf {
         let is_above = |key: &SearchKey<'_>, entry: Option<&Entry>| {
             entry.is_some_and(|entry| key.cmp_to(&entry.key).is_gt())
         };
+
         let end = end.filter(|end| !is_above(end, self.entries.last()));
         let end = end.map_or(self.entries.len(), |end| self.place(&end));
         let start = if is_above(&start, self.entries.first()) { self.place(&start) } else { 0 };
@@ -442,7 +455,8 @@ mod tests {
             steps in proptest::collection::vec((key(), proptest::bool::weighted(0.7)), 1..2_000),
             mut ends in (key(), key()),
         ) {
-            let (mut keys, mut model) = (Keys::default(), BTreeMap::new());
+            let mut keys = Keys::default();
+            let mut model = BTreeMap::new();
             if ends.0 > ends.1 {
                 std::mem::swap(&mut ends.0, &mut ends.1);
             }
@@ -454,8 +468,10 @@ mod tests {
                     prop_assert_eq!(keys.remove(key), model.remove(key));
                 }
             }
+
             keys.check();
             assert_same(&keys, &model, &ends.0, &ends.1);
+
             let mut taken = keys.take(Span::Between(&ends.0, &ends.1));
             let inside: BTreeMap<_, _> =
                 model.extract_if(ends.0.clone()..ends.1.clone(), |_, _| true).collect();
@@ -464,6 +480,7 @@ mod tests {
                 assert_same(keys, model, b"", b"\xff\xff\xff\xff");
                 prop_assert!(model.iter().all(|(key, id)| keys.get(key) == Some(*id)));
             }
+
             let popped = std::iter::from_fn(|| taken.pop_first()).map(|(_, id)| id);
             prop_assert!(popped.eq(inside.into_values()));
             for key in model.into_keys() {
@@ -484,6 +501,7 @@ mod tests {
             for number in 0..2_000 {
                 keys.get_or_insert(&name(number), None, || KeyId::new(number));
             }
+
             let leaves = keys.nodes.children.iter().flat_map(|node| &node.children);
             let compared = |leaf: &Leaf| -> usize {
                 let hits = |entry: &Entry| leaf.hits(&SearchKey::new(entry.key.as_slice())).count();
@@ -497,12 +515,16 @@ mod tests {
     #[test]
     fn a_range_over_several_nodes_is_counted_and_taken_out() {
         let name = |number: u32| number.to_be_bytes();
-        let (mut keys, mut left) = (Keys::default(), 80_000);
+        let mut keys = Keys::default();
+        let mut left = 80_000;
         for number in 0..80_000 {
             keys.get_or_insert(&name(number), None, || KeyId::new(number));
         }
+
         for (start, end) in [(77, 60_001), (60_100, 60_101), (0, 50), (60_200, 80_000)] {
-            let (count, start, end) = ((end - start) as usize, name(start), name(end));
+            let count = (end - start) as usize;
+            let start = name(start);
+            let end = name(end);
             assert_eq!(keys.count(&start, Some(&end)), count);
             let taken = keys.take(Span::Between(&start, &end));
             left -= count;
@@ -523,9 +545,11 @@ mod tests {
             for number in 0..COUNT {
                 keys.get_or_insert(&name(number), None, || KeyId::new(number));
             }
+
             keys.check();
             assert!(keys.nodes.children.len() > 1, "there is more than one node");
             assert!((0..COUNT).all(|number| keys.get(&name(number)) == Some(KeyId::new(number))));
+
             for number in (0..COUNT).filter(|number| number % 16 > 0) {
                 keys.remove(&name(number));
             }

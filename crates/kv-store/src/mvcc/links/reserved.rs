@@ -12,7 +12,9 @@ impl Links {
     pub(crate) fn reserve(&mut self, count: u64, revision: Revision) {
         self.unfilled += count;
         let Previous { seq: previous, superseded_bytes } = Previous::NONE;
-        let (mut seq, end) = (self.next(), self.next() + count);
+        let mut seq = self.next();
+        let end = seq + count;
+
         while seq < end {
             // The memory of a whole chunk is not touched before it is filled. The last chunk must
             // have its length, because that tells the number of the next record.
@@ -37,12 +39,13 @@ impl Links {
     /// key.
     pub(crate) fn fill(&mut self, seq: u64, previous: Previous, key: &[u8], chain: &mut Chain) {
         let skip = self.skip(seq, previous.seq, *chain);
-        *chain = Chain { length: chain.length % (1 << 30) + 1, skip };
-        let (Previous { superseded_bytes, .. }, distance) =
-            (previous, self.distance(seq, previous.seq));
+        chain.push(skip);
+        let superseded_bytes = previous.superseded_bytes;
+        let distance = self.distance(seq, previous.seq);
+
         let (chunk, at) = self.place(seq);
         if at == chunk.links.len() {
-            // Such a chunk has the revision of the deletion as its base.
+            // `reserve` left this chunk empty, with the revision of the deletion as its base.
             chunk.links.push(PackedLink {
                 revision: 0,
                 previous: distance,
@@ -53,6 +56,7 @@ impl Links {
             let link = &mut chunk.links[at];
             *link = PackedLink { previous: distance, superseded_bytes, skip, ..*link };
         }
+
         chunk.superseded += 1;
         chunk.superseded_bytes += u64::from(superseded_bytes);
         self.superseded += 1;
@@ -68,12 +72,13 @@ impl Links {
         while let Some(link) = self.get(first).filter(|link| link.previous < link.seq) {
             first = if link.skip > 0 { first - u64::from(link.skip) } else { link.previous };
         }
+
         let distance = self.distance(first, deletion);
         let (chunk, at) = self.place(first);
         chunk.links[at].previous = distance;
     }
 
-    /// Returns `previous` as the link of `seq` has it.
+    /// Returns the distance from `seq` back to `previous`, for a packed link. Records a far one.
     fn distance(&mut self, seq: u64, previous: u64) -> u32 {
         let distance = u32::try_from(seq - previous).unwrap_or(FAR);
         if distance == FAR {
